@@ -1,10 +1,16 @@
-"""The demonstration: a cluster of processes on this machine that loses nothing while parts die.
+"""A demonstration that a local cluster loses no messages when its processes are killed.
 
-Publishes all flights that left New York in 2013, one message a flight, keyed by the aircraft's
-tail number; kills a bookie and the topic's owner broker in mid-stream; then reads the log from
-its beginning and compares it with the file. It guards the claim the whole product stands on:
-what was acknowledged is kept, once and in order.
+It publishes one message for each flight that left New York in 2013, keyed by the aircraft's tail
+number, and kills a bookie and the topic's owner broker in mid-stream. It then reads the topic from
+the start, and checks that every acknowledged message was stored once and in order.
 
-Start reading at `demo.__main__`; `demo.cluster` is a process cluster of general use, and
-`demo.comparison` decides what counts as lost, duplicated or out of order.
+- ``__main__``: the command line
+- ``flights``: downloads and parses the data set
+- ``stream``: publishes, consumes, kills and reads back
+- ``comparison``: counts lost, duplicated and reordered messages
+- ``report``: prints and saves the result
+- ``cluster``: a cluster of local processes, also used by benchmarks and tests
+- ``processes``, ``die_with_parent``: child processes that end with their parent
+- ``ports``: finds free ports
+- ``owner``: looks up a topic's owner
 """

@@ -1,7 +1,7 @@
-"""`python -m demo`: a cluster of processes, all flights through it, two kills, a comparison.
+"""Send the flights through a local cluster, kill a bookie and a broker, and check the result.
 
-The exit status is 0 only when the last line says that nothing was lost, duplicated or out of
-order. LOSE=1 drops one row before comparing, to see that the comparison notices.
+The exit status is 0 only if no message was lost, duplicated or out of order. Set LOSE=1 to drop one
+row before the comparison, which shows that a loss is detected.
 """
 
 from __future__ import annotations
@@ -27,29 +27,34 @@ from demo import flights as table
 from demo.cluster import ProcessCluster
 from demo.flights import Flight
 from demo.processes import ProcessFailed
-from demo.report import judge, last_line, show, write
+from demo.report import combine, last_line, show, write
 from demo.stream import PlannedKill, Stream
 from magnetar import __version__
 from magnetar.errors import MagnetarError
 
 TOPIC = "persistent://public/default/flights"
 RETENTION_MINUTES = 24 * 60
-"""What the live subscription has consumed must still be there to be read back."""
+"""The topic's retention, which keeps consumed messages so that they can be read back."""
 PROGRESS_INTERVAL_S = 0.1
 RUN_LIMIT_S = 900.0
-INSIST_AFTER_S = 10.0
+REPEAT_INTERRUPT_S = 10.0
 EXPECTED = (table.DataUnavailable, ProcessFailed, MagnetarError)
 
 
 def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m demo", description=__doc__)
-    parser.add_argument("--flights", type=int, default=table.FLIGHTS, help="only the first so many")
+    parser.add_argument(
+        "--flights", type=int, default=table.FLIGHTS, help="number of flights to send"
+    )
     parser.add_argument("--producers", type=int, default=2)
     parser.add_argument(
         "--kill-bookie-at", type=float, default=0.3, metavar="FRACTION",
-        help="of the flights acknowledged; above 1 is never",
+        help="kill a bookie once this fraction of the flights is acknowledged; above 1 means never",
     )  # fmt: skip
-    parser.add_argument("--kill-broker-at", type=float, default=0.6, metavar="FRACTION")
+    parser.add_argument(
+        "--kill-broker-at", type=float, default=0.6, metavar="FRACTION",
+        help="kill the topic's owner broker at this fraction; above 1 means never",
+    )  # fmt: skip
     parser.add_argument("--report", type=Path, default=table.CACHE / "demo.json")
     parser.add_argument("--keep", action="store_true", help="keep the data and the logs")
     return parser.parse_args()
@@ -73,17 +78,17 @@ async def _follow(stream: Stream, progress: Progress, total: int) -> None:
     bars = [
         progress.add_task(name, total=total) for name in ("published", "consumed live", "read back")
     ]
-    told = 0
+    printed = 0
     while True:
         progress.update(bars[0], completed=stream.counts.acknowledged)
         progress.update(bars[1], completed=stream.live.rows_seen)
         progress.update(bars[2], completed=stream.log.rows_seen)
-        for kill in stream.counts.kills[told:]:
+        for kill in stream.counts.kills[printed:]:
             progress.console.print(
                 f"[red]killed[/] {kill.role} {kill.name} (pid {kill.pid}) with {kill.at_flight:,} "
                 f"flights durable"
             )
-        told = len(stream.counts.kills)
+        printed = len(stream.counts.kills)
         await asyncio.sleep(PROGRESS_INTERVAL_S)
 
 
@@ -115,7 +120,7 @@ async def _run(
 def _demonstrate(arguments: argparse.Namespace, console: Console, folder: Path) -> bool:
     console.print("reading the flights that left New York in 2013 …")
     flights = table.load(table.archive())[: arguments.flights]
-    # The table stays as it is: collections that walk it would only stall the clients.
+    # The table never changes, so garbage collection of it would only stall the clients.
     gc.freeze()
     cluster = ProcessCluster(
         folder, policies={"retention_minutes": str(RETENTION_MINUTES), "retention_bytes": "-1"}
@@ -136,15 +141,15 @@ def _demonstrate(arguments: argparse.Namespace, console: Console, folder: Path) 
     show(console, stream.counts, log, live)
     versions = f"magnetar {__version__}, Python {platform.python_version()}"
     write(arguments.report, stream.counts, log, live, versions)
-    verdict = judge(log, live)
+    verdict = combine(log, live)
     console.print(f"report: {arguments.report}", highlight=False)
     print(last_line(verdict), flush=True)
     return verdict.clean
 
 
 def _interrupt(_number: int, _frame: FrameType | None) -> None:
-    """As Ctrl-C; and again a little later, should the first not be enough."""
-    signal.setitimer(signal.ITIMER_REAL, INSIST_AFTER_S, INSIST_AFTER_S)
+    """Raise SIGINT as Ctrl-C does, and repeat it periodically until the process exits."""
+    signal.setitimer(signal.ITIMER_REAL, REPEAT_INTERRUPT_S, REPEAT_INTERRUPT_S)
     signal.raise_signal(signal.SIGINT)
 
 
@@ -156,14 +161,14 @@ def _leaves(group: ExceptionGroup[Exception]) -> Iterator[Exception]:
             yield error
 
 
-def _complain(error: Exception) -> None:
+def _print_error(error: Exception) -> None:
     print(f"demo: {type(error).__name__}: {error}", file=sys.stderr)
 
 
 def main() -> int:
     arguments = _arguments()
     console = Console(stderr=False)
-    # A plain `kill` ends everything just as Ctrl-C does, and so does a run that never ends.
+    # SIGTERM and the time limit stop all processes, just as Ctrl-C does.
     signal.signal(signal.SIGINT, signal.default_int_handler)  # background jobs start without it
     signal.signal(signal.SIGTERM, _interrupt)
     signal.signal(signal.SIGALRM, _interrupt)
@@ -175,14 +180,14 @@ def main() -> int:
         console.print("interrupted; every process started here has ended")
         return 130
     except EXPECTED as failure:
-        _complain(failure)
+        _print_error(failure)
     except ExceptionGroup as group:
         expected, unexpected = group.split(EXPECTED)
         if unexpected is not None:
             raise
         assert expected is not None
         for error in _leaves(expected):
-            _complain(error)
+            _print_error(error)
     finally:
         if arguments.keep:
             console.print(f"kept: {folder}", highlight=False)

@@ -1,8 +1,7 @@
-"""A cluster of real processes on loopback: metadata, bookies and brokers.
+"""A cluster of real processes on the loopback interface: metadata, bookies and brokers.
 
-For the demonstration, the benchmarks and the chaos tests. Metadata comes from `magnetar
-metadata`, or from a ZooKeeper that the caller runs. Everything started is ended by `stop`,
-by process id.
+The demonstration, the benchmarks and the chaos tests use it. The metadata store is `magnetar
+metadata`, or a ZooKeeper that the caller runs. `stop` ends all started processes by their ids.
 """
 
 from __future__ import annotations
@@ -24,18 +23,18 @@ READY: Final = " ready on "
 
 
 def magnetar(*arguments: str) -> list[str]:
-    """The command line of `magnetar ARGUMENTS` with this interpreter."""
+    """Return the command line that runs `magnetar ARGUMENTS` with this interpreter."""
     return [sys.executable, "-m", "magnetar", *arguments]
 
 
 def tree_environment() -> dict[str, str]:
-    """Lets a child import this tree whether or not it is installed."""
+    """Return the environment that lets a child import this source tree, installed or not."""
     paths = [str(ROOT), str(ROOT / "client"), os.environ.get("PYTHONPATH", "")]
     return {"PYTHONPATH": os.pathsep.join(path for path in paths if path)}
 
 
 class ProcessCluster:
-    """`bookies` storage nodes and `brokers` brokers under `directory`, one process each."""
+    """A cluster with one process for each bookie and broker, and its data under `directory`."""
 
     def __init__(
         self,
@@ -76,22 +75,22 @@ class ProcessCluster:
 
     @property
     def service_url(self) -> str:
-        """All brokers, for a client."""
+        """The URL for clients, which lists all brokers."""
         return f"magnetar://{','.join(self.broker_addresses)}"
 
     async def owner_of(self, topic: str) -> str:
-        """Name of the broker that serves the topic; raises MagnetarError."""
+        """Return the name of the broker that serves the topic. Raises MagnetarError."""
         return self.broker_at(await owner_address(self.broker_addresses, topic))
 
     def broker_at(self, address: str) -> str:
-        """Name of the broker with the advertised `host:port`; raises KeyError."""
+        """Return the name of the broker that advertises this `host:port`. Raises KeyError."""
         for name in self._brokers:
             if address == f"{LOOPBACK}:{self.ports[name]}":
                 return name
         raise KeyError(f"no broker of this cluster at {address}")
 
     def start(self) -> None:
-        """Start everything and wait until each part is ready; raises ProcessFailed."""
+        """Start all processes and wait until they are ready. Raises ProcessFailed."""
         self.directory.mkdir(parents=True, exist_ok=True)
         try:
             if not self.metadata_url:
@@ -123,7 +122,7 @@ class ProcessCluster:
             timeout=INITIALIZE_LIMIT_S, check=False,
         )  # fmt: skip
         if done.returncode:
-            raise ProcessFailed(f"magnetar cluster init: {done.stdout}{done.stderr}")
+            raise ProcessFailed(f"magnetar cluster init failed: {done.stdout}{done.stderr}")
 
     def _start_node(self, kind: str, name: str, *more: str) -> None:
         port, admin_port = free_port(), free_port()
@@ -147,14 +146,13 @@ class ProcessCluster:
             self.children[name].wait_until_ready(READY)
 
     def kill(self, name: str) -> int:
-        """SIGKILL one process and return its id."""
+        """Kill one process with SIGKILL and return its id."""
         child = self.children[name]
         child.kill()
         return child.pid
 
     def restart(self, name: str, *more: str) -> None:
-        """Start a process again with its old data, ports and name, and with `more` options. One
-        that still runs is stopped first."""
+        """Restart a process with its old data, ports and name, adding the options in `more`."""
         stop([self.children[name]])
         self._launch(name, [*self._commands[name], *more])
         self._await([name])
@@ -173,7 +171,7 @@ class ProcessCluster:
         self._await(names)
 
     def stop(self) -> None:
-        """End every process this cluster ever started: brokers first, metadata last."""
+        """Stop every process that this cluster has started: brokers first, metadata last."""
         rank = {**dict.fromkeys(self._brokers, 0), **dict.fromkeys(self._bookies, 1)}
         for wanted in (0, 1, 2):
             stop(child for child in self._started if rank.get(child.name, 2) == wanted)

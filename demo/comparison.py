@@ -1,9 +1,9 @@
-"""What came out, held against what went in: lost, duplicated, out of order.
+"""Compares the received messages with the published ones.
 
-A message is known by the row number in its payload, and counts as that row only when its whole
-payload and its key are those of the row; anything else is `foreign` and leaves its row lost.
-A message is out of order when it comes after a later row of the same producer or the same key.
-A repetition is counted as a duplicate, and never as out of order as well.
+A message is identified by the row number in its payload. It counts as that row only if its whole
+payload and its key match. Any other message is `foreign`, and its row stays lost. A message is out
+of order if it arrives after a later row of the same producer or key. A repeated message counts as a
+duplicate, and never also as out of order.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from demo.flights import Flight, row_number
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """Counts of one reading; `lost_rows` names the first few."""
+    """The result of comparing one reading of the topic. `lost_rows` lists the first lost rows."""
 
     expected: int
     seen: int
@@ -36,7 +36,7 @@ NAMED_ROWS = 10
 
 @dataclass(slots=True)
 class Reading:
-    """Messages in the order they came, compared with `flights` as they come."""
+    """Compares messages with `flights` in the order in which they arrive."""
 
     flights: Sequence[Flight]
     rows_seen: int = 0
@@ -56,7 +56,7 @@ class Reading:
         return self.rows_seen == len(self.flights)
 
     def add(self, producer: str, key: str | None, payload: bytes) -> None:
-        """Take the next message."""
+        """Count the next message."""
         number = self._row_of(key, payload)
         if number is None:
             self.foreign += 1
@@ -68,7 +68,7 @@ class Reading:
             self._check_order(producer, self.flights[number].tail_number, number)
 
     def forget(self, number: int) -> None:
-        """Take a row as never seen: how a run shows that the comparison notices."""
+        """Treat a row as never seen, to show that the comparison detects a loss."""
         if self._seen[number]:
             self._seen[number] = 0
             self.rows_seen -= 1
@@ -92,7 +92,7 @@ class Reading:
         self._last_of_producer[producer] = number
 
     def verdict(self) -> Verdict:
-        """The counts as they stand."""
+        """Return the current counts."""
         lost = [number for number, seen in enumerate(self._seen) if not seen]
         return Verdict(
             expected=len(self.flights),

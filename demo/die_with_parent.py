@@ -1,4 +1,4 @@
-"""`python die_with_parent.py COMMAND...` becomes the command, which ends with its parent."""
+"""Runs a command that is killed when its parent exits: `python die_with_parent.py COMMAND...`."""
 
 import ctypes
 import os
@@ -11,7 +11,7 @@ POLL_S = 0.1
 
 
 def fork_watcher() -> None:
-    """Start a process that kills this one when its parent is gone, and ends with it."""
+    """Fork a watcher that kills this process when its parent exits, and that exits with it."""
     parent, command = os.getppid(), os.getpid()
     if os.fork():
         return

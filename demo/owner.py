@@ -1,4 +1,4 @@
-"""Which broker serves a topic, asked the way clients ask."""
+"""Looks up the broker that serves a topic, as a client does."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ LOOKUP_LIMIT_S: Final = 10.0
 
 
 async def owner_address(addresses: Iterable[str], topic: str) -> str:
-    """`host:port` of the owner, from the first broker that answers; raises MagnetarError.
+    """Return the `host:port` of the topic's owner, from the first broker that responds.
 
-    A topic that nobody serves yet gets its owner by the question.
+    The lookup assigns an owner to a topic that has none. Raises MagnetarError.
     """
-    failure: MagnetarError = ConnectionFailed("no broker was given to ask")
+    failure: MagnetarError = ConnectionFailed("the list of broker addresses is empty")
     for address in addresses:
         async with grpc.aio.insecure_channel(address) as channel:
             request = pb.LookupRequest(topic=topic)

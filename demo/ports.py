@@ -11,23 +11,25 @@ from typing import Final
 LOOPBACK: Final = "127.0.0.1"
 LOWEST: Final = 20_000
 HIGHEST: Final = 32_000
-"""Below the range the kernel gives to outgoing connections, so that none of them takes a port
-between its choice and its use."""
+"""The end of the port range.
+
+It is below the kernel's range for outgoing connections, so none of those can take a port before it
+is used.
+"""
 
 _reservations = ExitStack()
 atexit.register(_reservations.close)
 
 
 def free_port(host: str = LOOPBACK) -> int:
-    """A port nobody listens on, which no other caller gets while this process lives.
+    """Return a free TCP port that no other caller gets while this process lives.
 
-    The UDP port of the same number is held for that: it is in nobody's way, and whoever asks
-    here, in this process or another one, finds it taken. Raises OSError when a hundred tries
-    found no port.
+    The port is reserved by binding the UDP port of the same number, which other callers check, even
+    in other processes. Raises OSError if 100 attempts find no free port.
     """
-    chance = random.SystemRandom()
+    random_ = random.SystemRandom()
     for _ in range(100):
-        port = chance.randrange(LOWEST, HIGHEST)
+        port = random_.randrange(LOWEST, HIGHEST)
         reservation = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
         try:
             reservation.bind((host, port))

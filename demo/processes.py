@@ -1,4 +1,4 @@
-"""Child processes that never outlive their parent and are ended by their own id only."""
+"""Child processes that never outlive their parent, and are stopped only by their process id."""
 
 from __future__ import annotations
 
@@ -16,17 +16,20 @@ READY_LIMIT_S: Final = 30.0
 POLL_S: Final = 0.02
 STOP_LIMIT_S: Final = 10.0
 _DIE_WITH_PARENT: Final = str(Path(__file__).with_name("die_with_parent.py"))
-"""A `preexec_fn` would need no other interpreter, but it makes Python fork, and a fork of a process
-in which gRPC runs can hang in gRPC's handlers; without one Python uses vfork, which calls none."""
+"""The wrapper script that ties a child's life to its parent.
+
+A `preexec_fn` would need no second interpreter, but it makes Python use fork, which can hang in
+gRPC's fork handlers. Without one, Python uses vfork, which runs no handlers.
+"""
 
 
 class ProcessFailed(Exception):
-    """A child ended, or was not ready in time; the text holds the end of its log."""
+    """A child exited or was not ready in time. The message contains the end of its log."""
 
 
 @dataclass(frozen=True, slots=True)
 class Child:
-    """A running command, its name and where its output goes."""
+    """A child process, with its name and its log file."""
 
     name: str
     process: subprocess.Popen[bytes]
@@ -41,16 +44,16 @@ class Child:
         return self.process.poll() is None
 
     def log_end(self, characters: int = 2_000) -> str:
-        """The last lines the process printed."""
+        """Return the end of the process's output."""
         return self.log.read_text(errors="replace")[-characters:] if self.log.exists() else ""
 
     def wait_until_ready(self, mark: str, limit_s: float = READY_LIMIT_S) -> None:
-        """Wait for `mark` in the output; raises ProcessFailed."""
+        """Wait until `mark` appears in the output. Raises ProcessFailed."""
         deadline = time.monotonic() + limit_s
         while mark not in self.log.read_text(errors="replace"):
             if not self.alive:
                 raise ProcessFailed(
-                    f"{self.name} ended with {self.process.returncode}: {self.log_end()}"
+                    f"{self.name} exited with status {self.process.returncode}: {self.log_end()}"
                 )
             if time.monotonic() > deadline:
                 raise ProcessFailed(f"{self.name} was not ready in {limit_s} s: {self.log_end()}")
@@ -62,7 +65,7 @@ class Child:
             self.process.send_signal(number)
 
     def kill(self) -> None:
-        """SIGKILL, and wait for the end."""
+        """Send SIGKILL and wait for the process to exit."""
         self.signal(signal.SIGKILL)
         self.process.wait()
 
@@ -70,9 +73,9 @@ class Child:
 def start(
     name: str, command: Sequence[str], log: Path, environment: Mapping[str, str] | None = None
 ) -> Child:
-    """Start a command in a session of its own, so that a Ctrl-C reaches only us.
+    """Start a command in its own session, so that Ctrl-C reaches only this process.
 
-    Call it from the main thread: on Linux, the child is killed when the calling thread ends.
+    Call this from the main thread: on Linux, the child is killed when the calling thread ends.
     """
     with log.open("ab") as output:
         process = subprocess.Popen(
@@ -84,7 +87,7 @@ def start(
 
 
 def stop(children: Iterable[Child], limit_s: float = STOP_LIMIT_S) -> None:
-    """SIGTERM to all, SIGKILL to those that are still there after `limit_s`."""
+    """Send SIGTERM to all children, and SIGKILL to any that still run after `limit_s`."""
     running = [child for child in children if child.alive]
     for child in running:
         child.signal(signal.SIGTERM)

@@ -1,4 +1,4 @@
-"""What a run shows: a small table, a JSON file and the last line."""
+"""Reports the result of a run as tables, a JSON file and a summary line."""
 
 from __future__ import annotations
 
@@ -14,16 +14,16 @@ from rich.table import Table
 from demo.comparison import Verdict
 from demo.stream import Counts
 
-PASSAGE_COLUMNS = (
-    "", "flights", "time", "a second", "redelivered", "lost", "twice", "disorder",
+PHASE_COLUMNS = (
+    "", "flights", "time", "per second", "redelivered", "lost", "twice", "disorder",
 )  # fmt: skip
 
 
-def judge(log: Verdict, live: Verdict) -> Verdict:
-    """The log's verdict, in which a row that never reached the live consumer is lost as well.
+def combine(log: Verdict, live: Verdict) -> Verdict:
+    """Combine the verdicts of the stored log and of the live consumer.
 
-    What came to the live consumer again after a failover is a redelivery, not a duplicate; the
-    first sighting of each row must be in order there too.
+    A row that never reached the live consumer counts as lost too. A row that reached it again after
+    a failover is a redelivery, not a duplicate. Its first delivery must still be in order.
     """
     return Verdict(
         expected=log.expected,
@@ -47,7 +47,7 @@ def _rate(count: int, seconds: float) -> str:
 
 
 def show(console: Console, counts: Counts, log: Verdict, live: Verdict) -> None:
-    """Two small tables: the kills, and the three passages of the flights."""
+    """Print one table of the kills, and one of publishing, live consuming and reading back."""
     if counts.kills:
         kills = Table(box=SIMPLE_HEAD)
         for column in ("killed", "pid", "at", "durable by then", "longest silence"):
@@ -58,37 +58,37 @@ def show(console: Console, counts: Counts, log: Verdict, live: Verdict) -> None:
                 f"{kill.at_flight:,}", f"{kill.silence_s * 1000:,.0f} ms",
             )  # fmt: skip
         console.print(kills)
-    passages = Table(box=SIMPLE_HEAD, pad_edge=False, collapse_padding=True)
-    for column in PASSAGE_COLUMNS:
-        passages.add_column(column, justify="right" if column else "left", no_wrap=True)
-    passages.add_row(
+    phases = Table(box=SIMPLE_HEAD, pad_edge=False, collapse_padding=True)
+    for column in PHASE_COLUMNS:
+        phases.add_column(column, justify="right" if column else "left", no_wrap=True)
+    phases.add_row(
         "published", f"{counts.acknowledged:,}", f"{counts.publish_s:.1f} s",
         _rate(counts.acknowledged, counts.publish_s), "", "", "", "",
     )  # fmt: skip
-    passages.add_row(
+    phases.add_row(
         "live", f"{live.seen:,}", f"{counts.live_s:.1f} s",
         _rate(live.seen, counts.live_s), f"{live.duplicated:,}", f"{live.lost:,}", "",
         f"{live.out_of_order:,}",
     )  # fmt: skip
-    passages.add_row(
+    phases.add_row(
         "read back", f"{log.seen:,}", f"{counts.read_s:.1f} s", _rate(log.seen, counts.read_s), "",
         f"{log.lost:,}", f"{log.duplicated:,}", f"{log.out_of_order:,}",
     )  # fmt: skip
-    console.print(passages)
+    console.print(phases)
     if log.foreign or live.foreign:
-        console.print(f"[red]not rows of the file: {log.foreign + live.foreign}")
+        console.print(f"[red]messages that match no row: {log.foreign + live.foreign}")
     if log.lost_rows:
-        console.print(f"[red]lost rows, the first: {', '.join(map(str, log.lost_rows))}")
+        console.print(f"[red]first lost rows: {', '.join(map(str, log.lost_rows))}")
 
 
 def write(file: Path, counts: Counts, log: Verdict, live: Verdict, versions: str) -> None:
-    """The same as JSON."""
+    """Write the result to a JSON file."""
     file.parent.mkdir(parents=True, exist_ok=True)
     report = {
         "written": datetime.now(UTC).isoformat(timespec="seconds"),
         "versions": versions,
-        "result": asdict(judge(log, live)),
-        "clean": judge(log, live).clean,
+        "result": asdict(combine(log, live)),
+        "clean": combine(log, live).clean,
         "published": {"flights": counts.acknowledged, "seconds": round(counts.publish_s, 3)},
         "live": {
             **asdict(live), "redelivered": live.duplicated, "seconds": round(counts.live_s, 3),

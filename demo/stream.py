@@ -1,4 +1,4 @@
-"""The stream through the cluster: publish, consume live, kill in between, read back."""
+"""Publishes the flights, consumes them live, kills processes meanwhile, and reads all back."""
 
 from __future__ import annotations
 
@@ -18,31 +18,31 @@ from magnetar.receiving.consuming import Consumer
 from magnetar.sending.producer import Producer
 
 SUBSCRIPTION: Final = "live"
-SENDS_A_TURN: Final = 256
-"""Messages queued before the other tasks of this process get their turn."""
+SENDS_PER_YIELD: Final = 256
+"""The number of messages to queue before yielding to the event loop."""
 STALL_LIMIT_MS: Final = 60_000
 WATCH_INTERVAL_S: Final = 0.01
-RECEIVED_TOGETHER: Final = 1_000
+RECEIVE_BATCH_SIZE: Final = 1_000
 
 
 @dataclass(slots=True)
 class Kill:
-    """A process killed in mid-stream, and how the publishing took it."""
+    """A process that was killed in mid-stream, and the effect on publishing."""
 
     name: str
     role: str
     pid: int
     at_s: float
-    """Seconds after publishing began."""
+    """The time of the kill, in seconds after publishing began."""
     at_flight: int
-    """Flights acknowledged until then."""
+    """The number of flights that were acknowledged before the kill."""
     silence_s: float = 0.0
     """The longest time without a new acknowledgement after the kill and before the next."""
 
 
 @dataclass(slots=True)
 class Counts:
-    """How far the stream is, and when it began and ended."""
+    """The progress of a run, and the duration of each phase."""
 
     acknowledged: int = 0
     publish_s: float = 0.0
@@ -53,17 +53,17 @@ class Counts:
 
 @dataclass(frozen=True, slots=True)
 class PlannedKill:
-    """To kill the process `name` once so many flights are acknowledged."""
+    """A plan to kill the process `name` once `at_flight` flights are acknowledged."""
 
     at_flight: int
     role: str
     name: str
     kill: Callable[[str], int]
-    """Kills the process of that name and answers with its process id."""
+    """Kills the named process and returns its process id."""
 
 
 def share_of(flights: Sequence[Flight], producers: int) -> list[list[Flight]]:
-    """Flights by producer: all of one aircraft at the same one, so that its order holds."""
+    """Split the flights among producers, keeping each aircraft with one to preserve its order."""
     shares: list[list[Flight]] = [[] for _ in range(producers)]
     for flight in flights:
         shares[zlib.crc32(flight.tail_number.encode()) % producers].append(flight)
@@ -78,13 +78,13 @@ async def _send_all(producer: Producer, flights: Sequence[Flight]) -> None:
                 break
             except ProducerQueueFull:
                 await producer.ready()
-        if number % SENDS_A_TURN == 0:
+        if number % SENDS_PER_YIELD == 0:
             await asyncio.sleep(0)
     await producer.flush()
 
 
 class Stream:
-    """One run. `counts` and the two readings may be looked at while it runs."""
+    """One run of the demonstration. `counts`, `live` and `log` may be read while it runs."""
 
     def __init__(self, url: str, topic: str, flights: Sequence[Flight], producers: int) -> None:
         self._url, self._topic = url, topic
@@ -96,7 +96,10 @@ class Stream:
         self.log = Reading(flights)
 
     async def run(self, kills: Sequence[PlannedKill]) -> None:
-        """Publish all and consume all at the same time; raises MagnetarError (in a group)."""
+        """Publish and consume all flights concurrently.
+
+        Raises MagnetarError in an exception group.
+        """
         async with Client(self._url) as client:
             consumer = await client.subscribe(
                 self._topic, SUBSCRIPTION, initial_position=InitialPosition.Earliest
@@ -123,7 +126,7 @@ class Stream:
             await producer.close()
 
     async def _watch(self, kills: Sequence[PlannedKill]) -> None:
-        """Count acknowledgements, and kill when their number says so."""
+        """Count acknowledgements, and carry out each planned kill when it is due."""
         due = sorted(kills, key=lambda planned: planned.at_flight)
         counts, changed_s = self.counts, time.perf_counter()
         while True:
@@ -146,9 +149,9 @@ class Stream:
     async def _consume(self, consumer: Consumer) -> None:
         while not self.live.complete:
             try:
-                messages = await consumer.receive_many(RECEIVED_TOGETHER, STALL_LIMIT_MS)
+                messages = await consumer.receive_many(RECEIVE_BATCH_SIZE, STALL_LIMIT_MS)
             except OperationTimeout:
-                # What is missing counts as lost.
+                # The missing messages count as lost.
                 break
             self._take(self.live, messages)
             for message in messages:
@@ -157,14 +160,14 @@ class Stream:
         self.counts.live_s = time.perf_counter() - self._began_s
 
     async def read_back(self) -> None:
-        """Read the whole log from its first message; raises MagnetarError."""
+        """Read the whole topic from its first message. Raises MagnetarError."""
         began_s = time.perf_counter()
         async with (
             Client(self._url) as client,
             await client.create_reader(self._topic, MessageId.earliest) as reader,
         ):
             while await reader.has_message_available():
-                messages = await reader.read_many(RECEIVED_TOGETHER, STALL_LIMIT_MS)
+                messages = await reader.read_many(RECEIVE_BATCH_SIZE, STALL_LIMIT_MS)
                 self._take(self.log, messages)
         self.counts.read_s = time.perf_counter() - began_s
 

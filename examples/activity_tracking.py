@@ -1,7 +1,7 @@
-"""Activity tracking: what each visitor does, in order, by several trackers at once.
+"""Activity tracking: several trackers share the clicks, and each visitor's stay in order.
 
-The visitor is the key. A key is at one consumer at a time, so each visitor's clicks are seen in
-order, while visitors are spread over the trackers.
+The visitor is the message key. A key-shared subscription delivers a key to one consumer at a time,
+so visitors are spread over the trackers, and each visitor's clicks are processed in order.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""Decoupling: a shop tells that something was ordered, and need not know who wants to hear it.
+"""Decoupling: a shop publishes its orders without knowing which services read them.
 
-Billing, the warehouse and the newsletter each have a subscription of their own, and each gets
-every order. `python examples/decoupling.py`, with a server on this machine or at
-MAGNETAR_SERVICE_URL.
+Billing, the warehouse and the newsletter each have their own subscription, so each gets every
+order. Run `python examples/decoupling.py` with a server on this machine or at MAGNETAR_SERVICE_URL.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ ORDERS = [
 
 
 async def serve(service: str, consumer: Consumer) -> str:
-    """One service: reads every order, at its own pace."""
+    """Read every order for one service, at its own pace."""
     total = 0
     for _ in ORDERS:
         message = await consumer.receive(timeout_millis=10_000)

@@ -1,6 +1,6 @@
-"""An event-driven service: functions bound to topics, each making the next thing happen.
+"""An event-driven service: each function handles one topic and may publish to the next.
 
-An order is paid; what was paid is sent. A function that raises gets its message again.
+Orders are paid, and paid orders are shipped. If a function raises, its message is redelivered.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ ORDERS = ("lamp", "table", "chair")
 
 
 class Shop:
-    """What the services share: here only what they have done."""
+    """The handlers of both services, and a record of the orders that they have processed."""
 
     def __init__(self, payments: Producer) -> None:
         self.payments = payments
@@ -24,7 +24,7 @@ class Shop:
     async def pay(self, order: Message) -> None:
         what = order.data.decode()
         if order.redelivery_count == 0 and what == "table":
-            raise RuntimeError("the bank does not answer")  # it is tried again by itself
+            raise RuntimeError("the bank is not responding")  # the order is redelivered
         self.paid.append(what)
         await self.payments.send(order.data)
 

@@ -1,5 +1,7 @@
-"""Publish a greeting and receive it: `magnetar standalone --data DIR` in one terminal, this in
-another."""
+"""Publish a greeting and receive it.
+
+Run `magnetar standalone --data DIR` in one terminal, and this program in another.
+"""
 
 from __future__ import annotations
 

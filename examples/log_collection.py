@@ -1,7 +1,7 @@
-"""Log collection: lines of many machines go to one topic; whoever wants errors gets errors only.
+"""Log collection: many machines send their lines to one topic, and a consumer gets only errors.
 
-The level is the message's tag, so the broker decides, and a line that nobody asked for never
-crosses the network. Without an argument it makes a log of its own and ships that.
+The log level is the message's tag. The broker filters by tag, so other lines are never sent to the
+consumer. Without an argument, the program ships a sample log.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ LEVELS = ("INFO", "INFO", "INFO", "WARN", "ERROR")
 LINES = 1_000
 
 
-def own_log() -> Path:
-    """A log of a thousand lines, two hundred of them errors."""
+def sample_log() -> Path:
+    """Write a sample log of 1,000 lines, 200 of them errors, and return its path."""
     file = Path(tempfile.mkdtemp()) / "service.log"
     file.write_text(
         "".join(f"{LEVELS[number % len(LEVELS)]} request {number}\n" for number in range(LINES))
@@ -28,7 +28,7 @@ def own_log() -> Path:
 
 
 async def ship(client: Client, file: Path) -> int:
-    """Send each line, its level as the tag."""
+    """Send each line with its level as the tag, and return the number of lines."""
     async with await client.create_producer(
         TOPIC, compression_type=CompressionType.ZSTD
     ) as producer:
@@ -57,4 +57,4 @@ async def main(file: Path) -> None:
 
 
 if __name__ == "__main__":
-    asyncio.run(main(Path(sys.argv[1]) if len(sys.argv) > 1 else own_log()))
+    asyncio.run(main(Path(sys.argv[1]) if len(sys.argv) > 1 else sample_log()))

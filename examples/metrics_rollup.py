@@ -1,7 +1,7 @@
-"""Metrics roll-up: points of many series over several partitions, summed up a minute at a time.
+"""Metrics roll-up: points of many series, spread over partitions, are aggregated per minute.
 
-A series is a key, so one partition has all of it; each consumer of the failover subscription
-rolls up the partitions it has, and takes over those of one that leaves.
+The series is the message key, so all its points are in one partition. Each consumer of the failover
+subscription aggregates its own partitions, and takes over those of a consumer that leaves.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ RAW, ROLLED = "metrics", "metrics-1m"
 PARTITIONS, SERIES, POINTS = 4, 12, 60
 MINUTE_MS = 60_000
 START_MS = 1_700_000_040_000
-"""Where the points begin: at a full minute."""
+"""The time of the first point, which is at a full minute."""
 
 
 async def publish(client: Client) -> None:
@@ -38,7 +38,7 @@ async def main() -> None:
         try:
             await client.admin.topics.create(RAW, PARTITIONS)
         except ResourceExists:
-            print("the topic is there already")
+            print("the topic already exists")
         consumer = await client.subscribe(
             RAW,
             "roll-up",

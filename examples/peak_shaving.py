@@ -1,6 +1,6 @@
-"""Peak shaving: a burst is taken at once; the database behind gets no more than it can take.
+"""Peak shaving: the topic absorbs a burst, and the database receives it at a steady rate.
 
-The consumer asks for few messages ahead and takes so many a second, whatever waits.
+The consumer prefetches few messages and processes RATE per second, however large the backlog is.
 """
 
 from __future__ import annotations

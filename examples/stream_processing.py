@@ -1,8 +1,8 @@
-"""Stream processing: words counted over windows of ten lines, each result there exactly once.
+"""Stream processing: count words in windows of ten lines, and store each result exactly once.
 
-The count of a window is published under the sequence id of its last line, before the lines are
-acknowledged. A run that is broken off between the two repeats the window, and the broker
-recognises what it has already: nothing is counted twice.
+A window's result is published with the sequence id of its last line, before the lines are
+acknowledged. A run that is interrupted between these steps repeats the window, and the broker
+discards the duplicate result.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ LINES = ["the quick brown fox", "jumps over the lazy dog", "the end"] * 10
 
 
 async def window_of(consumer: Consumer) -> list[Message]:
-    """The next ten lines."""
+    """Receive the next ten lines."""
     lines: list[Message] = []
     while len(lines) < WINDOW:
         lines += await consumer.receive_many(WINDOW - len(lines), timeout_millis=10_000)

@@ -1,7 +1,7 @@
-"""An asynchronous work queue: jobs are handed out among workers, retried, and set aside for good.
+"""A work queue: workers share the jobs, and a job that fails is retried and then dead-lettered.
 
-A worker that fails says so, and the job comes again a little later, to whoever is free. After
-three deliveries it goes to the dead-letter topic, with the reason.
+A worker negatively acknowledges a job that fails, and the job is redelivered to any free worker
+after a delay. After three deliveries it moves to the dead-letter topic, with the reason.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from magnetar.errors import OperationTimeout
 TOPIC = "image-jobs"
 JOBS, WORKERS, DELIVERIES = 40, 3, 3
 BROKEN = 13
-"""The job that nobody can do."""
+"""The job that always fails."""
 
 
 async def work(name: str, consumer: Consumer, done: Counter[str]) -> None:
