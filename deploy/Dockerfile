@@ -1,6 +1,6 @@
 # Builds two images from the repository's root: `zookeeper`, and `magnetar` (brokers, bookies and the
-# command line). /data is no VOLUME: a container without a volume of its own would leave an
-# anonymous one behind.
+# command line). /data is not declared as a VOLUME, because a container without its own volume
+# would leave an anonymous one behind.
 ARG BASE=debian:bookworm-slim
 
 FROM ${BASE} AS python
@@ -13,7 +13,7 @@ RUN apt-get update \
     && install --directory --owner=1000 --group=1000 \
         /data /secrets /disks /disks/1 /disks/2 /disks/3 /disks/more
 
-# Sets the modes, which a checkout may have lost.
+# Sets the file modes, which a checkout may have lost.
 FROM python AS scripts
 COPY deploy/image /image
 RUN chmod 755 /image/* && chmod 644 /image/zoo.cfg

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Builds the images magnetar and magnetar-zookeeper. Compose does this itself; Helm needs it.
+# Builds the images magnetar and magnetar-zookeeper. Run it before installing the Helm chart;
+# Compose builds the images itself.
 #
 #     MAGNETAR_TAG=T          their tag; the default is latest
 #     MAGNETAR_BASE_IMAGE=I   their base; the default is debian:bookworm-slim

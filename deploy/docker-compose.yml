@@ -4,7 +4,7 @@
 #
 #     export MAGNETAR_TOKEN=$(docker compose exec -T broker cat /secrets/admin.token)
 
-# One service builds each image. Neither is in a registry.
+# Each image is built by one service, since neither is in a registry.
 x-build: &build
   context: ..
   dockerfile: deploy/Dockerfile
@@ -36,7 +36,7 @@ x-ensemble: &ensemble
   ZOOKEEPER_SERVERS: zookeeper zookeeper-2 zookeeper-3
   ZOOKEEPER_LOGIN: /secrets/metadata.login
 
-# Also makes Compose stop ZooKeeper last: without its metadata a process is slow to stop.
+# Also makes Compose stop ZooKeeper last, because servers are slow to stop without it.
 x-after-zookeeper: &after-zookeeper
   zookeeper: { condition: service_healthy }
   zookeeper-2: { condition: service_healthy }

@@ -1,7 +1,7 @@
 # Two small clusters, east and west, that replicate the namespace public/default. Each has its own
 # network, ZooKeeper, three bookies and a broker. Only the brokers share a network. See README.md.
 
-# One service builds each image. Neither is in a registry.
+# Each image is built by one service, since neither is in a registry.
 x-build: &build
   context: ..
   dockerfile: deploy/Dockerfile

@@ -1,4 +1,4 @@
-# The images of `make images`, pushed to a registry that the cluster reaches.
+# The images built by `make images`. Push them to a registry that the cluster can reach.
 image:
   registry: ""
   tag: "" # if empty, the chart's appVersion, so that an upgrade of the chart replaces the pods
@@ -10,14 +10,14 @@ clusterDomain: cluster.local
 # The address that brokers and bookies listen on. "::" is for IPv6 and dual-stack clusters.
 listenHost: 0.0.0.0
 
-# The id of the pods' user and of their volumes' group. `auto` leaves both to the platform, as OpenShift requires.
+# The user id of the pods and group id of their volumes. `auto` leaves both to the platform, as OpenShift requires.
 runAsUser: 1000
 
 # The superuser's role. Choose another name if your identity provider gives people a role `admin`.
 superuser: admin
 
 # A Secret with token.key and metadata.login (USER:PASSWORD). If empty, the first install creates one.
-# Set it when you deploy the output of `helm template` (Argo CD does): that has new secrets each time.
+# Set it when you deploy the output of `helm template` (as Argo CD does), which generates new secrets each time.
 existingSecret: ""
 
 # A Secret with tls.crt, tls.key and ca.crt turns on TLS for brokers and bookies. See ../README.md.
@@ -34,9 +34,10 @@ externalAccess:
   host: ""
   firstNodePort: 30650
 
-# true: only superusers and the role `prometheus` read /metrics, and only superusers change limits
-# (--metrics-role, --protect-limits). auto: true for a new release, unchanged by an upgrade. With both
-# existingSecret and podMonitor.tokenSecret it may be a running cluster under Argo CD, so auto starts as false.
+# If true, only superusers and the role `prometheus` can read /metrics, and only superusers can change limits
+# (--metrics-role, --protect-limits). `auto` means true for a new release, and keeps the current value in an upgrade.
+# If both existingSecret and podMonitor.tokenSecret are set, `auto` starts as false, because what looks like a new
+# release may be a running cluster under Argo CD.
 restrictAccess: auto
 
 # A Secret with a `token` of the role `prometheus` creates a PodMonitor for the Prometheus Operator.
@@ -44,7 +45,7 @@ podMonitor:
   tokenSecret: ""
   labels: {}
 
-# In zookeeper, bookie and broker, these values have the form of Kubernetes and are added to the chart's own:
+# In zookeeper, bookie and broker, these values use Kubernetes syntax and are added to the chart's own:
 #   env: [{ name: SSL_CERT_FILE, value: /authority/ca.crt }]
 #   volumes: [{ name: authority, configMap: { name: company-authority } }]
 #   volumeMounts: [{ name: authority, mountPath: /authority }]
@@ -66,7 +67,7 @@ zookeeper:
   volumeMounts: []
 
 bookie:
-  replicas: 3 # decommission the highest bookies before you lower it
+  replicas: 3 # decommission the highest-numbered bookies before you lower it
   storage: { size: 100Gi, className: "" }
   options: [] # such as --set=repair.rate_bytes=64MiB
   resources:

@@ -7,7 +7,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
+          summary: "{{ $labels.instance }} is not responding"
           page: docs/operating/troubleshooting.md#a-process-is-down
 
       # With discovery by DNS or by pod, a process that is gone has no target, and so no `up`.
@@ -16,16 +16,16 @@ groups:
         for: 2m
         labels: { severity: critical }
         annotations:
-          summary: No broker answers
+          summary: No broker is responding
           page: docs/operating/troubleshooting.md#a-process-is-down
 
-      # Not by job, because `magnetar standalone` reports its bookie in the brokers' job.
+      # This does not select by job, because `magnetar standalone` reports its bookie in the brokers' job.
       - alert: MagnetarNoBookies
         expr: absent(magnetar_bookie_read_only)
         for: 2m
         labels: { severity: critical }
         annotations:
-          summary: No bookie serves
+          summary: No bookie is serving
           page: docs/operating/troubleshooting.md#a-process-is-down
 
       # 3 is the default number of copies.
@@ -34,7 +34,7 @@ groups:
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "Too few bookies for three copies of each message (answering: {{ $value }})"
+          summary: "Too few bookies for three copies of each message (responding: {{ $value }})"
           page: docs/operating/troubleshooting.md#a-process-is-down
 
       # The median ignores the moments in which a process has both an old and a new address.
@@ -69,7 +69,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Bookie {{ $labels.instance }} takes no new messages"
+          summary: "Bookie {{ $labels.instance }} is read-only"
           page: docs/operating/troubleshooting.md#a-disk-is-full
 
       - alert: MagnetarDiskFillsUp

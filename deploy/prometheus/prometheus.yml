@@ -6,7 +6,7 @@ rule_files: [alerts.yml]
 
 scrape_configs:
   - job_name: magnetar-brokers
-    # With access control, brokers want a token, of a role that --metrics-role names if it is set:
+    # With access control, brokers require a token. If --metrics-role is set, it must be for that role:
     # authorization: { credentials_file: /etc/prometheus/magnetar.token }
     static_configs:
       - targets: ["10.0.0.1:8080", "10.0.0.2:8080", "10.0.0.3:8080"]

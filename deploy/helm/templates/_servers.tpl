@@ -85,7 +85,7 @@ spec:
         {{- end }}
 {{- end }}
 
-{{/* What every container has. The caller may continue `env`. */}}
+{{/* The fields common to all containers. The caller may continue `env`. */}}
 {{- define "magnetar.container" -}}
 {{- $own := index .Values .role }}
 {{- $image := ternary "magnetar-zookeeper" "magnetar" (eq .role "zookeeper") -}}
@@ -121,7 +121,7 @@ both wait for readiness, whereas only upgrades wait for minReadySeconds.
 initialDelaySeconds: 30, periodSeconds: 5
 {{- end }}
 
-{{/* Waits for ZooKeeper. It changes nothing in a cluster that exists. */}}
+{{/* Waits for ZooKeeper and initializes the cluster, unless it already exists. */}}
 {{- define "magnetar.initialize" -}}
 - name: initialize
   command: [sh, -c, "until magnetar cluster init --metadata-credentials=/secrets/metadata.login; do sleep 2; done"]
@@ -141,7 +141,7 @@ initialDelaySeconds: 30, periodSeconds: 5
 {{- end }}
 {{- end }}
 
-{{/* What the containers of bookies and brokers share. The caller may continue `env`. */}}
+{{/* The fields common to bookie and broker containers. The caller may continue `env`. */}}
 {{- define "magnetar.node" -}}
 args:
   - {{ .role }}

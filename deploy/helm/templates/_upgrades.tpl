@@ -11,7 +11,7 @@ Refuses an upgrade that would fail halfway or break the cluster, before any obje
 {{- end }}
 {{- end }}
 
-{{/* Every role has the members in its metadata URL, also while ZooKeeper is scaled down by hand. */}}
+{{/* Counts the members in the metadata URL, which stays correct while ZooKeeper is scaled down by hand. */}}
 {{- define "magnetar.checkZookeepers" -}}
 {{- $wanted := int .Values.zookeeper.replicas }}
 {{- range .container.env }}
