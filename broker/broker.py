@@ -85,6 +85,7 @@ from broker.request_limits import check_consumer_name
 from broker.schedule.memory import ScheduleMemory
 from broker.settings import BrokerSettings, QueueLimits
 from broker.subscriptions.subscription_options import dead_letter_name
+from broker.topic.context import TopicContext
 from broker.topic.topic import Topic
 from ledger.driver import LedgerStore
 from ledger.managed_log import ManagedLog
@@ -808,21 +809,18 @@ class Broker:
         return topic
 
     def _make_topic(self, name: str, log: TopicLog, policies: TopicPolicies) -> Topic:
-        topic = Topic(
-            name,
-            log,
-            policies,
-            self.settings.limits,
-            self.clock,
-            self._gate,
-            self.counters,
-            self._closed,
-            self.forwarding,
-            self.schedules,
-            self._common_level,
-            self._meters.acquire(TopicName.parse(name)),
-            self.site,
+        context = TopicContext(
+            limits=self.settings.limits,
+            clock=self.clock,
+            gate=self._gate,
+            counters=self.counters,
+            forwarding=self.forwarding,
+            schedule_memory=self.schedules,
+            site=self.site,
+            level=self._common_level,
         )
+        meters = self._meters.acquire(TopicName.parse(name))
+        topic = Topic(name, log, policies, meters, context, self._closed)
         topic.standby = policies.standby(self.peers.own_name)
         return topic
 

@@ -12,7 +12,6 @@ import logging
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
-from typing import Protocol
 
 from broker.api import (
     InitialPosition,
@@ -28,22 +27,19 @@ from broker.dispatch.consumer_session import ConsumerSession
 from broker.dispatch.subscription_stats import Block
 from broker.dispatch.throttle import topic_limit
 from broker.forwarding.dead_letters import TopicDeadLetters
-from broker.forwarding.forward_queue import ForwardContext
 from broker.forwarding.topic_queues import TopicQueues
 from broker.log.topic_log import TopicLog
 from broker.meters import Meters
 from broker.on_done import done
 from broker.publishing.publish_gate import PublishGate
-from broker.publishing.publishing import Publishing, TopicCounters
+from broker.publishing.publishing import Publishing
 from broker.pulling.pull_sessions import PullSessions
 from broker.rates.rate_queue import RateQueue
 from broker.rates.subscribe_rate import SubscribeRate
-from broker.replication.replica import Replica, Site
+from broker.replication.replica import Replica
 from broker.replication.topic_replication import TopicReplication
-from broker.schedule.memory import ScheduleMemory
 from broker.schedule.remaining import delayed_messages_error
 from broker.schedule.schedule import Schedule
-from broker.settings import BrokerLimits
 from broker.state.state_records import StateRecord, SubscriptionCreated, SubscriptionDeleted
 from broker.state.subscription_name import SEPARATOR, group_of
 from broker.subscriptions import broadcast_groups
@@ -56,6 +52,7 @@ from broker.subscriptions.start import (
 )
 from broker.subscriptions.subscription import Subscription
 from broker.topic.backlog_quota import BacklogQuota
+from broker.topic.context import TopicContext
 from broker.topic.dead_letter_detection import has_dead_letters, is_dead_letter_batch
 from broker.topic.expiry_timer import ExpiryTimer
 from broker.topic.memory_keeper import MemoryKeeper
@@ -78,20 +75,12 @@ from magnetar.errors import (
     TopicMoved,
     TopicNotFound,
 )
-from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Buffer
 from metadata.brokers import BrokerRegistration
 from metadata.subscriptions import SubscriptionSettings
 from tenants.policies import TopicPolicies
 
 _log = logging.getLogger(__name__)
-
-
-class DispatchGate(Protocol):
-    """Whether this broker's claim on its topics is fresh enough to serve an exclusive consumer."""
-
-    @property
-    def open(self) -> bool: ...
 
 
 class Topic:
@@ -102,17 +91,11 @@ class Topic:
         name: str,
         log: TopicLog,
         policies: TopicPolicies,
-        limits: BrokerLimits,
-        clock: Clock,
-        gate: DispatchGate,
-        counters: TopicCounters,
-        on_closed: Callable[[Topic], None],
-        office: ForwardContext,
-        memory: ScheduleMemory,
-        level: Callable[[], int],
         meters: Meters,
-        site: Site,
+        context: TopicContext,
+        on_closed: Callable[[Topic], None],
     ) -> None:
+        limits, clock, counters = context.limits, context.clock, context.counters
         self._name = name
         self.log = log
         self.meters = meters
@@ -122,12 +105,12 @@ class Topic:
         """Why producers are refused. It is set only at loading, when there are none."""
         self._limits = limits
         self._clock = clock
-        self._session_gate = gate
+        self._session_gate = context.gate
         self._counters = counters
         self._on_closed = on_closed
         self.dispatch_rate = RateQueue(topic_limit(policies), clock)
         self.subscribe_rate = SubscribeRate(policies, limits.consumers_per_subscription)
-        self.state = TopicState(log, limits, self._restored_subscription, self.fail, level)
+        self.state = TopicState(log, limits, self._restored_subscription, self.fail, context.level)
         self.write_state = self.state.write
         self.retention = Retention(self, log, self.state, clock)
         self.quota = BacklogQuota(self, log, clock)
@@ -140,12 +123,12 @@ class Topic:
             limits,
             clock,
             counters.schedules,
-            memory,
+            context.schedule_memory,
             self.state.replication,
         )
-        self.replication = TopicReplication(Replica(self, self.state, site))
+        self.replication = TopicReplication(Replica(self, self.state, context.site))
         self.publishing = Publishing(self, log, self.state, self.schedule, limits, clock, counters)
-        self.forward_queues = TopicQueues(self, log, office)
+        self.forward_queues = TopicQueues(self, log, context.forwarding)
         self.dead_letters = TopicDeadLetters(self, self.forward_queues)
         self.pulls = PullSessions(self, clock, limits.pull)
         self.memory: MemoryKeeper | None = None

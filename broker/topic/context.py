@@ -1,0 +1,36 @@
+"""The objects that all topics of a broker share."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Protocol
+
+from broker.forwarding.forward_queue import ForwardContext
+from broker.publishing.publishing import TopicCounters
+from broker.replication.replica import Site
+from broker.schedule.memory import ScheduleMemory
+from broker.settings import BrokerLimits
+from magnetar.runtime.clock import Clock
+
+
+class DispatchGate(Protocol):
+    """Reports whether the broker is sure enough of owning its topics for exclusive dispatch."""
+
+    @property
+    def open(self) -> bool: ...
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TopicContext:
+    """The limits, budgets and services that all topics of one broker share."""
+
+    limits: BrokerLimits
+    clock: Clock
+    gate: DispatchGate
+    counters: TopicCounters
+    forwarding: ForwardContext
+    schedule_memory: ScheduleMemory
+    site: Site
+    level: Callable[[], int]
+    """Returns the newest format level that all brokers can read."""
