@@ -16,13 +16,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Coroutine, Iterable, Mapping
+from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import replace
 from functools import cached_property
-from random import Random
 
 from broker.access.audit import audited
-from broker.access.control import AccessControl
 from broker.access.reauthorization import Ending, Reauthorizer
 from broker.access.rules import CONSUME, LOOKUP, PRODUCE, REPLICATE, WATCH, Resource
 from broker.api import (
@@ -47,16 +45,16 @@ from broker.api import (
     found_here,
 )
 from broker.balance.balancer import Balancer
-from broker.balance.peer import Connect, unreachable
+from broker.balance.peer import Connect
 from broker.catalog.topic_catalog import TopicCatalog
 from broker.catalog.topic_deletion import TopicDeletion
 from broker.catalog.topic_lifecycle import TopicLifecycle
 from broker.catalog.topic_subscriptions import TopicSubscriptions
 from broker.catalog.topic_watches import TopicWatches, namespace_of
+from broker.context import BrokerContext
 from broker.dispatch.consumer_session import ConsumerSession
 from broker.forwarding.byte_budget import ByteBudget
 from broker.forwarding.forward_queue import ForwardContext, ForwardCounters, is_forwarding
-from broker.forwarding.port import Forwarder, NoForwarder
 from broker.forwarding.redrive import Redrive
 from broker.lag_report import report_lag
 from broker.log.tail_cache import TailCache
@@ -74,7 +72,6 @@ from broker.ownership.replication_scanner import ReplicationScanner
 from broker.ownership.schedule_scanner import ScheduleScanner
 from broker.ownership.topic_registry import TopicRegistry
 from broker.ownership.topic_scanner import TopicScanner
-from broker.peers.directory import PeerDirectory
 from broker.peers.sharing import Sharing
 from broker.publishing.producer_session import ProducerSession
 from broker.publishing.publishing import TopicCounters
@@ -83,11 +80,9 @@ from broker.replication.link import Link
 from broker.replication.replica import Site
 from broker.request_limits import check_consumer_name
 from broker.schedule.memory import ScheduleMemory
-from broker.settings import BrokerSettings, QueueLimits
 from broker.subscriptions.subscription_options import dead_letter_name
 from broker.topic.context import TopicContext
 from broker.topic.topic import Topic
-from ledger.driver import LedgerStore
 from ledger.managed_log import ManagedLog
 from magnetar.errors import (
     ConsumerBusy,
@@ -100,7 +95,6 @@ from magnetar.errors import (
     TopicNotFound,
     Unauthorized,
 )
-from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address
 from magnetar.topic import TopicName
 from magnetar.wire.broker_pb2 import OpenReplication
@@ -111,10 +105,9 @@ from metadata.levels import SteadyLevel
 from metadata.partitioned_topics import AnyTopicRecord, PartitionedTopicRecord
 from metadata.replication_lag import LagReports
 from metadata.shutdown import run_while_reachable, unregister_on_stop
-from metadata.store import Cancel, MetadataStore, SessionState
+from metadata.store import Cancel, SessionState
 from metadata.topics import Owner, TopicRecord, TopicRepository
 from tenants.policies import TopicPolicies
-from tenants.resolver import PolicyResolver
 
 REDRIVES_AT_ONCE = 64
 
@@ -122,28 +115,14 @@ _log = logging.getLogger(__name__)
 
 
 class Broker:
-    """One broker. `address` is where clients are told to go, `more_addresses` has those of other
-    protocols than gRPC. `forwarder` publishes to other topics for it. After `on_replaced` it serves
-    nobody any more."""
+    """One broker."""
 
-    def __init__(
-        self,
-        store: MetadataStore,
-        ledgers: LedgerStore,
-        resolver: PolicyResolver,
-        clock: Clock,
-        random: Random,
-        settings: BrokerSettings,
-        probe: Probe,
-        address: Address,
-        more_addresses: Mapping[str, Address] | None = None,
-        forwarder: Forwarder | None = None,
-        queue_limits: QueueLimits | None = None,
-        on_replaced: Callable[[MagnetarError], None] = lambda _error: None,
-        access: AccessControl | None = None,
-        connect: Connect = unreachable,
-    ) -> None:
-        self.access = access or AccessControl()
+    def __init__(self, context: BrokerContext) -> None:
+        store, ledgers, resolver = context.store, context.ledgers, context.resolver
+        clock, random, settings = context.clock, context.random, context.settings
+        probe, address = context.probe, context.address
+        self._dialer = context.dialer
+        self.access = context.access
         self._admissions = Reauthorizer(self.access, clock)
         self._store = store
         self.ledgers = ledgers
@@ -152,7 +131,7 @@ class Broker:
         self.random = random
         self.settings = settings
         self._address = address
-        self._on_replaced = on_replaced
+        self._on_replaced = context.on_replaced
         self._topics = TopicRepository(
             store, self._common_level, settings.limits.topic_page_ledgers
         )
@@ -160,12 +139,12 @@ class Broker:
         self.topic_subscriptions = TopicSubscriptions(store, self.catalog, self._common_level)
         self.topic_watches = TopicWatches(self.catalog, resolver, clock, settings.limits)
         self._membership = Membership(
-            store, probe, clock, random, settings, address, more_addresses or {}, self._replaced
+            store, probe, clock, random, settings, address, context.more_addresses, self._replaced
         )
         self._brokers, self._me = self._membership.brokers, self._membership.me
         self.report_unreachable = self._membership.set_unreachable_bookies
         self.directory: BrokerDirectory = self._brokers.directory()
-        self.peers = PeerDirectory(store, clock)
+        self.peers = context.peers
         self._level = SteadyLevel(clock)
         self._stopping = False
         self._gate = SessionGate(store)
@@ -174,12 +153,12 @@ class Broker:
         self._meters = MeterRegistry(settings.metrics, clock)
         self.schedules = ScheduleMemory(settings.limits.schedule_memory_bytes, clock)
         self.forwarding = ForwardContext(
-            forwarder or NoForwarder(),
+            context.forwarder,
             ByteBudget(settings.limits.forwarding_bytes),
             clock,
             random,
             ForwardCounters(),
-            queue_limits or settings.queues,
+            settings.queues,
             self._permit_dead_letters,
         )
         self._held_back: dict[str, Owner] = {}
@@ -187,7 +166,7 @@ class Broker:
         self._cancels: list[Cancel] = []
         self._tasks: list[asyncio.Task[None]] = []
         self._redrives = 0
-        self._assemble_ownership(probe, connect)
+        self._assemble_ownership(probe, context.connect)
 
     def _assemble_ownership(self, probe: Probe, connect: Connect) -> None:
         """The parts that load, move and unload topics."""
@@ -276,6 +255,7 @@ class Broker:
             self._common_level,
             self.catalog.existing,
             DeletionMarks(self._store).get,
+            self._dialer,
         )
 
     # --- life

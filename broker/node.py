@@ -21,9 +21,11 @@ from broker.access.opening import access_control, exposure_warning
 from broker.administration.assembly import administration_of
 from broker.api import Principal
 from broker.broker import Broker
+from broker.context import BrokerContext
 from broker.forwarding.sdk_forwarder import SdkForwarder
 from broker.health import BrokerHealth
 from broker.http.server import BrokerHttp
+from broker.peers.directory import PeerDirectory
 from broker.peers.links import PeerLinks
 from broker.peers.sharing import Sharing
 from broker.protocol_handler import HandlerContext, ProtocolHandler
@@ -173,28 +175,33 @@ class BrokerNode:
             self._authentication,
             self._client_tls(),
         )
-        self.broker = Broker(
-            self._store,
-            ledgers,
-            self._resolver,
-            self._clock,
-            self._random,
-            self.settings,
-            GrpcProbe(self._open_channel),
-            self.address,
-            {name: self._announced(name) for name in self._listening if name != GRPC},
-            self._forwarder,
-            on_replaced=self._on_replaced,
-            access=self._access,
-            connect=partial(GrpcPeer, self._peers, self.settings.limits),
-        )
+        clusters = PeerDirectory(self._store, self._clock)
         self._peer_links = PeerLinks(
-            self.broker.peers,
+            clusters,
             self._clock,
             self._random,
             TlsSettings() if self._tls is None else self._tls.settings,
         )
-        self.broker.site.dialer = SdkDialer(self._peer_links)
+        context = BrokerContext(
+            settings=self.settings,
+            store=self._store,
+            ledgers=ledgers,
+            resolver=self._resolver,
+            peers=clusters,
+            clock=self._clock,
+            random=self._random,
+            probe=GrpcProbe(self._open_channel),
+            address=self.address,
+            more_addresses={
+                name: self._announced(name) for name in self._listening if name != GRPC
+            },
+            access=self._access,
+            forwarder=self._forwarder,
+            connect=partial(GrpcPeer, self._peers, self.settings.limits),
+            dialer=SdkDialer(self._peer_links),
+            on_replaced=self._on_replaced,
+        )
+        self.broker = Broker(context)
         administration = administration_of(
             self.broker, self._store, self._clock, self._peers, self._defaults, self._peer_links
         )

@@ -22,9 +22,11 @@ from broker.api import (
 )
 from broker.balance.peer import Connect, unreachable
 from broker.broker import Broker
+from broker.context import BrokerContext
 from broker.dispatch.consumer_session import ConsumerSession
 from broker.forwarding.forward_queue import QueueLimits
 from broker.ownership.ownership import Decision, ProbeResult, Verdict
+from broker.peers.directory import PeerDirectory
 from broker.publishing.producer_session import ProducerSession
 from broker.settings import BrokerLimits, BrokerSettings
 from broker.topic.topic import Topic
@@ -143,21 +145,23 @@ class World:
             LedgerRepository(session), directory, self.ground.bookies, clock, chance, LIMITS
         )
         resolver = PolicyResolver(session, defaults=policies)
-        settings = BrokerSettings(BrokerId(name), limits=limits or BrokerLimits())
-        broker = Broker(
-            session,
-            ledgers,
-            resolver,
-            clock,
-            chance,
-            settings,
-            probe,
-            address or Address("127.0.0.1", 7000 + int(name.strip("b"))),
+        context = BrokerContext(
+            settings=BrokerSettings(
+                BrokerId(name), limits=limits or BrokerLimits(), queues=queue_limits
+            ),
+            store=session,
+            ledgers=ledgers,
+            resolver=resolver,
+            peers=PeerDirectory(session, clock),
+            clock=clock,
+            random=chance,
+            probe=probe,
+            address=address or Address("127.0.0.1", 7000 + int(name.strip("b"))),
             forwarder=self.forwarder,
-            queue_limits=queue_limits,
-            on_replaced=self.replaced.append,
             connect=connect,
+            on_replaced=self.replaced.append,
         )
+        broker = Broker(context)
         await broker.start()
         node = Node(broker, session, directory, resolver, probe, clock)
         self.nodes.append(node)

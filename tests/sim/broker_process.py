@@ -9,10 +9,13 @@ from typing import TYPE_CHECKING, Any
 
 from broker.api import SYSTEM, Delivery
 from broker.broker import Broker
+from broker.context import BrokerContext
 from broker.dispatch.consumer_session import ConsumerSession
 from broker.forwarding.forward_queue import QueueLimits
 from broker.ownership.ownership import ProbeResult
+from broker.peers.directory import PeerDirectory
 from broker.publishing.producer_session import ProducerSession
+from broker.replication.link import Dialer, NoDialer
 from broker.schedule.interface import ScheduleResult
 from broker.schedule.schedule import Schedule
 from broker.settings import BlockLimits, BrokerLimits, BrokerSettings, ReplicationLimits
@@ -87,6 +90,9 @@ class BrokerProcess(LedgerUser):
         self.broker = None
         self.wants_to_stop = False
 
+    def dialer(self) -> Dialer:
+        return NoDialer()
+
     async def main(self) -> None:
         assert self.host is not None and self.store is not None
         ledgers = await self.open_ledgers()
@@ -120,19 +126,21 @@ class BrokerProcess(LedgerUser):
             replication=REPLICATION,
             balance=balancing.EAGER if config.hand_offs else balancing.OFF,
         )
-        broker = Broker(
-            self.store,
-            ledgers,
-            PolicyResolver(self.store, defaults=self.world.policies),
-            self.clock,
-            self.chance(),
-            BrokerSettings(BrokerId(self.name), limits=limits),
-            SimProbe(self.network),
-            address,
+        context = BrokerContext(
+            settings=BrokerSettings(BrokerId(self.name), limits=limits, queues=QUEUE_LIMITS),
+            store=self.store,
+            ledgers=ledgers,
+            resolver=PolicyResolver(self.store, defaults=self.world.policies),
+            peers=PeerDirectory(self.store, self.clock),
+            clock=self.clock,
+            random=self.chance(),
+            probe=SimProbe(self.network),
+            address=address,
             forwarder=SimForwarder(self.network, address, self.world.rare),
-            queue_limits=QUEUE_LIMITS,
             connect=partial(balancing.SimPeer, self.network),
+            dialer=self.dialer(),
         )
+        broker = Broker(context)
         await broker.start()
         await self.network.listen(address, self._accept)
         self.broker = broker

@@ -57,10 +57,12 @@ class SiteBroker(BrokerProcess):
     def ended(self, power_cut: bool) -> None:
         self.world.sites.between.kill(self._port, power_cut)
 
+    def dialer(self) -> SiteBroker:
+        return self
+
     async def main(self) -> None:
         await super().main()
         assert self.broker is not None
-        self.broker.site.dialer = self
         await self._wide.listen(Address(self._port.name, BROKER_PORT), self._accept_peer)
         await Application(self.world, self.broker, self._random).run()
 

@@ -1,0 +1,53 @@
+"""The dependencies that a broker receives from its process, a test or the simulator."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from random import Random
+
+from broker.access.control import AccessControl
+from broker.balance.peer import Connect, unreachable
+from broker.forwarding.port import Forwarder, NoForwarder
+from broker.ownership.ownership import Probe
+from broker.peers.directory import PeerDirectory
+from broker.replication.link import Dialer, NoDialer
+from broker.settings import BrokerSettings
+from ledger.driver import LedgerStore
+from magnetar.errors import MagnetarError
+from magnetar.runtime.clock import Clock
+from magnetar.runtime.network import Address
+from metadata.store import MetadataStore
+from tenants.resolver import PolicyResolver
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BrokerContext:
+    """The settings and external dependencies of one broker.
+
+    With the defaults, access control is off, and the broker cannot forward messages, hand off
+    topics or replicate.
+    """
+
+    settings: BrokerSettings
+    store: MetadataStore
+    ledgers: LedgerStore
+    resolver: PolicyResolver
+    peers: PeerDirectory
+    """The directory of other clusters. The broker keeps it up to date once it has started."""
+    clock: Clock
+    random: Random
+    probe: Probe
+    address: Address
+    """The gRPC address that the broker advertises to clients."""
+    more_addresses: Mapping[str, Address] = field(default_factory=dict)
+    """The advertised addresses of the other protocols, by protocol name."""
+    access: AccessControl = field(default_factory=AccessControl)
+    forwarder: Forwarder = field(default_factory=NoForwarder)
+    """Publishes dead letters and redriven messages to other topics."""
+    connect: Connect = unreachable
+    """Connects to another broker of this cluster, for load balancing and hand-offs."""
+    dialer: Dialer = field(default_factory=NoDialer)
+    """Opens replication links to other clusters."""
+    on_replaced: Callable[[MagnetarError], None] = lambda _error: None
+    """Called when another broker has taken this broker's id. This broker then stops serving."""
