@@ -202,7 +202,7 @@ class BrokerNode:
             on_replaced=self._on_replaced,
         )
         self.broker = Broker(context)
-        administration = administration_of(
+        administration, resume_deletion = administration_of(
             self.broker, self._store, self._clock, self._peers, self._defaults, self._peer_links
         )
         served = HandlerContext(cluster.cluster_id, self.broker, administration, self._doors)
@@ -211,11 +211,14 @@ class BrokerNode:
         for door in self._doors:
             await door.serve(served)
         await self.broker.start(
-            Sharing(self._store, self.broker.peers, self._peer_links.transport, self._clock)
+            Sharing(self._store, self.broker.peers, self._peer_links.transport, self._clock),
+            resume_deletion,
         )
         self.broker.spawn(
             self._health.watch_links(
-                self._client.check_links, self.broker.report_unreachable, self._clock
+                self._client.check_links,
+                self.broker.parts.membership.set_unreachable_bookies,
+                self._clock,
             ),
             "bookie links",
         )

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
+from typing import NamedTuple
 
 from broker.access.context import acting_as, require_principal
 from broker.access.rules import (
@@ -41,6 +42,13 @@ from tenants.policies import TopicPolicies
 from tenants.policy_view import PolicyView
 
 
+class AssembledAdministration(NamedTuple):
+    administration: Administration
+    resume_deletion: Callable[[str], Awaitable[None]]
+    """Finishes the interrupted deletion of a partitioned topic, acting as the broker itself. Pass
+    it to `Broker.start`, never to a protocol handler."""
+
+
 def administration_of(
     broker: Broker,
     store: MetadataStore,
@@ -48,7 +56,7 @@ def administration_of(
     peer: Callable[[str], PeerAdministration],
     defaults: TopicPolicies | None = None,
     links: PeerLinks | None = None,
-) -> Administration:
+) -> AssembledAdministration:
     """Create a broker's administration, and start its background task.
 
     `peer` returns the administration of the broker at an address. `defaults` are the policies that
@@ -63,11 +71,9 @@ def administration_of(
     broker.topic_subscriptions.subscribe = subscribing.join
     broker.spawn(operations.resume_forever(), "unfinished operations")
 
-    async def finish_deletion(topic: str) -> None:
+    async def resume_deletion(topic: str) -> None:
         with acting_as(SYSTEM):
             await topics.topics.finish_deletion(topic)
-
-    broker.topic_scanner.finish_partitioned = finish_deletion
 
     async def permit_policies(names: Iterable[str]) -> None:
         principal = require_principal()
@@ -98,4 +104,4 @@ def administration_of(
         Patterns(store, broker.topic_subscriptions, clock),
         clock,
     )
-    return Administration(broker, api)
+    return AssembledAdministration(Administration(broker, api), resume_deletion)

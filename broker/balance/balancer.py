@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
 
@@ -21,16 +20,12 @@ from broker.ownership.membership import Membership
 from broker.ownership.placement import Placement
 from broker.ownership.topic_registry import TopicRegistry
 from broker.settings import BrokerSettings
-from broker.topic.topic import Topic
-from ledger.driver import LedgerStore
 from magnetar.admin.values import BrokerLoad
 from magnetar.errors import MagnetarError, NotOwner, NotSupported, ResourceInUse, ResourceNotFound
 from magnetar.ids import BrokerId
 from magnetar.runtime.clock import Clock
 from metadata.brokers import BrokerDirectory, BrokerRegistration, hand_off_targets
 from metadata.levels import HAND_OFF
-from metadata.topics import TopicRepository
-from tenants.resolver import PolicyResolver
 
 LOOK_S: Final = 0.02
 LEAVING_PASSES: Final = 2
@@ -40,7 +35,7 @@ _log = logging.getLogger(__name__)
 
 
 class Balancer:
-    """`unload` closes a topic and leaves it without an owner."""
+    """Runs load balancing and eviction on one broker, and implements `Peer` for it."""
 
     def __init__(
         self,
@@ -48,14 +43,11 @@ class Balancer:
         directory: BrokerDirectory,
         placement: Placement,
         registry: TopicRegistry,
-        topics: TopicRepository,
-        ledgers: LedgerStore,
-        resolver: PolicyResolver,
-        unload: Callable[[Topic], Awaitable[None]],
+        arrivals: Arrivals,
+        claims: Claims,
         connect: Connect,
         clock: Clock,
         settings: BrokerSettings,
-        claims: Claims,
     ) -> None:
         self._membership = membership
         self._directory = directory
@@ -65,11 +57,19 @@ class Balancer:
         self._clock = clock
         self._broker_id = me = settings.broker_id
         self._limits = limits = settings.limits.balance
-        self.arrivals = Arrivals(me, topics, ledgers, registry, resolver, clock, limits)
+        self.arrivals = arrivals
         self.hand_offs = HandOffs(registry, connect, clock, limits)
         self.leader = Leader(me, directory, placement, self._peer, clock, limits)
         self._eviction = Eviction(
-            me, membership, directory, placement, self.hand_offs, unload, connect, clock, limits
+            me,
+            membership,
+            directory,
+            placement,
+            self.hand_offs,
+            claims.unload,
+            connect,
+            clock,
+            limits,
         )
         self._evict_now = asyncio.Event()
         self._loops: list[asyncio.Task[None]] = []

@@ -140,10 +140,10 @@ class BrokerMetrics(Collector):
             **_of_topics(topics),
             **_of_subscriptions(subscriptions),
             **dispatch_metrics(subscriptions),
-            "schedule_held_topics": broker.schedules.held_topics,
-            "topic_watchers": broker.topic_watches.watchers,
-            "tail_cache_bytes": broker.cache.size_bytes,
-            "tail_cache_entries": len(broker.cache),
+            "schedule_held_topics": broker.parts.schedule_memory.held_topics,
+            "topic_watchers": broker.parts.topic_watches.watchers,
+            "tail_cache_bytes": broker.parts.cache.size_bytes,
+            "tail_cache_entries": len(broker.parts.cache),
             "relays": sum(one.relays for one in handlers),
             "streams": sum(one.streams for one in handlers),
             "admin_calls_total": sum(one.admin_calls for one in handlers),
@@ -153,7 +153,7 @@ class BrokerMetrics(Collector):
         snapshot = TopicSnapshot(topics, broker.settings.metrics.subscriptions)
         yield from BROKER_METRICS.families(values)
         yield from TOPIC_METRICS.families(
-            snapshot.values | snapshot.discarded(broker.site.discarded)
+            snapshot.values | snapshot.discarded(broker.parts.site.discarded)
         )
         named = replace(PULSAR_METRICS, labels={"cluster": broker.peers.own_name})
         yield from named.families(pulsar_values(snapshot, broker.clock.monotonic_s()))
@@ -162,10 +162,10 @@ class BrokerMetrics(Collector):
 
 
 def _totals(broker: Broker) -> dict[str, Value]:
-    counted = asdict(broker.counters)
+    counted = asdict(broker.parts.counters)
     counted |= {f"schedule_{name}": value for name, value in counted.pop("schedules").items()}
-    counted |= asdict(broker.forwarding.counters)
-    counted["takeovers"] = broker.ownership.takeovers_total
+    counted |= asdict(broker.parts.forwarding.counters)
+    counted["takeovers"] = broker.parts.ownership.takeovers_total
     counted["hand_offs"] = broker.balancer.hand_offs.completed
     counted["failed_hand_offs"] = broker.balancer.hand_offs.failed
     return {f"{name}_total": value for name, value in counted.items()}

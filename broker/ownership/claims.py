@@ -12,6 +12,7 @@ from dataclasses import replace
 from typing import Final
 
 from broker.ownership.topic_registry import TopicRegistry
+from broker.topic.topic import Topic
 from magnetar.concurrency.together import all_done
 from magnetar.errors import BadVersion, InvalidArgument, MetadataError, NotFound
 from metadata.brokers import BrokerRegistration
@@ -38,6 +39,12 @@ class Claims:
         self._on_abandoned = on_abandoned
         self.names: set[str] = set()
         """Other brokers skip these topics while their records name this one."""
+
+    async def unload(self, topic: Topic) -> None:
+        """Close the topic gracefully and release it, so that any broker may load it."""
+        await self._registry.unload(topic)
+        if topic.memory is None:
+            await self.release(topic.name, topic.log.managed.owner)
 
     async def release(self, name: str, mine: Owner) -> None:
         """Release a cleanly closed topic, so that its next owner need not wait for this session to

@@ -51,18 +51,30 @@ class Membership:
         self._clock = clock
         self._random = random
         self._settings = settings
-        self._address = address
+        self.address = address
         self._more_addresses = dict(more_addresses)
         self._admin_address = self._more_addresses.pop(HTTP, None)
         self._on_replaced = on_replaced
         self.brokers = BrokerRepository(store)
         self.registration: BrokerRegistration | None = None
+        self.stopping = False
+        """True once the broker has begun to stop, or another broker has taken its id."""
         self.draining = False
         """Outlasts a session, but not the process."""
         self._unreachable_bookies: tuple[str, ...] = ()
         self._changing = asyncio.Lock()
         self.task: asyncio.Task[None] | None = None
         """Joins again, or finds out whether this broker was replaced."""
+
+    @property
+    def serving(self) -> bool:
+        """Whether the broker is registered and is not stopping."""
+        return self.registration is not None and not self.stopping
+
+    def check_serving(self) -> None:
+        """Raise NotServing unless the broker is serving."""
+        if not self.serving:
+            raise NotServing("this broker is joining or leaving the cluster; try another")
 
     def me(self) -> BrokerRegistration:
         """Raises NotServing."""
@@ -75,7 +87,7 @@ class Membership:
         registration = BrokerRegistration(
             self._settings.broker_id,
             f"{self._random.getrandbits(64):016x}",
-            self._address,
+            self.address,
             self._admin_address,
             machine=self._settings.machine,
             draining=self.draining,

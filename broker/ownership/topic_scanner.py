@@ -67,32 +67,33 @@ class TopicScanner:
         self._partitioned = PartitionedTopicRepository(store)
         self._ending: set[str] = set()
         """Partitioned topics whose deletion was under way in the last round."""
-        self.finish_partitioned: Visit = _nobody_can
-        """Resumes such a deletion. Injected, because it involves other brokers."""
         self._visited: OrderedDict[str, tuple[int, int]] = OrderedDict()
         self.visits = 0
         """Number of topics loaded only for maintenance."""
 
-    async def run(self) -> None:
-        """Run rounds until cancelled."""
+    async def run(self, finish_partitioned: Visit | None) -> None:
+        """Scan periodically until cancelled."""
         while True:
             await self._clock.sleep(self._limits.topic_scan_interval_s)
             try:
-                await self.walk()
+                await self.walk(finish_partitioned)
             except MagnetarError as error:
                 _log.info("checking unused topics was postponed: %s", error)
             except Exception:
                 _log.exception("checking unused topics failed")
 
-    async def walk(self) -> None:
-        """Run one round. Metadata errors propagate."""
+    async def walk(self, finish_partitioned: Visit | None = None) -> None:
+        """Scan once. Raises MetadataError.
+
+        `finish_partitioned` resumes the interrupted deletion of a partitioned topic.
+        """
         seen, self._ending = self._ending, set()
         async for name in self._mine():
             await self._clock.sleep(1 / self._limits.topic_scan_reads_per_second)
             try:
                 record = await self._topics.peek(name.full)
             except InvalidArgument:
-                await self._finish_if_ending(name, is_stuck=name.full in seen)
+                await self._finish_if_ending(name, finish_partitioned, is_stuck=name.full in seen)
                 continue  # its partitions are listed separately
             except MagnetarError as error:
                 _log.info("%s was not checked; trying again in the next round: %s", name, error)
@@ -103,16 +104,18 @@ class TopicScanner:
             except MagnetarError as error:
                 _log.info("%s was not loaded; trying again in the next round: %s", name, error)
 
-    async def _finish_if_ending(self, name: TopicName, *, is_stuck: bool) -> None:
+    async def _finish_if_ending(
+        self, name: TopicName, finish: Visit | None, *, is_stuck: bool
+    ) -> None:
         """Resume the deletion of a partitioned topic if it was already unfinished a round ago."""
         try:
             record = await self._partitioned.read(name.full)
             if not isinstance(record, PartitionedTopicRecord) or not record.deleting:
                 return
             self._ending.add(name.full)
-            if is_stuck:
+            if is_stuck and finish is not None:
                 _log.info("resuming the deletion of %s", name)
-                await self.finish_partitioned(name.full)
+                await finish(name.full)
         except MagnetarError as error:
             _log.info("the deletion of %s was postponed: %s", name, error)
 
@@ -169,10 +172,6 @@ class TopicScanner:
         self.visits += 1
         await (self._finish_deletion if record.deleting else self._open_topic)(name.full)
         await self._clock.sleep(1 / self._limits.topic_scan_loads_per_second)
-
-
-async def _nobody_can(_topic: str) -> None:
-    """Do nothing: the deletion resumes only when it is requested again."""
 
 
 def dues_ms_of(record: TopicRecord, policies: TopicPolicies) -> list[int]:

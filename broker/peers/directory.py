@@ -7,7 +7,8 @@ import logging
 from collections.abc import Callable, Collection
 from typing import Final
 
-from magnetar.errors import MagnetarError
+from broker.api import NotPermitted
+from magnetar.errors import InvalidArgument, MagnetarError
 from magnetar.runtime.clock import Clock
 from metadata.peers import PeerRepository, PeersRecord
 from metadata.store import Cancel, MetadataStore
@@ -35,6 +36,19 @@ class PeerDirectory:
     def names(self) -> Collection[str]:
         """Those of the peers."""
         return self.record.peers.keys()
+
+    def check_link(self, sender: str, receiver: str) -> None:
+        """Raise unless a replication link is meant for this cluster and comes from a peer."""
+        if receiver != self.own_name:
+            raise InvalidArgument(
+                f"the cluster at this address is {self.own_name}, not {receiver}; correct the"
+                " address with `magnetar admin clusters update`"
+            )
+        if sender not in self.names:
+            raise NotPermitted(
+                f"{self.own_name} has no peer {sender}; register it there with `magnetar admin"
+                " clusters create`"
+            )
 
     def on_change(self, callback: Callable[[], None]) -> Cancel:
         self._callbacks.append(callback)

@@ -12,6 +12,7 @@ from broker.administration.assembly import administration_of
 from broker.administration.requests import Administration, AdministrationApi
 from broker.administration.routing import OwnerAdministration
 from broker.api import SYSTEM
+from broker.ownership.topic_scanner import Visit
 from broker.rpc.administration.peers import Peers
 from broker.rpc.administration.service import AdminService
 from broker.rpc.service import BrokerService
@@ -35,7 +36,7 @@ class Directly:
     def add(self, node: Node) -> AdministrationApi:
         """Return the node's operations, and act as SYSTEM for the rest of the calling task."""
         current_principal.set(SYSTEM)
-        made = administration_of(node.broker, node.session, node.clock, self)._api
+        made = administration_of(node.broker, node.session, node.clock, self).administration._api
         self.known[str(node.broker.address)] = made
         return made
 
@@ -43,8 +44,15 @@ class Directly:
 class AdminServed:
     """A broker with both its services behind a port."""
 
-    def __init__(self, node: Node, server: grpc.aio.Server, administration: Administration) -> None:
+    def __init__(
+        self,
+        node: Node,
+        server: grpc.aio.Server,
+        administration: Administration,
+        resume_deletion: Visit,
+    ) -> None:
         self.administration = administration
+        self.resume_deletion = resume_deletion
         self.node = node
         self.server = server
         self.address = str(node.broker.address)
@@ -62,13 +70,15 @@ async def admin_served(
         name, address=Address("127.0.0.1", port), limits=BrokerLimits(administration=limits)
     )
     peers = Peers(60, lambda: node.broker.access)
-    administration = administration_of(node.broker, node.session, node.clock, peers)
+    administration, resume_deletion = administration_of(
+        node.broker, node.session, node.clock, peers
+    )
     service = AdminService(administration, node.broker)
     broker_service = BrokerService(node.broker, "cluster", relays=10)
     server.add_generic_rpc_handlers((broker_service.handlers(), service.handlers()))
     await server.start()
     try:
-        yield AdminServed(node, server, administration)
+        yield AdminServed(node, server, administration, resume_deletion)
     finally:
         try:
             await made.stop(node)

@@ -22,7 +22,7 @@ class Served:
         self.node = node
         self.server = server
         self.service = service
-        self.address = str(node.broker._address)
+        self.address = str(node.broker.address)
         self.url = f"magnetar://{self.address}"
 
 

@@ -36,9 +36,9 @@ async def test_the_last_broker_of_an_upgrade_waits_like_the_others():
 
         last = await made.broker("b2")
 
-        assert last.broker.site.level() == REPLICATION
+        assert last.broker.parts.site.level() == REPLICATION
         last.clock.ahead_s += GONE_S
-        assert last.broker.site.level() == LEVEL
+        assert last.broker.parts.site.level() == LEVEL
 
 
 async def test_a_broker_that_starts_long_after_an_upgrade_does_not_wait():
@@ -46,4 +46,4 @@ async def test_a_broker_that_starts_long_after_an_upgrade_does_not_wait():
         session = made.ground.embedded.open_session()
         await session.create(paths.HELD_LEVEL, b'{"gone_ms":1000,"level":7,"v":1}')
 
-        assert (await made.broker()).broker.site.level() == LEVEL
+        assert (await made.broker()).broker.parts.site.level() == LEVEL

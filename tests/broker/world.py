@@ -99,7 +99,7 @@ class Node:
         """Loaded here, at once."""
         await self.broker.lookup(SYSTEM, name)
         if self.broker.registry.get(name) is None:  # the hash prefers another broker
-            await self.broker._open(TopicName.parse(name))
+            await self.broker.parts.locator.open(TopicName.parse(name))
         topic = self.broker.registry.get(name)
         assert topic is not None
         return topic

@@ -51,7 +51,7 @@ CATALOG = (
     Mutant(
         "new_partitions_lack_subscriptions",
         "growing changes only the number of partitions",
-        (Change("broker/broker.py", "await self.topic_subscriptions.load(topic)", "pass"),),
+        (Change("broker/topic_loader.py", "await self.subscriptions.load(topic)", "pass"),),
         sites=1,
         symptom="has no subscription|lacks",
     ),

@@ -113,7 +113,7 @@ async def test_brokers_pass_on_who_asks_and_not_the_token(made: Machine) -> None
 async def test_a_relay_says_who_asks(made: Machine, caplog: pytest.LogCaptureFixture) -> None:
     async with made.broker("b1", access=access()) as one, made.broker("b2", access=access()) as two:
         await prepare(one)
-        await one.broker._open(TopicName.parse(ORDERS))
+        await one.broker.parts.locator.open(TopicName.parse(ORDERS))
         async with client(one, "app") as app:
             await (await app.create_producer(ORDERS)).send(b"1")
         credentials = (("authorization", f"Bearer {KEY.sign({'sub': 'app'})}"),)
@@ -255,7 +255,7 @@ async def test_a_grant_that_left_the_cache_is_still_watched(
         await prepare(node)
         async with client(node, "root") as root, client(node, "boss") as boss:
             consumer = await boss.subscribe(ORDERS, "s")
-            while node.broker._admissions._new:
+            while node.broker.parts.reauthorizer._new:
                 await asyncio.sleep(0.01)
             with pytest.raises(Unauthorized):
                 await boss.admin.tenants.get("other")

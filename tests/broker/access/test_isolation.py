@@ -155,7 +155,7 @@ async def test_dead_letters_wait_while_their_role_may_not_publish(
 async def test_the_role_is_stored_once_every_broker_reads_it(
     node: BrokerNode, root: Client, level: int, stored: tuple[str, ...]
 ) -> None:
-    node.broker._common_level = lambda: level
+    node.broker.parts.level.update = lambda _brokers: level
     await (await root.subscribe(ORDERS, "s", **FAILING)).close()
     await root.admin.topics.unload(ORDERS)
     subscription = (await node.broker.existing_topic(ORDERS)).subscription_named("s")

@@ -49,7 +49,7 @@ def admitted(*nodes, role="app"):
     return [
         one
         for node in nodes
-        for one in (*node.broker._admissions._open, *node.broker._admissions._new)
+        for one in (*node.broker.parts.reauthorizer._open, *node.broker.parts.reauthorizer._new)
         if not one.session.closed and one.principal.role == role
     ]
 
@@ -74,8 +74,8 @@ class Cluster(SimpleNamespace):
         )
         await self.root.admin.access.revoke_token(token_id(old))
         for node in self.nodes:
-            node.broker._admissions._note_change()
-            await node.broker._admissions.reauthorize()
+            node.broker.parts.reauthorizer._note_change()
+            await node.broker.parts.reauthorizer.reauthorize()
 
     async def lapse(self, new=None):
         """End the streams, as when their token expires without a renewal."""
@@ -307,7 +307,9 @@ async def test_a_producer_keeps_its_place_over_its_reconnect(start, relayed, mod
             admissions.Reauthorizer,
             "reauthorize",
             lambda self: (
-                asyncio.sleep(0) if self is it.owner.broker._admissions else reauthorize(self)
+                asyncio.sleep(0)
+                if self is it.owner.broker.parts.reauthorizer
+                else reauthorize(self)
             ),
         )
     await it.lapse()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from broker.administration.assembly import administration_of
 from magnetar import InitialPosition
 from magnetar.errors import ConnectionLoss, MagnetarError, Unauthorized
 from magnetar.topic import TopicName
@@ -46,7 +47,8 @@ async def test_grants_end_with_their_topic(node, root, partitions, interrupted, 
             raise ConnectionLoss("the metadata store is away")
 
         broker = node.broker
-        delete = broker.topic_scanner.finish_partitioned if partitions else broker.lifecycle.delete
+        _, resume_deletion = administration_of(broker, node._store, broker.clock, node._peers)
+        delete = resume_deletion if partitions else broker.lifecycle.delete
         with monkeypatch.context() as patch, pytest.raises(ConnectionLoss):
             patch.setattr(NamespaceRepository, "update", lost)
             if partitions:
@@ -90,7 +92,7 @@ async def test_topic_policies_of_a_half_deleted_namespace_do_not_reach_the_next(
 @pytest.mark.parametrize("noticed", [True, False], ids=["noticed", "re-created at once"])
 async def test_a_non_persistent_topic_ends_with_its_namespace(node, root, noticed, monkeypatch):
     if not noticed:
-        monkeypatch.setattr(node.broker.maintenance, "follow_policies", lambda: None)
+        monkeypatch.setattr(node.broker.parts.maintenance, "follow_policies", lambda: None)
     async with client(node, "boss") as first:
         await first.subscribe(TICKS, "s")
         await (await first.create_producer(TICKS)).send(b"old")

@@ -174,7 +174,7 @@ async def test_a_lost_broker_is_no_obstacle() -> None:
 
 async def test_what_was_passed_on_is_not_passed_on_again() -> None:
     async with world() as made, admin_served(made, "b1") as one, admin_served(made, "b2") as two:
-        await one.node.broker._topic("orders")
+        await one.node.broker.parts.locator.open_named("orders")
         request = pb.TopicRequest(topic="orders", forwarded=True).SerializeToString()
 
         answer = await raw(one, "TopicStats", request, pb.TopicStatsReply)
@@ -189,7 +189,7 @@ async def test_bad_requests_are_answered_in_words() -> None:
             await raw(broker, "TopicStats", b"\xff\xff", pb.TopicStatsReply)
         with pytest.raises(InvalidArgument, match="bytes"):
             await raw(broker, "TopicStats", b"x" * (limits.REQUEST_BYTES + 1), pb.TopicStatsReply)
-        await broker.node.broker._topic("orders")
+        await broker.node.broker.parts.locator.open_named("orders")
         seek = pb.SeekSubscriptionRequest(topic="orders", subscription="s").SerializeToString()
         with pytest.raises(InvalidArgument, match="position or a time"):
             await raw(broker, "SeekSubscription", seek, pb.DoneReply)
@@ -225,7 +225,7 @@ async def test_an_unknown_outcome_is_not_tried_again(monkeypatch: pytest.MonkeyP
 
     async with world() as made, admin_served(made) as broker, Client(broker.url) as client:
         await client.admin.tenants.list()
-        await broker.node.broker._topic("orders")
+        await broker.node.broker.parts.locator.open_named("orders")
         monkeypatch.setattr(Connections, "call_on", answer_is_lost)
 
         with pytest.raises(ConnectionFailed, match="CreateSubscription was done is unknown"):

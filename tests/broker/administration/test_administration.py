@@ -76,7 +76,7 @@ async def test_nothing_but_create_makes_a_topic() -> None:
             with pytest.raises(TopicNotFound, match="orders"):
                 await call
 
-        assert await node.broker._topics.list("public", "default") == []
+        assert await node.broker.parts.topic_records.list("public", "default") == []
 
 
 async def test_bad_names_are_refused() -> None:
@@ -343,7 +343,7 @@ async def test_a_call_that_changed_hands_is_looked_up_again() -> None:
 
         async def moved_meanwhile(*given: object) -> None:
             topic.abandon()
-            await owner.broker.claims.release(TOPIC, topic.log.managed.owner)
+            await owner.broker.parts.claims.release(TOPIC, topic.log.managed.owner)
             reached.create = create  # type: ignore[method-assign]
             await create(*given)  # type: ignore[arg-type]
 

@@ -227,7 +227,7 @@ async def test_a_deletion_goes_on_when_it_is_asked_for_again() -> None:
 
 
 async def test_or_goes_on_by_itself_when_nobody_asks() -> None:
-    async with two_brokers(BrokerLimits(topic_scan_reads_per_second=1e6)) as (nodes, _):
+    async with two_brokers(BrokerLimits(topic_scan_reads_per_second=1e6)) as (nodes, admin):
         for made in (
             TenantRepository(nodes[0].session).create(TenantRecord("public")),
             NamespaceRepository(nodes[0].session).create(NamespaceRecord("public", "default")),
@@ -238,10 +238,10 @@ async def test_or_goes_on_by_itself_when_nobody_asks() -> None:
         await nodes[0].broker.catalog.close_partitions(TopicName.parse(TOPIC))
 
         for node in nodes:
-            await node.broker.topic_scanner.walk()
+            await node.broker.parts.topic_scanner.walk(admin.topics.finish_deletion)
         assert TOPIC in await names.list("public", "default")  # whoever began may be at it
         for node in nodes:
-            await node.broker.topic_scanner.walk()
+            await node.broker.parts.topic_scanner.walk(admin.topics.finish_deletion)
 
         assert await names.list("public", "default") == []
 

@@ -58,7 +58,7 @@ async def test_a_policy_change_without_a_principal_is_refused() -> None:
 
 async def test_a_local_topic_operation_without_a_principal_is_refused() -> None:
     async with world() as made, admin_served(made) as broker, Client(broker.url) as client:
-        await broker.node.broker._topic("orders")
+        await broker.node.broker.parts.locator.open_named("orders")
         api = await ended_api(broker)
 
         with pytest.raises(Unauthorized, match="has no principal"):
@@ -77,7 +77,7 @@ async def test_a_call_without_a_principal_is_not_forwarded() -> None:
         admin_served(made, "b2") as other,
         Client(owner.url) as client,
     ):
-        await owner.node.broker._topic("orders")
+        await owner.node.broker.parts.locator.open_named("orders")
         async with request(other) as api:
             topics = api.topics.topics
 
@@ -98,10 +98,10 @@ async def test_the_scanner_finishes_a_deletion_at_another_broker() -> None:
         Client(owner.url) as client,
     ):
         name = (await client.admin.topics.create("orders", 2)).name
-        await owner.node.broker._topic("orders-partition-0")
+        await owner.node.broker.parts.locator.open_named("orders-partition-0")
         await other.node.broker.catalog.close_partitions(TopicName.parse(name))
 
-        await other.node.broker.topic_scanner.finish_partitioned(name)
+        await other.resume_deletion(name)
 
         assert not len(owner.node.broker.registry)
 

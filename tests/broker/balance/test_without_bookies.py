@@ -69,7 +69,7 @@ async def test_a_drain_moves_a_topic_that_cannot_be_loaded(retries):
             await old.topic()
 
         if retries:
-            await old.broker._membership.set_draining(True)
+            await old.broker.parts.membership.set_draining(True)
             with pytest.raises(NotOwner, match="is draining"):
                 await old.topic()
         else:

@@ -419,8 +419,7 @@ async def test_a_zombie_of_the_former_owner_is_fenced_before_its_ledgers_go() ->
         record, version = await made.ground.topics.get(TOPIC)
         zombie = topic.log.managed
         await made.ground.topics.update(replace(record, deleting=True), version)
-        node.broker._brokers_changed = lambda: None  # type: ignore[method-assign]
-        await node.broker._brokers.unregister(node.broker.settings.broker_id)
+        await node.broker.parts.membership.brokers.unregister(node.broker.settings.broker_id)
 
         other = await made.broker("b2")
         await other.broker.lookup(SYSTEM, TOPIC)
@@ -443,7 +442,7 @@ async def test_who_finishes_a_deletion_late_spares_the_topic_that_was_made_again
             store,
             late.broker.catalog,
             late.broker.ledgers,  # type: ignore[arg-type]
-            late.broker._me,
+            late.broker.parts.membership.me,
         )
         first_look = store.pause("get", paths.topic(TOPIC))
         finishing = asyncio.ensure_future(deletion.finish(TOPIC))
@@ -456,7 +455,7 @@ async def test_who_finishes_a_deletion_late_spares_the_topic_that_was_made_again
             return_when=asyncio.FIRST_COMPLETED,
         )
 
-        await quick.broker._deletion.finish(TOPIC)
+        await quick.broker.parts.deletion.finish(TOPIC)
         publisher = await Publisher.open(quick)
         await publisher.publish(b"new")
         after_it.let_go()
@@ -485,7 +484,7 @@ async def test_an_idle_topic_is_not_let_go_while_it_is_being_deleted() -> None:
         deleting = asyncio.ensure_future(node.broker.lifecycle.delete(TOPIC))
         await until(lambda: topic.closing)
 
-        await node.broker.maintenance.maintain(topic)
+        await node.broker.parts.maintenance.maintain(topic)
         go_on.set()
         await deleting
 

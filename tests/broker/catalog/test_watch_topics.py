@@ -43,7 +43,7 @@ class Watching:
         cls, node: Node, pattern: str = "", topics: Sequence[str] = (), namespace: str = NAMESPACE
     ) -> Watching:
         made = cls()
-        made.watcher = await node.broker.topic_watches.open(
+        made.watcher = await node.broker.parts.topic_watches.open(
             namespace, pattern, topics, made._told, made.ended.append
         )
         return made
@@ -205,13 +205,13 @@ async def test_nobody_left_leaves_no_watch_and_no_task() -> None:
         watch = watching[0].watcher.watch
 
         for one in watching:
-            node.broker.topic_watches.close(one.watcher)
+            node.broker.parts.topic_watches.close(one.watcher)
         await settle()
         await node.broker.catalog.create_topic(named("orders"))
         await settle()
 
         assert len(asyncio.all_tasks()) == before
-        assert node.broker.topic_watches.watchers == 0
+        assert node.broker.parts.topic_watches.watchers == 0
         assert (watch._names, watch._patterns, watch._cancel_generation) == ({}, {}, None)
         assert [one.told for one in watching] == [[{}], [{}], [{}]]
 
@@ -232,7 +232,7 @@ async def test_what_cannot_be_watched_is_refused() -> None:
         ):
             with pytest.raises(error):
                 await Watching.open(node, pattern, topics, namespace)
-        assert node.broker.topic_watches.watchers == 0
+        assert node.broker.parts.topic_watches.watchers == 0
 
         first = await Watching.open(node, topics=[ORDERS])
         with pytest.raises(ConnectionFailed, match="watched by name"):
@@ -240,7 +240,7 @@ async def test_what_cannot_be_watched_is_refused() -> None:
         await Watching.open(node, ANY)
         with pytest.raises(ConnectionFailed, match=r"reached \(.*setting topic_watchers\)"):
             await Watching.open(node, ANY)
-        node.broker.topic_watches.close(first.watcher)
+        node.broker.parts.topic_watches.close(first.watcher)
         wide = await Watching.open(node, ANY)
         await node.broker.lookup(SYSTEM, "a")
         await node.broker.lookup(SYSTEM, "b")
@@ -295,7 +295,7 @@ async def test_a_stream_tells_what_there_is_and_leaves_nothing_behind() -> None:
         await catalog.grow_topic(named("orders"), 3)
         assert seen(await stream.read()) == [(ORDERS, 3), (full("zebras"), 0)]
         stream.call.cancel()
-        await until(lambda: broker.node.broker.topic_watches.watchers == 0)
+        await until(lambda: broker.node.broker.parts.topic_watches.watchers == 0)
 
 
 @pytest.mark.parametrize(

@@ -75,7 +75,7 @@ async def test_a_dead_letter_has_all_of_its_message_and_says_where_from_and_why(
         assert abs(letter.failed_at_ms - node.clock.wall_ms()) < 60_000
         assert giver.subscription.backlog_messages == 2
         assert giver.subscription.cursor.mask(0, 3) == 0b010
-        assert node.broker.forwarding.counters.forwarded_messages == 1
+        assert node.broker.parts.forwarding.counters.forwarded_messages == 1
 
 
 async def test_what_is_acknowledged_by_its_dead_letter_stays_so_on_the_next_owner() -> None:
@@ -135,7 +135,7 @@ async def test_what_cannot_go_out_waits_unacknowledged_says_why_and_goes_in_orde
         assert giver.subscription.backlog_messages == 5
         assert giver.topic.forward_queues.waiting_messages == 5
         assert "takes no more" in giver.topic.forward_queues.problems["s"]
-        assert node.broker.forwarding.counters.forward_failures >= 2
+        assert node.broker.parts.forwarding.counters.forward_failures >= 2
 
         made.forwarder.failure = None
         await giver.wait_done(5)

@@ -6,7 +6,6 @@ import asyncio
 import random
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from dataclasses import replace
 
 import pytest
 
@@ -134,7 +133,8 @@ async def test_dead_letters_go_to_another_broker_by_the_sdk() -> None:
         served(made, "b2") as there,
         forwarder_of(here) as forwarder,
     ):
-        here.node.broker.forwarding = replace(here.node.broker.forwarding, forwarder=forwarder)
+        for method in ("partitions", "ensure_subscription", "open"):
+            setattr(made.forwarder, method, getattr(forwarder, method))
         await there.node.topic(DEAD)
         await here.node.topic(TOPIC)
         publisher = await Publisher.open(here.node, "p")

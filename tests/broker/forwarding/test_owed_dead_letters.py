@@ -68,11 +68,11 @@ async def test_a_topic_that_owes_some_is_loaded_without_anybody_asking(killed: b
         made.forwarder.failure = None
         second = await made.broker("b2", limits=FAST)
 
-        await second.broker.topic_scanner.walk()
+        await second.broker.parts.topic_scanner.walk()
         await until(lambda: len(made.forwarder.batches) > 0)
         await settle()
 
-        assert second.broker.topic_scanner.visits == 1
+        assert second.broker.parts.topic_scanner.visits == 1
         assert await dead_payloads(second) == [b"bad", b"worse"]
 
 
@@ -85,13 +85,13 @@ async def test_a_topic_that_owes_some_is_not_unloaded() -> None:
         for producer in list(topic.publishing.producers.values()):
             producer.close()
 
-        await node.broker.maintenance.maintain(topic)
+        await node.broker.parts.maintenance.maintain(topic)
         assert not topic.closed
 
         made.forwarder.failure = None
         await until(lambda: topic.forward_queues.waiting_messages == 0)
         await until(lambda: not topic.in_use)
-        await node.broker.maintenance.maintain(topic)
+        await node.broker.parts.maintenance.maintain(topic)
         assert topic.closed
 
 

@@ -82,7 +82,7 @@ async def test_a_topic_with_20000_ledgers_is_opened_appended_to_trimmed_and_dele
 
         node = await made.broker()
         deletion = TopicDeletion(
-            node.session, node.broker.catalog, node.broker.ledgers, node.broker._me
+            node.session, node.broker.catalog, node.broker.ledgers, node.broker.parts.membership.me
         )
         await deletion.by_force(TOPIC, LedgerNotFound("most ledgers of this test do not exist"))
         with pytest.raises(NotFound):

@@ -11,7 +11,7 @@ from tests.broker.world import TOPIC, Publisher, until, world
 
 async def check(node, times):
     for _ in range(times):
-        await node.broker.cut_off.check()
+        await node.broker.parts.cut_off.check()
 
 
 async def test_a_broker_gives_its_topics_up_only_if_another_stays_ready():

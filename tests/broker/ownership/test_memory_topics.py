@@ -114,7 +114,7 @@ async def test_the_oldest_are_dropped_and_counted() -> None:
         assert topic.log.managed.size_bytes <= 4_000 + 1_000
         assert 10 < left < 50 and keeper.dropped_messages == 85 - left
         assert keeper.dropped_of == {"slow": 85 - left}, "who has everything loses nothing"
-        assert node.broker.counters.dropped_messages == 85 - left
+        assert node.broker.parts.counters.dropped_messages == 85 - left
         slow.session.add_permits(1_000)
         received = [one[:3] for one in (await slow.receive(15 + left))[15:]]
         assert received == [b"%03d" % number for number in range(100 - left, 100)]
@@ -178,7 +178,7 @@ async def test_what_a_topic_has_is_lost_with_it_and_counted() -> None:
         await node.broker.registry.unload(await node.topic(NAME))
 
         assert isinstance(subscriber.ended[0], NotOwner)
-        assert node.broker.counters.dropped_messages == 3
+        assert node.broker.parts.counters.dropped_messages == 3
         topic = await node.topic(NAME)
         assert topic.log.end_ordinal == 0 and not topic.state.subscriptions
 
@@ -235,10 +235,10 @@ async def test_a_broker_that_does_not_answer_is_passed_over(result: ProbeResult)
         publisher = await publisher_of(other)
         topic = await other.topic(NAME)
         other.clock.ahead_s += 20
-        assert await other.broker._memory.keep_or_leave(topic), "still silent"
+        assert await other.broker.parts.memory_topics.keep_or_leave(topic), "still silent"
         other.probe.result = ProbeResult.ALIVE
         other.clock.ahead_s += 20
-        assert not await other.broker._memory.keep_or_leave(topic)
+        assert not await other.broker.parts.memory_topics.keep_or_leave(topic)
         assert isinstance(publisher.ended[0], NotOwner)
 
 
@@ -309,7 +309,7 @@ async def test_an_idle_topic_ends() -> None:
         topic = await node.topic(NAME)
         node.clock.ahead_s += 2
 
-        await node.broker.maintenance.maintain(topic)
+        await node.broker.parts.maintenance.maintain(topic)
 
         assert node.broker.registry.get(NAME) is None
-        assert node.broker._memory.budget.used_bytes == 0
+        assert node.broker.parts.memory_topics.budget.used_bytes == 0

@@ -87,7 +87,7 @@ async def test_an_owner_that_answers_the_probe_keeps_its_topic() -> None:
 
         assert found.owner_address == ONE and found.relay
         assert [str(address) for address in two.probe.asked] == [ONE]
-        assert await two.broker.owner_address(SYSTEM, "orders") == one.broker._address
+        assert await two.broker.owner_address(SYSTEM, "orders") == one.broker.address
 
 
 async def test_only_the_owner_is_probed() -> None:

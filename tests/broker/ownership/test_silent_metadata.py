@@ -29,14 +29,14 @@ async def through_an_outage(**settings):
 
         node.session.suspend()
         node.session.silence_s = lambda: 30.0
-        maintenance = asyncio.create_task(node.broker.maintenance.maintain(topic))
+        maintenance = asyncio.create_task(node.broker.parts.maintenance.maintain(topic))
         await settle()
         await pass_through(*clients, 20)
 
         del node.session.silence_s
         node.session.resume()
         await maintenance
-        await node.broker.maintenance.maintain(topic)
+        await node.broker.parts.maintenance.maintain(topic)
         await pass_through(*clients, 2)
         return before, topic.log.managed.record
 

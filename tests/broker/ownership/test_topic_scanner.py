@@ -36,7 +36,7 @@ async def unloaded(node: Node) -> None:
     for subscription in topic.subscriptions():
         for consumer in list(subscription.consumers):
             consumer.close()
-    await node.broker.maintenance.maintain(topic)
+    await node.broker.parts.maintenance.maintain(topic)
     assert node.broker.registry.all() == []
 
 
@@ -46,12 +46,12 @@ async def ledgers_kept(made: World) -> int:
 
 async def visited(node: Node) -> int:
     """How many topics one round loaded; their maintenance is done."""
-    before = node.broker.topic_scanner.visits
-    await node.broker.topic_scanner.walk()
+    before = node.broker.parts.topic_scanner.visits
+    await node.broker.parts.topic_scanner.walk()
     for topic in node.broker.registry.all():
         await topic.maintain()
         await topic.maintain()
-    return node.broker.topic_scanner.visits - before
+    return node.broker.parts.topic_scanner.visits - before
 
 
 async def test_retention_goes_on_for_a_topic_that_nobody_uses() -> None:
@@ -145,8 +145,8 @@ async def test_each_topic_is_one_brokers_to_look_after() -> None:
                 TopicRecord(name, ledgers=(LedgerInfo(LedgerId(1), 1, 1, 0, 1, 1),))
             )
 
-        mine = {str(name) async for name in node.broker.topic_scanner._mine()}
-        others = {str(name) async for name in other.broker.topic_scanner._mine()}
+        mine = {str(name) async for name in node.broker.parts.topic_scanner._mine()}
+        others = {str(name) async for name in other.broker.parts.topic_scanner._mine()}
 
         assert mine | others == set(names)
         assert not mine & others and mine and others

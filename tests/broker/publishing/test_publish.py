@@ -316,7 +316,7 @@ async def test_a_fenced_owner_tells_its_producers_that_the_outcome_is_unknown() 
         publisher = await Publisher.open(old)
         await publisher.publish(b"1")
         topic = await old.topic()
-        old.broker._watches.pop(topic.name)()  # it does not notice by itself
+        old.broker.parts.takeovers.forget(topic.name)  # it does not notice by itself
         await new.take()
 
         publisher.session.publish(publisher.batch(b"2"))

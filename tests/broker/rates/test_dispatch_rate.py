@@ -52,7 +52,7 @@ async def test_every_type_of_subscription_keeps_the_rate_and_the_order(
 async def test_delayed_messages_that_are_due_together_keep_the_rate(limited: Limited) -> None:
     await limited.limit(dispatch_rate_messages=100)
     await publish(limited, deliver_after=0.01)
-    while limited.node.broker.counters.schedules.fired_messages < len(MESSAGES):
+    while limited.node.broker.parts.counters.schedules.fired_messages < len(MESSAGES):
         limited.now_s += 1 / 64  # the schedule paces itself by this clock too
         await settle()
 

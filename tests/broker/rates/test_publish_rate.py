@@ -39,7 +39,7 @@ async def test_messages_are_stored_at_the_rate(
             "publishing is limited to 100 messages per second (policy publish_rate_messages);"
             " slowed down: eager"
         )
-        assert limited.node.broker.counters.published_messages == stored
+        assert limited.node.broker.parts.counters.published_messages == stored
         limited.now_s += 0.5
     assert len(set(await tickets)) == 250
 
@@ -52,9 +52,9 @@ async def test_each_partition_has_the_rate(limited: Limited) -> None:
         producer = await limited.client.create_producer(f"t-partition-{number}")
         await producer.send_many([b"m"] * 150)
 
-    await until(lambda: limited.node.broker.counters.published_messages >= 200)
+    await until(lambda: limited.node.broker.parts.counters.published_messages >= 200)
     assert "t-partition-0: publishing is limited" in await limited.blocked("t", "publish_rate")
-    assert limited.node.broker.counters.published_messages == 200
+    assert limited.node.broker.parts.counters.published_messages == 200
 
 
 async def test_neighbours_on_the_connection_go_on_while_a_producer_waits(limited: Limited) -> None:
@@ -105,11 +105,11 @@ async def test_a_redrive_fits_its_batches_to_the_rate_of_its_target(rate: dict[s
     ):
         await client.admin.policies.set(rate, topic=TOPIC)
         await (await (await client.create_producer("dead")).send_many([bytes(1_000)] * 50))
-        before = node.broker.counters.published_batches
+        before = node.broker.parts.counters.published_batches
 
         assert (await client.redrive("dead", to=TOPIC)).moved == 50
 
-        assert node.broker.counters.published_batches - before >= 5
+        assert node.broker.parts.counters.published_batches - before >= 5
 
 
 async def test_producers_of_a_topic_take_turns(limited: Limited) -> None:
@@ -136,7 +136,7 @@ async def test_a_producer_that_leaves_takes_its_debt_with_it(limited: Limited) -
     eager.session.close()
 
     await until(lambda: bool(modest.receipts))
-    assert limited.node.broker.counters.published_messages == 1
+    assert limited.node.broker.parts.counters.published_messages == 1
 
 
 async def test_a_producer_is_told_when_it_is_throttled_and_when_no_longer(

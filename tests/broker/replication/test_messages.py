@@ -275,7 +275,7 @@ async def test_delayed_messages_wait_at_both_sites_and_either_can_cancel_or_move
 
 async def test_nothing_is_written_while_a_broker_of_either_cluster_is_too_old() -> None:
     async with clusters("east", "west") as (east, west):
-        sites = [one.node.broker.site for one in (east, west)]
+        sites = [one.node.broker.parts.site for one in (east, west)]
         for site in sites:
             site.level = lambda: REPLICATION - 1
         await east.publish("one")

@@ -85,7 +85,7 @@ async def test_what_cannot_be_refilled_is_counted_once(tmp_path):
         for _ in range(2):
             await settle(east, west)
             assert [link.dropped_messages for link in await east.links()] == [2]
-            assert east.node.broker.site.discarded == {("public/default", "west"): 2}
+            assert east.node.broker.parts.site.discarded == {("public/default", "west"): 2}
             await east.admin.topics.unload(TOPIC)
 
         assert await west.backlog() == ["c"]
@@ -193,7 +193,7 @@ async def test_a_topic_that_is_newer_than_the_backup_comes_back(tmp_path):
 async def test_a_peer_that_cannot_compare_gets_new_messages_of_a_restored_site(tmp_path):
     async with two_sites(tmp_path) as (east, west):
         await west.restore()
-        west.node.broker.site.level = lambda: REPLICATION
+        west.node.broker.parts.site.level = lambda: REPLICATION
         backup = await east.back_up()
         await east.publish("lost")
         await settle(east, west)

@@ -90,7 +90,7 @@ async def test_clients_are_sent_to_the_owner_and_on_when_it_dies() -> None:
 
 async def test_a_relay_serves_clients_that_cannot_reach_the_owner() -> None:
     async with world() as made, served(made, "b1") as one, served(made, "b2") as two:
-        await one.node.broker._topic("orders")
+        await one.node.broker.parts.locator.open_named("orders")
         async with channel_to(two) as channel:
             stream = RawStream(channel, "Produce")
             await stream.write(
@@ -180,6 +180,6 @@ async def test_a_stopping_broker_sends_its_clients_on() -> None:
 async def test_probes_tell_refused_from_alive() -> None:
     async with world() as made, served(made) as broker:
         probe = GrpcProbe()
-        assert await probe.probe(broker.node.broker._address, 2.0) is ProbeResult.ALIVE
+        assert await probe.probe(broker.node.broker.address, 2.0) is ProbeResult.ALIVE
         await broker.server.stop(None)
-        assert await probe.probe(broker.node.broker._address, 2.0) is ProbeResult.REFUSED
+        assert await probe.probe(broker.node.broker.address, 2.0) is ProbeResult.REFUSED

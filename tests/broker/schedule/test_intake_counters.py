@@ -9,7 +9,7 @@ from tests.broker.world import Publisher, settle, until, world
 async def test_a_delayed_message_is_published_when_it_is_stored_and_not_when_it_fires() -> None:
     async with world() as made:
         node = await made.broker()
-        counters = node.broker.counters
+        counters = node.broker.parts.counters
         publisher = await Publisher.open(node, "p")
         due_ms = node.clock.wall_ms() + HOUR_MS
         for name in made.ground.names:
@@ -50,4 +50,4 @@ async def test_a_topics_traffic_has_delayed_messages_when_they_come_in() -> None
         await until_stored(node, 3)
 
         assert came == traffic.messages == 3
-        assert node.broker.counters.duplicate_batches == 1
+        assert node.broker.parts.counters.duplicate_batches == 1

@@ -282,6 +282,6 @@ async def test_a_topic_that_is_lost_while_it_loads_starts_nothing(
             patch.setattr(Schedule, "load", load_and_lose)
             await second.take()
 
-        assert second.broker.schedules.used_bytes == 0
+        assert second.broker.parts.schedule_memory.used_bytes == 0
         await pass_time(second, 2 * HOUR_MS)
         assert [one.payload for one in await until_stored(second, 1)] == [b"later"]

@@ -394,12 +394,12 @@ async def test_producers_wait_while_memory_is_full(caplog: pytest.LogCaptureFixt
             made.ground.bookies[name].held = False
         await until(lambda: len(publisher.receipts) == 10)
         congested = publisher.session.congested
-        told, held_topics = await reasons(topic), node.broker.schedules.held_topics
+        told, held_topics = await reasons(topic), node.broker.parts.schedule_memory.held_topics
         await publisher.session.ready()
 
         assert congested and not publisher.session.congested
         assert "too much memory" in told["congested"]
-        assert held_topics == 1 and node.broker.schedules.held_topics == 0
+        assert held_topics == 1 and node.broker.parts.schedule_memory.held_topics == 0
         assert sum("delayed messages are held back" in text for text in caplog.messages) == 1
         assert await reasons(topic) == {}
         assert topic.schedule.count == 10

@@ -89,7 +89,7 @@ async def test_expiry_is_to_the_millisecond() -> None:
         await Subscriber.open(node, permits=0)
         receipt = await (await Publisher.open(node)).publish(b"x")
         subscription = await subscription_of(node)
-        entry = node.broker.cache.get(receipt.ledger_id, receipt.entry_id)
+        entry = node.broker.parts.cache.get(receipt.ledger_id, receipt.entry_id)
         assert entry is not None
         clock = StoppedClock()
         expiry = Expiry(subscription, clock)
@@ -490,7 +490,7 @@ async def test_the_dead_letter_topic_holds_dispatch_back(monkeypatch: pytest.Mon
     monkeypatch.setattr("broker.dispatch.expiry.MAX_DEAD_LETTERING_ENTRIES", 5)
     async with world() as made:
         node = await made.broker(limits=SMALL_TURNS)
-        node.broker.cache._limit_bytes = 0
+        node.broker.parts.cache._limit_bytes = 0
         subscriber = await Subscriber.open(node, permits=0)
         publisher = await Publisher.open(node)
         for number in range(30):

@@ -342,7 +342,7 @@ async def test_the_end_of_the_last_topic_ends_the_consumer(here: Place) -> None:
         with pytest.raises(SubscriptionNotFound, match="many-partition-1"):
             await consumer.receive(PATIENCE_MS)
     assert consumer.closed
-    await until(lambda: here.broker.node.broker.topic_watches.watchers == 0)
+    await until(lambda: here.broker.node.broker.parts.topic_watches.watchers == 0)
     await consumer.close()
 
 
@@ -386,13 +386,15 @@ async def test_following_goes_on_at_another_broker(here: Place) -> None:
                 subscription_name="s", pattern=ORDERS, initial_position=EARLIEST
             )
             brokers = (here.broker, second)
-            await until(lambda: sum(one.node.broker.topic_watches.watchers for one in brokers) == 1)
+            await until(
+                lambda: sum(one.node.broker.parts.topic_watches.watchers for one in brokers) == 1
+            )
             watched, other = sorted(
-                brokers, key=lambda one: -one.node.broker.topic_watches.watchers
+                brokers, key=lambda one: -one.node.broker.parts.topic_watches.watchers
             )
             # It sends its watchers away, and goes on serving topics.
-            watched.node.broker.topic_watches.stop()
-            await until(lambda: other.node.broker.topic_watches.watchers == 1)
+            watched.node.broker.parts.topic_watches.stop()
+            await until(lambda: other.node.broker.parts.topic_watches.watchers == 1)
 
             await other.node.broker.catalog.create_topic(TopicName.parse("orders-x"))
             async with await client.create_producer("orders-x") as producer:
@@ -427,7 +429,7 @@ async def test_what_cannot_be_subscribed_to_is_refused(here: Place) -> None:
     await here.client.close()
     with pytest.raises(AlreadyClosed):
         await subscribe(["a", "b"], "s")
-    assert here.broker.node.broker.topic_watches.watchers == 0
+    assert here.broker.node.broker.parts.topic_watches.watchers == 0
 
 
 async def test_a_list_opens_wholly_or_not_at_all(here: Place) -> None:

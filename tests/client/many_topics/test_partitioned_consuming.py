@@ -224,7 +224,7 @@ async def test_an_exclusive_subscription_has_one_consumer_and_leaves_nothing_ope
     await until(
         lambda: sum(len(one.consumers) for topic in topics for one in topic.subscriptions()) == 1
     )
-    assert here.broker.node.broker.topic_watches.watchers == 0
+    assert here.broker.node.broker.parts.topic_watches.watchers == 0
 
 
 async def test_members_with_another_filter_are_refused(here: Place) -> None:
@@ -331,7 +331,7 @@ async def test_closing_ends_everything(here: Place) -> None:
     for ask in (consumer.unsubscribe, consumer.last_message_ids, consumer.receive):
         with pytest.raises(AlreadyClosed):
             await ask()  # type: ignore[operator]
-    await until(lambda: here.broker.node.broker.topic_watches.watchers == 0)
+    await until(lambda: here.broker.node.broker.parts.topic_watches.watchers == 0)
 
 
 async def test_unsubscribing_deletes_the_subscription_everywhere(here: Place) -> None:

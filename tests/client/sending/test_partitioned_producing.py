@@ -269,7 +269,7 @@ async def test_closing_flushes_and_ends_everything(client: Client, broker: Serve
         await producer.send_many([b"x"])
     with pytest.raises(AlreadyClosed):
         await producer.ready()
-    await until(lambda: broker.node.broker.topic_watches.watchers == 0)
+    await until(lambda: broker.node.broker.parts.topic_watches.watchers == 0)
 
 
 async def test_a_partition_alone_is_a_topic_like_any_other(client: Client) -> None:
@@ -323,7 +323,7 @@ async def test_watches_of_many_producers_share_one_stream(client: Client, broker
     for number in range(5):
         await broker.node.broker.catalog.create_topic(TopicName.parse(f"t{number}"), 2)
     producers = [await client.create_producer(f"t{number}") for number in range(5)]
-    watches = broker.node.broker.topic_watches
+    watches = broker.node.broker.parts.topic_watches
     await until(
         lambda: any(
             len(one.names) == 5 for watch in watches._namespaces.values() for one in watch.watchers

@@ -1,0 +1,292 @@
+"""Creates the components of a broker and connects them."""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+
+from broker.access.control import AccessControl
+from broker.access.reauthorization import Reauthorizer
+from broker.access.rules import PRODUCE, Resource
+from broker.api import Principal
+from broker.balance.arrivals import Arrivals
+from broker.balance.balancer import Balancer
+from broker.catalog.topic_catalog import TopicCatalog
+from broker.catalog.topic_deletion import TopicDeletion
+from broker.catalog.topic_lifecycle import TopicLifecycle
+from broker.catalog.topic_subscriptions import TopicSubscriptions
+from broker.catalog.topic_watches import TopicWatches
+from broker.context import BrokerContext
+from broker.forwarding.byte_budget import ByteBudget
+from broker.forwarding.forward_queue import ForwardContext, ForwardCounters
+from broker.log.tail_cache import TailCache
+from broker.maintenance import Maintenance, SessionGate
+from broker.meters import MeterRegistry
+from broker.ownership.claims import Claims
+from broker.ownership.cut_off import CutOffWatch
+from broker.ownership.membership import Membership
+from broker.ownership.memory_ownership import MemoryOwnership
+from broker.ownership.memory_topics import MemoryTopics
+from broker.ownership.ownership import Decision, Ownership, preferred
+from broker.ownership.placement import Placement
+from broker.ownership.replication_scanner import ReplicationScanner
+from broker.ownership.schedule_scanner import ScheduleScanner
+from broker.ownership.takeovers import TakeoverWatch
+from broker.ownership.topic_registry import TopicRegistry
+from broker.ownership.topic_scanner import TopicScanner
+from broker.publishing.publishing import TopicCounters
+from broker.redrives import Redrives
+from broker.replication.replica import Site
+from broker.schedule.memory import ScheduleMemory
+from broker.topic.context import TopicContext
+from broker.topic.factory import TopicFactory
+from broker.topic.topic import Topic
+from broker.topic_loader import LogOpener, TopicLoader
+from broker.topic_locator import TopicLocator
+from magnetar.errors import MagnetarError
+from magnetar.topic import TopicName
+from metadata.deletion_marks import DeletionMarks
+from metadata.levels import SteadyLevel
+from metadata.topics import TopicRepository
+
+_log = logging.getLogger(__name__)
+
+
+class BrokerParts:
+    """The components of one broker. Creating them does no I/O and starts no task.
+
+    Each component receives only the components and callbacks that it uses, never this object.
+    """
+
+    def __init__(self, context: BrokerContext) -> None:
+        self._context = context
+        self._build_metadata_views(context)
+        self._build_topic_factory(context)
+        self._build_ownership(context)
+        self._build_scanners(context)
+        self._build_topic_management(context)
+
+    def _build_metadata_views(self, context: BrokerContext) -> None:
+        store, clock, limits = context.store, context.clock, context.settings.limits
+        self.reauthorizer = Reauthorizer(context.access, clock)
+        self.topic_records = TopicRepository(store, self._common_level, limits.topic_page_ledgers)
+        self.catalog = TopicCatalog(store, context.resolver, clock)
+        self.topic_subscriptions = TopicSubscriptions(store, self.catalog, self._common_level)
+        self.topic_watches = TopicWatches(self.catalog, context.resolver, clock, limits)
+        self.membership = Membership(
+            store,
+            context.probe,
+            clock,
+            context.random,
+            context.settings,
+            context.address,
+            context.more_addresses,
+            self._replaced,
+        )
+        self.directory = self.membership.brokers.directory()
+        self.level = SteadyLevel(clock)
+
+    def _build_topic_factory(self, context: BrokerContext) -> None:
+        clock, settings, limits = context.clock, context.settings, context.settings.limits
+        self._gate = SessionGate(context.store)
+        self.cache = TailCache(limits.tail_cache_bytes)
+        self.counters = TopicCounters()
+        self.schedule_memory = ScheduleMemory(limits.schedule_memory_bytes, clock)
+        self.forwarding = ForwardContext(
+            context.forwarder,
+            ByteBudget(limits.forwarding_bytes),
+            clock,
+            context.random,
+            ForwardCounters(),
+            settings.queues,
+            partial(_permit_dead_letters, context.access),
+        )
+        self.site = Site(
+            context.peers,
+            limits,
+            clock,
+            context.random,
+            self._common_level,
+            self.catalog.existing,
+            DeletionMarks(context.store).get,
+            context.dialer,
+        )
+        shared = TopicContext(
+            limits=limits,
+            clock=clock,
+            gate=self._gate,
+            counters=self.counters,
+            forwarding=self.forwarding,
+            schedule_memory=self.schedule_memory,
+            site=self.site,
+            level=self._common_level,
+        )
+        meters = MeterRegistry(settings.metrics, clock)
+        self._factory = TopicFactory(shared, meters, self._topic_closed)
+
+    def _build_ownership(self, context: BrokerContext) -> None:
+        store, resolver, probe = context.store, context.resolver, context.probe
+        clock, random, limits = context.clock, context.random, context.settings.limits
+        me, directory = self.membership.me, self.directory
+        self._placement = placement = Placement(store, resolver, directory, clock)
+        self.registry = registry = TopicRegistry(self._load, limits)
+        self.takeovers = TakeoverWatch(store, self.topic_records, registry, directory)
+        self.cut_off = CutOffWatch(store, directory.all, probe, clock, random, registry.abandon_all)
+        self.ownership = Ownership(
+            me, self.membership.brokers, directory, placement, probe, clock, limits
+        )
+        self.memory_topics = MemoryTopics(
+            me,
+            MemoryOwnership(me, directory, placement, probe, clock, limits),
+            registry,
+            resolver,
+            clock,
+            random,
+            limits,
+            self.counters,
+            self._factory.create,
+        )
+        self.deletion = TopicDeletion(store, self.catalog, context.ledgers, me)
+        self._arrivals = Arrivals(
+            context.settings.broker_id,
+            self.topic_records,
+            context.ledgers,
+            registry,
+            resolver,
+            clock,
+            limits.balance,
+        )
+        self.locator = TopicLocator(
+            membership=self.membership,
+            catalog=self.catalog,
+            ownership=self.ownership,
+            registry=registry,
+            memory_topics=self.memory_topics,
+            deletion=self.deletion,
+            arrivals=self._arrivals,
+        )
+
+    def _build_scanners(self, context: BrokerContext) -> None:
+        store, settings = context.store, context.settings
+        open_existing = partial(self.locator.open_named, create=False)
+        self.schedule_scanner = ScheduleScanner(
+            store,
+            self.registry,
+            self.ownership,
+            self.directory,
+            settings.broker_id,
+            lambda: self.membership.serving,
+            open_existing,
+            context.clock,
+            settings.limits,
+        )
+        self.claims = Claims(
+            self.membership.me, self.topic_records, self.registry, self.schedule_scanner.released
+        )
+        self.topic_scanner = TopicScanner(
+            store,
+            context.resolver,
+            self.registry,
+            self.ownership,
+            self.directory,
+            settings.broker_id,
+            open_existing,
+            self.deletion.finish,
+            context.clock,
+            settings.limits,
+            self.claims,
+        )
+        self.replication_scanner = ReplicationScanner(
+            store,
+            context.resolver,
+            self.site,
+            self.catalog.partitions_by_topic,
+            self._should_load,
+            lambda name: self.locator.open(TopicName.parse(name), must_exist=True),
+        )
+
+    def _build_topic_management(self, context: BrokerContext) -> None:
+        self.topic_lifecycle = TopicLifecycle(
+            self.catalog, self.registry, self.deletion, self.locator.open_named
+        )
+        self.redrives = Redrives(self.locator, context.access, self.reauthorizer, context.clock)
+        self.maintenance = Maintenance(
+            context.store,
+            self._gate,
+            self.registry,
+            self.memory_topics,
+            context.resolver,
+            context.clock,
+            context.settings.limits,
+            self.claims.unload,
+            context.peers,
+        )
+        self.balancer = Balancer(
+            self.membership,
+            self.directory,
+            self._placement,
+            self.registry,
+            self._arrivals,
+            self.claims,
+            context.connect,
+            context.clock,
+            context.settings,
+        )
+        self._loader = TopicLoader(
+            membership=self.membership,
+            resolver=context.resolver,
+            catalog=self.catalog,
+            memory_topics=self.memory_topics,
+            claims=self.claims,
+            logs=LogOpener(
+                topics=self.topic_records,
+                ledgers=context.ledgers,
+                ownership=self.ownership,
+                arrivals=self._arrivals,
+                cache=self.cache,
+                clock=context.clock,
+            ),
+            factory=self._factory,
+            subscriptions=self.topic_subscriptions,
+            takeovers=self.takeovers,
+            maintenance=self.maintenance,
+        )
+
+    # --- callbacks through which a component reaches components that are created after it
+
+    async def _load(self, name: str, decision: Decision) -> Topic:
+        return await self._loader.load(name, decision)
+
+    def _topic_closed(self, topic: Topic) -> None:
+        self.registry.remove(topic)
+        if topic.memory is None and topic.schedule.count:
+            self.schedule_scanner.left(topic.name)
+        self.takeovers.forget(topic.name)
+
+    def _replaced(self, error: MagnetarError) -> None:
+        """Stop serving, because another broker has taken this broker's id."""
+        _log.error("%s", error)
+        self.membership.stopping = True
+        self.registry.abandon_all()
+        self._context.on_replaced(error)
+
+    def _common_level(self) -> int:
+        brokers, me = self.directory.all(), self.membership.registration
+        # The directory may not show this broker yet, and an empty one means the first level.
+        return self.level.update(brokers if brokers or me is None else (me,))
+
+    def _should_load(self, name: str) -> bool:
+        """Return whether the topic is not loaded here and this broker must find it an owner."""
+        chosen = preferred(name, self.directory.all())
+        is_mine = chosen is not None and chosen.broker_id == self._context.settings.broker_id
+        return (
+            self.membership.serving
+            and self.registry.get(name) is None
+            and (is_mine or name in self.claims.names)
+        )
+
+
+async def _permit_dead_letters(access: AccessControl, roles: tuple[str, ...], target: str) -> None:
+    """Raise Unauthorized unless the roles stored with a subscription may publish to `target`."""
+    stored = Principal("a subscription's dead letters", roles[0], groups=roles[1:])
+    await access.check(stored, PRODUCE, Resource.named(topic=target))

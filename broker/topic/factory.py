@@ -1,0 +1,34 @@
+"""Creates the `Topic` objects of a broker."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from broker.log.topic_log import TopicLog
+from broker.meters import MeterRegistry
+from broker.topic.context import TopicContext
+from broker.topic.topic import Topic
+from magnetar.topic import TopicName
+from tenants.policies import TopicPolicies
+
+
+class TopicFactory:
+    """Creates topics, and holds the meters of each one until it closes."""
+
+    def __init__(
+        self, context: TopicContext, meters: MeterRegistry, on_closed: Callable[[Topic], None]
+    ) -> None:
+        self._context = context
+        self._meters = meters
+        self._on_closed = on_closed
+
+    def create(self, name: str, log: TopicLog, policies: TopicPolicies) -> Topic:
+        """Create a topic on an open log. The caller must then load or abandon the topic."""
+        meters = self._meters.acquire(TopicName.parse(name))
+        topic = Topic(name, log, policies, meters, self._context, self._closed)
+        topic.standby = policies.standby(self._context.site.peers.own_name)
+        return topic
+
+    def _closed(self, topic: Topic) -> None:
+        self._meters.release(topic.meters)
+        self._on_closed(topic)
