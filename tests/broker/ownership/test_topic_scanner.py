@@ -206,7 +206,7 @@ async def test_policies_of_the_topic_itself_count() -> None:
             TopicName.parse(TOPIC), {"retention_minutes": 1}
         )
         node.clock.wall_offset_ms = 61_000
-        kept = node.resolver._kept._kept
+        kept = node.resolver._cache._cache
         await until(lambda: f"topic {TOPIC}" not in kept or kept[f"topic {TOPIC}"].value is None)
 
         assert await visited(node) == 1

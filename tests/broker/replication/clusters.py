@@ -63,7 +63,7 @@ class Cluster:
 
     def discarded(self) -> dict[tuple[str, ...], float]:
         """Return the samples of the broker's counter of discarded messages."""
-        served = SimpleNamespace(broker=self.node.broker, doors=[])
+        served = SimpleNamespace(broker=self.node.broker, handlers=[])
         return {
             tuple(sample.labels.values()): sample.value
             for family in BrokerMetrics(lambda: served, []).collect()
