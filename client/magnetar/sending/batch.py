@@ -34,15 +34,15 @@ class Options(NamedTuple):
     ordering_key: str | None = None
     event_time_ms: int | None = None
     deliver_at_ms: int | None = None
-    """If negative: when a delay ends, as the negated time of this process's monotonic clock."""
+    """The delivery time. For a delay, it is the negated due time on the monotonic clock."""
     tag: str | None = None
     time_to_live_ms: int | None = None
     size_bytes: int = 0
-    """Total size of the encoded texts."""
+    """The total encoded size of the keys, tag and properties."""
 
 
 class StoredPart(NamedTuple):
-    """An entry with consecutive sequence ids that holds repeated messages."""
+    """An entry that already holds resent messages, with consecutive sequence ids."""
 
     first_sequence_id: int
     messages: int
@@ -51,10 +51,10 @@ class StoredPart(NamedTuple):
 
 
 class Batch:
-    """Collects payloads, then holds the encoded bytes, then the outcome.
+    """A producer's batch. It holds the payloads, then the encoded bytes, and finally the outcome.
 
-    `outcome` is the ledger and entry id once durable, an error once failed. `already_stored`
-    messages at its beginning were found stored before, so they are not part of that entry.
+    `outcome` is the ledger and entry id once the batch is durable, or the error once it has failed.
+    The first `already_stored` messages were duplicates, so they are not part of that entry.
     """
 
     __slots__ = (
@@ -81,28 +81,30 @@ class Batch:
         self.first_sequence_id = first_sequence_id
         self.created_s = created_s
         self.delayed = delayed
-        """Whether its messages are to be delivered later. Batches do not mix the two kinds, because
-        the topic stores delayed messages separately."""
+        """Whether the messages are delayed. A batch never mixes delayed and ordinary messages,
+        because the topic stores them separately."""
         self.due_ms: list[int] | None = None
-        """Set when the batch is encoded, if any `deliver_at_ms` is a delay."""
+        """The `deliver_at_ms` of each message. It is set on encoding, and only if one is a
+        delay."""
         self.payloads: list[bytes] = []
         self.options: list[tuple[int, Options]] = []
         self.sequence_ids: list[int] | None = None
         self.size_bytes = 0
         self.count = 0
-        """Set when the batch is encoded."""
+        """The number of messages. It is 0 until the batch is encoded."""
         self.encoded: bytes | None = None
         self.outcome: tuple[int, int] | MagnetarError | None = None
         self.failure: Failure | None = None
-        """Where its messages are counted, once it has failed."""
+        """The counter of unreported failures that includes this batch, once it has failed."""
         self.reported = 0
-        """A bit for each message whose error was raised by its ticket."""
+        """A bitmap of the messages whose tickets have raised the error."""
         self.already_stored = 0
         self.stored_parts: tuple[StoredPart, ...] = ()
         self.waiter: Any = None
-        """The future of the outcome, if anybody awaits it."""
+        """The future that completes with the outcome. It is created when a task awaits the
+        batch."""
         self.observers: list[Callable[[], object]] | None = None
-        """Called when the outcome is known; an observer does not count as a waiter."""
+        """Callbacks to run when the outcome is known."""
 
     @property
     def last_sequence_id(self) -> int:
@@ -130,10 +132,10 @@ class Batch:
     def encode(
         self, producer_name: str, codec: Codec, clock: Clock, *, counts_delays: bool
     ) -> bytes:
-        """The bytes to send: the same ones at every resend, except for delays, which get shorter.
+        """Return the bytes to send. They are the same on every resend, except that delays shrink.
 
-        The broker is told how long a delay still is if it `counts_delays` by its own clock, else
-        when it is over by this one.
+        If the broker `counts_delays` by its own clock, each delay is sent as its remaining time.
+        Otherwise it is sent as a delivery time by this machine's clock.
         """
         if self.encoded is None:
             payloads, self.payloads = self.payloads, []
@@ -157,7 +159,7 @@ class Batch:
         return self.encoded
 
     def _delivery_times_ms(self, clock: Clock, counts_delays: bool) -> list[int]:
-        """The values to send; a negative one is a remaining delay."""
+        """Return the delivery times to send. A negative value is a remaining delay."""
         assert self.due_ms is not None
         monotonic_ms = clock.monotonic_s() * 1000
         wall_ms = clock.wall_ms()
@@ -170,7 +172,7 @@ class Batch:
         return times_ms
 
     def skip_stored(self, last_sequence_id: int) -> bool:
-        """Remove the messages up to `last_sequence_id`; returns False if none is left."""
+        """Remove the messages up to `last_sequence_id`. Return whether any messages remain."""
         assert self.encoded is not None
         view = EntryView(self.encoded, verify=False)
         kept = [index for index in range(view.count) if view.sequence_id(index) > last_sequence_id]
@@ -182,7 +184,10 @@ class Batch:
         return bool(kept)
 
     def relabel(self, producer_name: str, sequence_shift: int) -> None:
-        """Prepare it for another cluster. Only consecutive sequence ids can be shifted."""
+        """Change the producer name and shift the sequence ids, for resending to another cluster.
+
+        Only consecutive sequence ids can be shifted.
+        """
         self.first_sequence_id += sequence_shift
         self.stored_parts = ()
         if self.encoded is not None:
@@ -196,7 +201,7 @@ class Batch:
             )
 
     def message_id(self, partition: int, index: int) -> MessageId | ScheduledId:
-        """The id of one message of a settled batch; raises the batch's error."""
+        """Return the id of one message of a settled batch, or raise the batch's error."""
         outcome = self.outcome
         if isinstance(outcome, tuple):
             kind = ScheduledId if self.delayed else MessageId
@@ -220,7 +225,7 @@ class Batch:
         return None
 
     def report(self, first: int, count: int) -> None:
-        """Record that the program gets the error of these messages, if they failed."""
+        """Record that the application has seen the error of these messages, if they failed."""
         if self.failure is not None:
             new = (((1 << count) - 1) << first) & ~self.reported
             self.reported |= new

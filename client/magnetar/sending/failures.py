@@ -6,7 +6,7 @@ from magnetar.errors import MagnetarError
 
 
 class Failure:
-    """An error, and the number of messages that failed with its type and were not reported."""
+    """An error, and the number of messages whose failure with that error type is unreported."""
 
     __slots__ = ("error", "unreported")
 
@@ -27,7 +27,7 @@ class Failures:
         return next((one.error for one in self._by_type.values() if one.unreported), None)
 
     def add(self, error: MagnetarError, messages: int) -> Failure:
-        """Count failed messages. Whoever reports one of them lowers the count in the result."""
+        """Count failed messages. Callers decrement the result's count when they report one."""
         failure = self._by_type.get(type(error))
         if failure is None or not failure.unreported:
             self._by_type.pop(type(error), None)
@@ -36,7 +36,7 @@ class Failures:
         return failure
 
     def raise_first(self) -> None:
-        """Raise the oldest unreported error, which then stands for all failures so far."""
+        """Raise the oldest unreported error, if any, and treat all failures so far as reported."""
         error = self.first
         self._by_type.clear()
         if error is not None:

@@ -17,15 +17,18 @@ from magnetar.sending.producer import Producer
 from magnetar.sending.ticket import Ticket, Tickets
 
 if TYPE_CHECKING:
-    # For the type checker only: what the class is mixed into.
+    # Lets the type checker see the class that the mixin is combined with.
     Sending = Producer
 else:
     Sending = object
 
 
 class Intercepting(Sending):
-    """A mixin for producer classes. `send_many` sends messages one by one; interceptors do not see
-    batches that are already encoded."""
+    """A mixin that makes a producer call interceptors.
+
+    `send_many` sends its messages one by one. Batches that are already encoded bypass the
+    interceptors.
+    """
 
     interceptors: ProducerInterceptors
 
@@ -43,7 +46,6 @@ class Intercepting(Sending):
         time_to_live: timedelta | float | None = None,
         replication_clusters: Sequence[str] | None = None,
     ) -> Ticket:
-        """See Producer."""
         properties = with_clusters(properties, replication_clusters)
         message = self._intercept(
             OutgoingMessage(
@@ -75,7 +77,6 @@ class Intercepting(Sending):
         deliver_after: timedelta | float | None = None,
         replication_clusters: Sequence[str] | None = None,
     ) -> Tickets:
-        """See Producer."""
         properties = with_clusters(properties, replication_clusters)
         tickets = []
         for content in contents:
@@ -125,18 +126,18 @@ class Intercepting(Sending):
 
 
 class InterceptedProducer(Intercepting, Producer):
-    """See Producer and Intercepting."""
+    """A `Producer` that calls interceptors."""
 
 
 class InterceptedPartitionedProducer(Intercepting, PartitionedProducer):
-    """See PartitionedProducer and Intercepting."""
+    """A `PartitionedProducer` that calls interceptors."""
 
 
 Sender = TypeVar("Sender", Producer, PartitionedProducer)
 
 
 def with_interceptors(producer: Sender, chain: Sequence[ProducerInterceptor]) -> Sender:
-    """Attach interceptors to a producer of these classes before it is opened."""
+    """Attach interceptors to a producer that supports them, before it is opened."""
     if isinstance(producer, Intercepting):
         producer.interceptors = ProducerInterceptors(chain)
     return producer

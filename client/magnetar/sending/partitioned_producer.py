@@ -1,4 +1,4 @@
-"""A producer for a partitioned topic: it has a producer for each partition."""
+"""The producer of a partitioned topic, which wraps one producer for each partition."""
 
 from __future__ import annotations
 
@@ -46,26 +46,29 @@ MakeProducer = Callable[[TopicName], Producer]
 
 @dataclass(frozen=True, slots=True)
 class Routing:
-    """How a producer chooses partitions."""
+    """The options that determine how a producer chooses partitions."""
 
     mode: PartitionsRoutingMode = PartitionsRoutingMode.RoundRobinDistribution
     hashing: HashingScheme = HashingScheme.Murmur3_32Hash
     router: MessageRouter | None = None
     repeatable: bool = False
-    """Route the same messages to the same partitions again, because sequence ids are in use."""
+    """Whether resent messages must go to the same partitions, because their sequence ids repeat."""
     batching: bool = True
     exclusive: bool = False
-    """Open the first partition before the others: its owner has the exclusive topic."""
+    """Whether to open the first partition before the others, because it decides exclusive
+    access."""
 
 
 class PartitionedProducer(Closable):
-    """Publishes to all partitions of a topic. Made by `Client.create_producer`.
+    """Publishes to all partitions of a topic. Create it with `Client.create_producer`.
 
-    Order holds within a partition, so for messages of one key. Sequence ids count within a
-    partition. Partitions that the topic gets later are used for what is sent after they were
-    noticed, within seconds; keys are then spread anew. But a repeated message is recognised only in
-    its own partition: if a named producer chooses sequence ids, or an initial one, it keeps to the
-    partitions that the topic had when the name was first used.
+    Its methods take the same arguments as those of `Producer`. Order and sequence ids apply within
+    a partition, so messages with the same partition key stay in order.
+
+    When the topic grows, the producer starts to use the new partitions within seconds, and keys may
+    move to other partitions. Duplicates are recognised only within a partition, however. So a named
+    producer that sets sequence ids or an `initial_sequence_id` keeps to the partitions that the
+    topic had when its name was first used.
     """
 
     def __init__(
@@ -93,7 +96,7 @@ class PartitionedProducer(Closable):
         self._name = producer_name
         self._repeatable = routing.repeatable
         self._kept_partitions = 0
-        """For messages that may be repeated; 0 without a name."""
+        """The number of partitions for messages that may be resent; 0 for an unnamed producer."""
         self._warned = False
         self._round_robin: RoundRobin | None = None
         self._single = -1
@@ -117,7 +120,7 @@ class PartitionedProducer(Closable):
         self._unwatch: Callable[[], None] | None = None
         self._end: MagnetarError | None = None
 
-    # What it is.
+    # Properties.
 
     @property
     def topic(self) -> str:
@@ -131,22 +134,22 @@ class PartitionedProducer(Closable):
 
     @property
     def partitions(self) -> int:
-        """How many partitions it publishes to."""
+        """The number of partitions that the producer publishes to."""
         return len(self._producers)
 
     @property
     def last_sequence_id(self) -> int:
-        """The highest sequence id known to be durable in any partition; -1: none."""
+        """The highest sequence id known to be durable in any partition, or -1 if there is none."""
         return max((one.last_sequence_id for one in self._producers), default=-1)
 
     @property
     def acknowledged_messages(self) -> int:
-        """How many messages of this producer are durable."""
+        """The number of this producer's messages that are durable."""
         return sum(one.acknowledged_messages for one in self._producers)
 
     @property
     def pending_bytes(self) -> int:
-        """Size of all messages not yet acknowledged."""
+        """The size of all messages that are not acknowledged yet, in bytes."""
         return sum([one.pending_bytes for one in self._producers])
 
     @property
@@ -156,12 +159,12 @@ class PartitionedProducer(Closable):
 
     @property
     def max_message_size_bytes(self) -> int:
-        """The largest batch that every partition accepts."""
+        """The size of the largest message or batch that every partition accepts, in bytes."""
         return min((one.max_message_size_bytes for one in self._producers), default=0)
 
     @property
     def publish_rate(self) -> tuple[int, int]:
-        """The messages and bytes per second that each partition accepts; 0: no limit."""
+        """The messages and bytes per second that each partition accepts, where 0 means no limit."""
         return next((one.publish_rate for one in self._producers), (0, 0))
 
     @property
@@ -173,14 +176,14 @@ class PartitionedProducer(Closable):
 
     @property
     def is_connected(self) -> bool:
-        """Whether it is connected to every partition."""
+        """Whether the producer is connected to every partition."""
         return all(one.is_connected for one in self._producers)
 
     @property
     def _has_unreported_failure(self) -> bool:
         return any(one._has_unreported_failure for one in self._producers)
 
-    # What it does.
+    # Sending.
 
     def send(
         self,
@@ -196,9 +199,11 @@ class PartitionedProducer(Closable):
         time_to_live: timedelta | float | None = None,
         replication_clusters: Sequence[str] | None = None,
     ) -> Ticket:
-        """Queue one message and return at once; see `Producer.send`.
+        """Queue a message for one partition and return its ticket; see `Producer.send`.
 
-        `partition_key` decides the partition; without one the `sequence_id` does, if given.
+        The first of these that applies chooses the partition: the `message_router`, the
+        `partition_key`, the routing mode `UseSinglePartition`, the `sequence_id` modulo the number
+        of partitions, or round robin.
         """
         if replication_clusters is not None:
             properties = with_clusters(properties, replication_clusters)
@@ -245,7 +250,8 @@ class PartitionedProducer(Closable):
         return ticket
 
     def send_batch(self, batch: bytes) -> Tickets:
-        """See `Producer.send_batch`; the first message decides the partition."""
+        """Queue an encoded batch for the partition of its first message; see
+        `Producer.send_batch`."""
         if self._end is not None:
             raise self._end
         if self._free_bytes <= 0:
@@ -273,15 +279,14 @@ class PartitionedProducer(Closable):
         return tickets
 
     async def ready(self) -> None:
-        """Wait until `send()` has room for the message it refused; raises the error that ended this
-        producer."""
+        """Wait until the queue has space again after `ProducerQueueFull`; see `Producer.ready`."""
         while True:
             if self._end is not None:
                 raise self._end
             if self._has_space:
                 break
             await self._space_waiters.wait()
-        # One partition may have refused for itself.
+        # A single partition's queue may have been the one that was full.
         for producer in self._producers:
             if not producer.closed:
                 await producer.ready()
@@ -300,9 +305,10 @@ class PartitionedProducer(Closable):
         deliver_after: timedelta | float | None = None,
         replication_clusters: Sequence[str] | None = None,
     ) -> Tickets:
-        """Queue messages, waiting for room if needed; await the result to get their ids.
+        """Queue several messages and return their tickets; see `Producer.send_many`.
 
-        Without a router or a key they are split into runs, a partition after the other.
+        With round-robin routing and no key, the messages are split into runs, and each run goes to
+        the next partition.
         """
         properties = with_clusters(properties, replication_clusters)
         if self._end is not None:
@@ -345,7 +351,7 @@ class PartitionedProducer(Closable):
         return PartitionedTickets(pieces)
 
     async def cancel(self, scheduled_id: ScheduledId) -> ScheduleOutcome:
-        """See `Producer.cancel`; the id contains the partition."""
+        """Cancel a delayed message in any partition; see `Producer.cancel`."""
         if self._end is not None:
             raise self._end
         return await self._schedule.cancel(scheduled_id)
@@ -357,21 +363,22 @@ class PartitionedProducer(Closable):
         deliver_at: int | None = None,
         deliver_after: timedelta | float | None = None,
     ) -> ScheduleOutcome:
-        """See `Producer.reschedule`; the message stays in its partition."""
+        """Change the delivery time of a delayed message; see `Producer.reschedule`.
+
+        The message stays in its partition.
+        """
         if self._end is not None:
             raise self._end
         return await self._schedule.reschedule(scheduled_id, deliver_at, deliver_after)
 
     async def flush(self) -> None:
-        """Wait until all messages sent so far are durable.
-
-        Raises what `Producer.flush` raises, for all partitions.
-        """
+        """Wait until all messages sent so far are durable in all partitions; see
+        `Producer.flush`."""
         await all_done([one.flush() for one in self._producers])
 
     @in_own_loop
     async def close(self) -> None:
-        """Flush and close; raises what `flush` raises. Closing twice is fine."""
+        """Flush and close the producers of all partitions; see `Producer.close`."""
         if self._end is None:
             self._end = AlreadyClosed("the producer is closed")
         if self._unwatch is not None:
@@ -386,10 +393,13 @@ class PartitionedProducer(Closable):
         finally:
             self._space_waiters.wake()
 
-    # Its partitions.
+    # Partitions.
 
     async def open(self, deadline_s: float) -> None:
-        """Open every partition; called once by the client."""
+        """Open every partition. The client calls this once.
+
+        :meta private:
+        """
         await self._open_up_to(self._wanted, deadline_s)
         if self._name:
             self._kept_partitions = first_partitions(
@@ -398,15 +408,15 @@ class PartitionedProducer(Closable):
         self._unwatch = self._watches.by_name(self._topic, self._on_partition_count)
 
     def _partitions_for(self, *, numbered: bool) -> int:
-        """The number of partitions among which a message is routed."""
+        """Return the number of partitions among which a message is routed."""
         count, kept = len(self._producers), self._kept_partitions
         if not 0 < kept < count or not (numbered or self._repeatable):
             return count
         if not self._warned:
             self._warned = True
             _log.warning(
-                "%s: producer %r keeps to %d of %d partitions, so that repeated messages are"
-                " recognised; choose a new name to use all",
+                "%s: producer %r keeps to %d of %d partitions, so that duplicates are recognised;"
+                " choose a new name to use all partitions",
                 self.topic,
                 self._name,
                 kept,
@@ -415,7 +425,8 @@ class PartitionedProducer(Closable):
         return kept
 
     def _single_of(self, count: int) -> int:
-        """The one partition of UseSinglePartition, which stays the same when the topic grows."""
+        """Return the partition for UseSinglePartition, which does not change when the topic
+        grows."""
         return self._single % min(count, self._opened_partitions)
 
     async def _open_up_to(self, partitions: int, deadline_s: float) -> None:
@@ -465,23 +476,24 @@ class PartitionedProducer(Closable):
                 _log.warning("%s: new partitions cannot be opened now: %s", self.topic, error)
                 await clock.sleep(backoff.next_s())
 
-    # Its room.
+    # Queue space.
 
     @property
     def _has_space(self) -> bool:
         return self.pending_bytes <= self._max_pending_bytes * READY_FRACTION
 
     def _check_space(self) -> None:
-        """Raise ProducerQueueFull if there is no room."""
+        """Recalculate the free queue space, and raise ProducerQueueFull if there is none."""
         pending = self.pending_bytes
         self._free_bytes = self._max_pending_bytes - pending
         if self._free_bytes <= 0:
             raise ProducerQueueFull(
-                f"{pending} bytes are already queued; await ready() or use send_many()"
+                f"the queue is full: {pending} bytes are already queued;"
+                " await ready() or use send_many()"
             )
 
     async def _wait_for_space(self, size: int) -> None:
-        """Wait until this many bytes fit into the queue; raises what ended this producer."""
+        """Wait until `size` bytes fit into the queue. Raises the error that ended the producer."""
         while True:
             if self._end is not None:
                 raise self._end
@@ -500,4 +512,4 @@ class PartitionedProducer(Closable):
 
 
 AnyProducer = Producer | PartitionedProducer
-"""What `Client.create_producer` returns."""
+"""The return type of `Client.create_producer`."""

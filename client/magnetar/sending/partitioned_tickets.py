@@ -8,7 +8,7 @@ from magnetar.sending.ticket import MessageRange, Ticket, Tickets
 
 
 class PartitionedTickets(Tickets):
-    """Like Tickets, in the order in which the messages were passed."""
+    """Combines the tickets of several partitions, in the order in which the messages were given."""
 
     __slots__ = ("_pieces",)
 
@@ -17,7 +17,6 @@ class PartitionedTickets(Tickets):
         self._pieces = pieces
 
     def done(self) -> bool:
-        """Whether all outcomes are known."""
         return all(piece.done() for piece in self._pieces)
 
     def __len__(self) -> int:

@@ -1,4 +1,4 @@
-"""A producer: `send()` only queues; a task keeps the connection and sends what was queued."""
+"""The producer of one topic. `send` only queues; a background task sends the queued messages."""
 
 from __future__ import annotations
 
@@ -45,8 +45,16 @@ _log = logging.getLogger(__name__)
 
 
 class Producer(ReconnectingLink, Closable):
-    """Publishes to one topic. Create it with `Client.create_producer`, and use it in the same event
-    loop as the client."""
+    """Publishes messages to a topic. Create it with `Client.create_producer`.
+
+    Messages are stored in the order of the calls. After a lost connection the producer reconnects
+    and resends, and the broker discards duplicates. Use it in the same event loop as its client.
+
+    Example::
+
+        async with await client.create_producer("orders") as producer:
+            message_id = await producer.send(b"order 17", partition_key="customer-4")
+    """
 
     _kind = "producer"
     _retryable_errors = (*RETRYABLE, SequenceOverlap)
@@ -70,18 +78,21 @@ class Producer(ReconnectingLink, Closable):
         self._access_mode = access_mode
         self._topic_epoch = 0
         self._topic_partitions = self._first_partitions = 0
-        """See `partitions` and `first_partitions` in the protocol."""
+        """The protocol fields `partitions` (sent) and `first_partitions` (received)."""
         self._busy: ProducerBusy | None = None
-        """Why the broker refused the last attempt to reconnect."""
+        """The error with which the broker refused the last attempt to reconnect."""
         self._held_up: NotEnoughBookies | None = None
-        """Why the broker cannot store messages at the moment."""
+        """The reason why the broker cannot store messages at the moment."""
         self._space_waiters = Waiters()
         self._failures = Failures()
         self._close_requested = self._close_sent = False
         self.on_settled: Callable[[], None] | None = None
-        """Called when messages were settled, so that there may be room in the queue."""
+        """Called when messages were settled, which may have freed queue space.
 
-    # What it is.
+        :meta private:
+        """
+
+    # Properties.
 
     @property
     def topic(self) -> str:
@@ -95,33 +106,35 @@ class Producer(ReconnectingLink, Closable):
 
     @property
     def topic_epoch(self) -> int:
-        """The epoch of an exclusive producer, higher than that of every earlier one; 0 for a shared
-        producer."""
+        """The epoch of an exclusive producer, or 0 for a shared one.
+
+        It is higher than the epoch of every earlier exclusive producer of the topic.
+        """
         return self._topic_epoch
 
     @property
     def last_sequence_id(self) -> int:
-        """The highest sequence id known to be durable; -1: none."""
+        """The highest sequence id known to be durable, or -1 if there is none."""
         return self._core.last_sequence_id
 
     @property
     def acknowledged_messages(self) -> int:
-        """How many messages of this producer are durable."""
+        """The number of this producer's messages that are durable."""
         return self._core.acknowledged_messages
 
     @property
     def max_message_size_bytes(self) -> int:
-        """The largest batch that the topic accepts."""
+        """The size of the largest message or batch that the topic accepts, in bytes."""
         return self._core.max_message_bytes
 
     @property
     def publish_rate(self) -> tuple[int, int]:
-        """The messages and bytes per second that the topic accepts; 0: no limit."""
+        """The messages and bytes per second that the topic accepts, where 0 means no limit."""
         return self._core.publish_rate
 
     @property
     def pending_bytes(self) -> int:
-        """Size of all messages not yet acknowledged."""
+        """The size of all messages that are not acknowledged yet, in bytes."""
         return self._core.pending_bytes
 
     @property
@@ -133,7 +146,7 @@ class Producer(ReconnectingLink, Closable):
     def _has_unreported_failure(self) -> bool:
         return self._failures.first is not None
 
-    # What it does.
+    # Sending.
 
     def send(
         self,
@@ -149,18 +162,39 @@ class Producer(ReconnectingLink, Closable):
         time_to_live: timedelta | float | None = None,
         replication_clusters: Sequence[str] | None = None,
     ) -> Ticket:
-        """Queue one message and return immediately; await the ticket to wait until it is durable.
+        """Queue a message and return immediately. Await the ticket to wait until it is durable.
 
-        Consumers may ask for messages by `tag` and by `properties`.
-        `event_timestamp` and `deliver_at` are in milliseconds since the epoch, `deliver_after` and
-        `time_to_live` are a timedelta or seconds, counted by the broker. A message to be delivered
-        later is kept by the topic's schedule until then, and its ticket gives a ScheduledId; one
-        that waited for its `time_to_live`, from when the topic has it, goes to no consumer.
-        Of the clusters of a replicated topic, only the `replication_clusters` get the message;
-        `[]` keeps it in this one.
+        Args:
+            content: The payload.
+            properties: String keys and values, on which consumers can filter.
+            partition_key: Selects the partition. Messages with the same key stay in order.
+            ordering_key: Replaces `partition_key` as the key that a subscription keeps in order.
+            sequence_id: The number by which the broker detects duplicates. It must be above the
+                previous one. The default is the next number.
+            event_timestamp: An application-defined time, in milliseconds since the epoch.
+            deliver_at: Delays the message until this time, in milliseconds since the epoch.
+            deliver_after: Delays the message by this long, in seconds or as a timedelta. Give
+                either this or `deliver_at`.
+            tag: A label by which consumers can select the message. It must not contain white space
+                or `|`, and must not be `*`.
+            time_to_live: The time after which the message is no longer delivered, in seconds or as
+                a timedelta. It starts when the topic receives the message, or when a delayed
+                message is due. By default only the topic's policy applies.
+            replication_clusters: The clusters that receive a copy, if the topic is replicated. None
+                means all, and an empty list keeps the message in this cluster.
 
-        Raises ProducerQueueFull (then `await ready()`), MessageTooLarge, InvalidArgument,
-        AlreadyClosed, or the error that ended this producer.
+        Returns:
+            A `Ticket`. Awaiting it gives the `MessageId`, or a `ScheduledId` for a delayed message,
+            or raises the error with which the message failed.
+
+        Raises:
+            ProducerQueueFull: Pending messages have reached `max_pending_bytes`. Await `ready` and
+                send again.
+            MessageTooLarge: The message exceeds the topic's size limit.
+            InvalidArgument: An argument is invalid.
+            AlreadyClosed: The producer is closed.
+            MagnetarError: The producer has ended with this error, such as `ProducerFenced` or
+                `TopicTerminated`.
         """
         if replication_clusters is not None:
             properties = with_clusters(properties, replication_clusters)
@@ -198,8 +232,11 @@ class Producer(ReconnectingLink, Closable):
         return Ticket(batch, len(batch.payloads) - 1, self._partition)
 
     async def ready(self) -> None:
-        """Wait until `send()` has room for the message it refused; raises the error that ended this
-        producer."""
+        """Wait until the queue has space again after `send` raised `ProducerQueueFull`.
+
+        Raises:
+            MagnetarError: The producer has ended with this error.
+        """
         while not self._core.has_space:
             if self._end is not None:
                 raise self._end
@@ -219,9 +256,36 @@ class Producer(ReconnectingLink, Closable):
         deliver_after: timedelta | float | None = None,
         replication_clusters: Sequence[str] | None = None,
     ) -> Tickets:
-        """Queue messages, waiting for room if needed; await the result to get their ids.
+        """Queue several messages, waiting for queue space if necessary.
 
-        The other arguments are those of `send`, and apply to each message.
+        This is faster than calling `send` for each message. The options apply to every message, and
+        mean the same as for `send`.
+
+        Example::
+
+            tickets = await producer.send_many([b"a", b"b"])
+            message_ids = await tickets
+
+        Args:
+            contents: The payloads.
+            properties: String keys and values, on which consumers can filter.
+            tag: A label by which consumers can select the messages.
+            time_to_live: The time until the messages expire, in seconds or as a timedelta.
+            partition_key: The key that selects the partition.
+            ordering_key: Replaces `partition_key` as the key that a subscription keeps in order.
+            event_timestamp: An application-defined time, in milliseconds since the epoch.
+            deliver_at: The delivery time, in milliseconds since the epoch.
+            deliver_after: The delivery delay, in seconds or as a timedelta.
+            replication_clusters: The clusters that receive a copy. None means all.
+
+        Returns:
+            `Tickets`, as soon as all messages are queued. Await them to get the ids.
+
+        Raises:
+            MessageTooLarge: A message exceeds the topic's size limit. Messages before it may
+                already be queued.
+            InvalidArgument: An argument is invalid.
+            MagnetarError: The producer is closed, or has ended with this error.
         """
         properties = with_clusters(properties, replication_clusters)
         self._connections.enter()
@@ -280,10 +344,23 @@ class Producer(ReconnectingLink, Closable):
                 return batch
 
     def send_batch(self, batch: bytes) -> Tickets:
-        """Queue a batch encoded by `magnetar.entry.encode_batch` under this producer's name.
+        """Queue a batch that is already encoded. It is stored completely or not at all.
 
-        This copies messages between topics with their checksums, and stores either the whole batch
-        or nothing. Raises what `send` raises.
+        Use this to copy messages between topics together with their checksums. Interceptors do not
+        see the batch.
+
+        Args:
+            batch: The result of `magnetar.entry.encode_batch`, with this producer's name and with
+                sequence ids above the previous ones.
+
+        Returns:
+            `Tickets` for the batch's messages. Await them to get the ids.
+
+        Raises:
+            ProducerQueueFull: Pending messages have reached `max_pending_bytes`.
+            MessageTooLarge: The batch or one of its messages exceeds the topic's size limit.
+            InvalidArgument: The batch is malformed, or has the wrong producer name or sequence ids.
+            MagnetarError: The producer is closed, or has ended with this error.
         """
         if self._end is not None:
             raise self._end
@@ -293,11 +370,22 @@ class Producer(ReconnectingLink, Closable):
         return Tickets([(added, 0, added.count)], self._partition)
 
     async def cancel(self, scheduled_id: ScheduledId) -> ScheduleOutcome:
-        """Cancel the delivery of a delayed message. The result is final: CANCELLED (now or
-        earlier), DELIVERED (too late), or UNKNOWN.
+        """Cancel a delayed message. Any producer of the topic can do this.
 
-        Raises InvalidArgument if the id does not belong to this topic's schedule. After
-        ConnectionFailed or OperationTimeout the outcome is unknown; call it again.
+        After `ConnectionFailed` or `OperationTimeout` the outcome is unknown, and it is safe to
+        call this again.
+
+        Args:
+            scheduled_id: The id that `send` returned for the message.
+
+        Returns:
+            A final `ScheduleOutcome`. It is `CANCELLED` (now or earlier), `DELIVERED` if it is too
+            late, or `UNKNOWN` if the topic does not know the message.
+
+        Raises:
+            InvalidArgument: The id is not a scheduled id of this topic or partition.
+            NotSupported: The client's service URL names several sites.
+            MagnetarError: The producer is closed, or has ended with this error.
         """
         if self._end is not None:
             raise self._end
@@ -310,18 +398,35 @@ class Producer(ReconnectingLink, Closable):
         deliver_at: int | None = None,
         deliver_after: timedelta | float | None = None,
     ) -> ScheduleOutcome:
-        """Change the delivery time of a delayed message; its id stays the same. Returns MOVED, or
-        DELIVERED, CANCELLED (earlier) or UNKNOWN. Raises what `cancel` raises."""
+        """Change the delivery time of a delayed message. Its id stays the same.
+
+        Args:
+            scheduled_id: The id that `send` returned for the message.
+            deliver_at: The new delivery time, in milliseconds since the epoch.
+            deliver_after: The new delay from now, in seconds or as a timedelta. Give either this or
+                `deliver_at`.
+
+        Returns:
+            A `ScheduleOutcome`. It is `MOVED`, `DELIVERED` if it is too late, `CANCELLED` if the
+            message was cancelled earlier, or `UNKNOWN`.
+
+        Raises:
+            InvalidArgument: The time is missing or invalid, or the id is not a scheduled id of this
+                topic or partition.
+            NotSupported: The client's service URL names several sites.
+            MagnetarError: The producer is closed, or has ended with this error.
+        """
         if self._end is not None:
             raise self._end
         return await self._schedule.reschedule(scheduled_id, deliver_at, deliver_after)
 
     async def flush(self) -> None:
-        """Wait until all messages sent so far are durable.
+        """Wait until all messages sent so far are durable or have failed.
 
-        Raises the first error of a message whose ticket did not raise it, also after the producer
-        has ended. That error stands for all failures so far; the tickets tell which messages
-        failed.
+        Raises:
+            MagnetarError: The first error that no ticket has raised yet, even if the producer has
+                ended. It is raised once for all failures so far; `Ticket.error` shows which
+                messages failed.
         """
         self._connections.enter()
         await self._all_settled()
@@ -329,10 +434,12 @@ class Producer(ReconnectingLink, Closable):
 
     @in_own_loop
     async def close(self) -> None:
-        """Flush and close; raises what `flush` raises. Closing twice is fine.
+        """Flush pending messages and close the producer. It is safe to call this twice.
 
-        Without a send timeout, pending messages fail with OperationTimeout after the client's
-        operation timeout, and this raises it.
+        Raises:
+            OperationTimeout: Messages were not acknowledged within the send timeout or, if there is
+                none, within the client's operation timeout.
+            MagnetarError: A message failed, as for `flush`.
         """
         try:
             if self._task is not None and self._end is None:
@@ -361,10 +468,13 @@ class Producer(ReconnectingLink, Closable):
         if self._end is None and self._stream is not None:
             await self._send_close()
 
-    # How it keeps its link.
+    # Connection.
 
     async def open(self, deadline_s: float) -> None:
-        """Open the first connection; called once by the client."""
+        """Open the first connection. The client calls this once.
+
+        :meta private:
+        """
         self._stream = await self._connect(deadline_s, RETRYABLE)
         self._start_task(f"magnetar producer {self.producer_name}")
 
@@ -385,7 +495,7 @@ class Producer(ReconnectingLink, Closable):
         if self._enter_cluster(self.topic):
             self._core.moved()
             self._topic_epoch = 0
-        # A name that one cluster generated may belong to somebody else in another.
+        # A name that one cluster generated may belong to a different producer in another cluster.
         name = self._core.producer_name if self._core.producer_epoch else self._chosen_name
         return pb.ProduceRequest(
             open=pb.OpenProducer(
@@ -410,7 +520,7 @@ class Producer(ReconnectingLink, Closable):
         if reply.waiting:
             return False
         if not reply.HasField("opened"):
-            raise ConnectionFailed("the broker did not answer the opening of the producer")
+            raise ConnectionFailed("the broker did not confirm the opening of the producer")
         opened = reply.opened
         self._core.counts_delays = opened.counts_delays
         self._first_partitions = opened.first_partitions
@@ -449,7 +559,7 @@ class Producer(ReconnectingLink, Closable):
 
     async def _reconnect(self) -> Stream:
         connecting = asyncio.get_running_loop().create_task(
-            # A shared producer waits until the exclusive one that came meanwhile has left.
+            # If an exclusive producer has connected meanwhile, a shared one waits until it leaves.
             self._connect(None, (*RETRYABLE, ProducerBusy))
         )
         try:
@@ -503,7 +613,7 @@ class Producer(ReconnectingLink, Closable):
             expired = self._core.expire(self._held_up)
             if expired:
                 self._report_settled(expired)
-                raise OperationTimeout("messages expired; reconnecting")
+                raise OperationTimeout("pending messages reached the send timeout; reconnecting")
 
     def _receipts(self, reply: pb.ProduceReply) -> None:
         if reply.HasField("pace"):
@@ -531,7 +641,7 @@ class Producer(ReconnectingLink, Closable):
                     parts,
                 )
             except InvalidFrame as broken:
-                raise ConnectionFailed(f"{broken}; the link is replaced") from broken
+                raise ConnectionFailed(f"{broken}; reconnecting") from broken
             if batch is not None:
                 self._report_settled([batch])
         if reply.closed:
@@ -558,7 +668,7 @@ class Producer(ReconnectingLink, Closable):
             self._waker.set_result(None)
 
     async def _send_close(self) -> None:
-        """Tell the broker that this producer is leaving; if that fails, the broker finds out."""
+        """Notify the broker that this producer is closing, on a best-effort basis."""
         self._close_requested = True
         if self._waker is not None and not self._waker.done():
             self._waker.set_result(None)
@@ -584,18 +694,18 @@ _ACCESS_MODES = {
 
 
 def as_bytes(content: object) -> bytes:
-    """The content as bytes; raises InvalidArgument for other types."""
+    """Convert a bytes-like payload to bytes. Raises InvalidArgument for other types."""
     if isinstance(content, bytes | bytearray | memoryview):
         return bytes(content)
-    raise InvalidArgument(f"a message is bytes, not {type(content).__name__}; encode it first")
+    raise InvalidArgument(f"a message must be bytes, not {type(content).__name__}; encode it first")
 
 
 def _parsed(frame: bytes) -> pb.ProduceReply:
-    """Parse a reply; raises the error that it contains."""
+    """Parse a reply, and raise the error that it contains, if any."""
     try:
         reply = pb.ProduceReply.FromString(frame)
     except Exception as error:
-        raise ConnectionFailed(f"not a reply to a producer: {error}") from error
+        raise ConnectionFailed(f"invalid reply to a producer: {error}") from error
     if reply.HasField("error"):
         raise to_exception(reply.error)
     return reply

@@ -16,7 +16,7 @@ Create = Callable[[str], Awaitable[AnyProducer]]
 
 
 class ProducerCache:
-    """Keeps at most `most` producers; closes the least recently used one to open another."""
+    """Keeps up to `max_producers` producers open, and closes the least recently used one first."""
 
     def __init__(self, create: Create, max_producers: int) -> None:
         self._create = create
@@ -36,7 +36,7 @@ class ProducerCache:
         partition_key: str | None = None,
         time_to_live: Delay | None = None,
     ) -> Ticket:
-        """Queue a message, waiting for room; raises the errors of opening and sending."""
+        """Queue a message, opening a producer and waiting for queue space if necessary."""
         while True:
             producer = await self._producer(topic)
             try:
@@ -82,5 +82,5 @@ class ProducerCache:
             task.add_done_callback(self._closing.discard)
 
     async def _close(self, producer: AnyProducer) -> None:
-        with suppress(MagnetarError):  # whoever sent was told
+        with suppress(MagnetarError):  # the tickets have already reported any errors
             await producer.close()

@@ -1,12 +1,13 @@
 """The logic of a producer, without I/O: order, resends, receipts and limits.
 
-A message is in the open batch, then in the queue of what is to be sent, then in flight, then
-settled. Batches leave each stage in the order of their sequence ids. A lost link puts what was
-in flight back at the head of the queue, as the same bytes, so that the broker recognises it.
+A message moves from the open batch to the send queue, is then in flight, and is finally settled.
+Batches leave each stage in the order of their sequence ids. When a connection is lost, the batches
+in flight return to the head of the queue with the same bytes, so that the broker recognises
+duplicates.
 
-Whoever drives this core calls `opened` when a link is ready, sends `next_batches()` until it is
-empty, hands every receipt to `receipt`, and calls `disconnected` when the link is gone. Batches
-given back as settled have their `outcome`.
+The caller calls `opened` when a connection is ready, sends `next_batches()` until it is empty,
+passes every receipt to `receipt`, and calls `disconnected` when the connection is lost. Batches
+that are returned as settled have their `outcome` set.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ MAX_SEQUENCE_ID = 2**63 - 1
 LINK_ERRORS = (ConnectionFailed, NotOwner, OperationTimeout)
 """Errors in a receipt after which the outcome of this batch and all later ones is unknown."""
 READY_FRACTION = 0.5
-"""After the queue was full, it has room again when no more than this share is in use."""
+"""A full queue counts as having space again once at most this fraction of it is in use."""
 PACED_BATCHES_PER_S = 10
 """Under a publish rate, batches are kept small enough for this many to pass in a second."""
 
@@ -54,21 +55,22 @@ class ProducerLimits:
     batch_messages: int = 16_384
     frame_bytes: int = 256 * 1024
     queue_bytes: int = 16 << 20
-    """Payload and overhead of all messages not yet acknowledged."""
+    """The maximum size of all unacknowledged messages, including their overhead."""
     batches_in_flight: int = 64
     eager_batches: int = 1
-    """With fewer batches in flight, a batch is sent immediately; otherwise it waits to be full.
+    """A batch that is not full is sent only while fewer than this many batches are in flight.
 
-    On a busy machine many small batches under way are what makes each of them late: at 1,000/s
-    on 2 cores the median latency was 4.2 ms with 2, and 2.9 ms with 1 (medians of 3, by turns).
+    On a busy machine, many small batches in flight delay each other. At 1,000 messages/s on 2
+    cores, the median latency was 4.2 ms with 2 and 2.9 ms with 1 (medians of 3 alternating runs).
     """
     eager_bytes: int = 16 * 1024
-    """A batch of this size may be the one more in flight: at a high rate, waiting costs more."""
+    """A batch of this size may exceed `eager_batches` by one, since waiting is costly at high
+    rates."""
     batching: bool = True
 
 
 class ProducerCore:
-    """One producer's messages. All calls come from one thread."""
+    """The state of one producer's messages. All calls must come from one thread."""
 
     def __init__(
         self,
@@ -84,7 +86,8 @@ class ProducerCore:
         self._codec = codec
         self._initial_sequence_id = initial_sequence_id
         self._user_numbers = initial_sequence_id is not None
-        """Whether the application chooses sequence ids, which then mean the same at every site."""
+        """Whether the application chooses sequence ids. If so, they are never shifted for a new
+        site."""
         self._moved = False
         self.send_timeout_s = send_timeout_s
         self._open: Batch | None = None
@@ -95,7 +98,8 @@ class ProducerCore:
         self._last_added = -1
         self._last_acknowledged = -1
         self._last_timed_out = -1
-        """Ids up to this one may be stored, so only the application may use them again."""
+        """The highest sequence id that timed out. Messages up to it may be stored, so their ids are
+        reused only if the application gives them explicitly."""
         self._stored_before = -1
         self.producer_name = ""
         self.producer_epoch = 0
@@ -107,26 +111,27 @@ class ProducerCore:
         self._batch_messages = self.limits.batch_messages
         self.publish_rate = 0, 0
         self._throttled_until_s = -math.inf
-        """The send timeout counts from here at the earliest; infinite while throttled."""
+        """The earliest time from which the send timeout counts; infinite while throttled."""
         self.pending_bytes = 0
         self._refused_bytes = 0
         self._free_bytes = 0
         """Messages without options up to this size join the open batch without further checks."""
         self.joined = False
-        """Whether the last message did so; then there is nothing new to send."""
+        """Whether the last message took the fast path, in which case nothing new is ready to
+        send."""
         self.acknowledged_messages = 0
         self.last_sequence_id = -1
-        """The highest sequence id known to be durable; -1: none."""
+        """The highest sequence id known to be durable, or -1 if there is none."""
 
-    # What the user does.
+    # Calls from the application.
 
     def add(
         self, content: bytes, options: Options | None = None, sequence_id: int | None = None
     ) -> Batch:
-        """Append one message to the queue, and return its batch, where it is the last payload.
+        """Queue one message and return its batch, in which it is the last payload.
 
-        Raises ProducerQueueFull, MessageTooLarge, and InvalidArgument for a sequence id that
-        does not grow.
+        Raises ProducerQueueFull, MessageTooLarge, or InvalidArgument if the sequence id does not
+        increase.
         """
         size = len(content) + OVERHEAD_BYTES
         batch = self._open
@@ -145,19 +150,21 @@ class ProducerCore:
             size += options.size_bytes
         if size - OVERHEAD_BYTES > self.max_message_bytes:
             raise MessageTooLarge(
-                f"{size - OVERHEAD_BYTES} bytes; the topic allows {self.max_message_bytes}"
+                f"the message is too large: {size - OVERHEAD_BYTES} bytes; the topic allows"
+                f" {self.max_message_bytes}"
             )
         if self.pending_bytes + size > self.limits.queue_bytes and self.pending_bytes:
             self._refused_bytes = size
             raise ProducerQueueFull(
-                f"{self.pending_bytes} bytes are already queued; await ready() or use send_many()"
+                f"the queue is full: {self.pending_bytes} bytes are already queued;"
+                " await ready() or use send_many()"
             )
         if sequence_id is not None and not (
             isinstance(sequence_id, int) and self._last_added < sequence_id <= MAX_SEQUENCE_ID
         ):
             raise InvalidArgument(
                 f"sequence id {sequence_id} is not above the last one, {self._last_added}; use a"
-                " higher one, or repeat earlier messages with a new producer of the same name"
+                " higher one, or resend earlier messages with a new producer of the same name"
             )
         delayed = options is not None and options.deliver_at_ms is not None
         if (
@@ -189,23 +196,26 @@ class ProducerCore:
             self._free_bytes = min(
                 until_bytes - 1 - batch.size_bytes,
                 self.limits.queue_bytes - self.pending_bytes,
-                # A message counts with its overhead at least, which bounds how many there are.
+                # Each message takes at least its overhead, so this enforces the message limit.
                 (self._batch_messages - len(batch.payloads)) * OVERHEAD_BYTES,
             )
         return batch
 
     def add_many(self, contents: Sequence[bytes]) -> list[tuple[Batch, int, int]]:
-        """Append as many messages as fit; returns (batch, first index, count) for each batch used.
+        """Queue as many messages as fit. Return (batch, first index, count) for each batch used.
 
-        If the queue becomes full, the remaining messages are not added. Raises MessageTooLarge
-        before adding anything.
+        If the queue becomes full, the remaining messages are not added. MessageTooLarge is raised
+        before any message is added.
         """
         self._free_bytes = 0
         sizes = list(map(len, contents))
         if not sizes:
             return []
         if max(sizes) > self.max_message_bytes:
-            raise MessageTooLarge(f"{max(sizes)} bytes; the topic allows {self.max_message_bytes}")
+            raise MessageTooLarge(
+                f"a message is too large: {max(sizes)} bytes; the topic allows"
+                f" {self.max_message_bytes}"
+            )
         ends = [
             end + number * OVERHEAD_BYTES for number, end in enumerate(accumulate(sizes), start=1)
         ]
@@ -245,35 +255,40 @@ class ProducerCore:
         return placed
 
     def add_encoded(self, encoded: bytes) -> Batch:
-        """Append an already encoded batch to the queue.
+        """Queue a batch that is already encoded.
 
-        Raises ProducerQueueFull, MessageTooLarge, and InvalidArgument for another producer's
-        batch, or for sequence ids that do not grow; InvalidFrame when it is no batch.
+        Raises ProducerQueueFull, MessageTooLarge, InvalidFrame for a malformed batch, or
+        InvalidArgument if the batch is another producer's or its sequence ids do not increase.
         """
         header = parse_header(encoded)
         size = len(encoded)
         if header.producer_name != self.producer_name:
             raise InvalidArgument(
-                f"the batch names producer {header.producer_name!r}, this is {self.producer_name!r}"
+                f"the batch belongs to producer {header.producer_name!r}, not to"
+                f" {self.producer_name!r}"
             )
         if header.first_sequence_id <= self._last_added:
             raise InvalidArgument(
-                f"sequence id {header.first_sequence_id} does not follow {self._last_added}"
+                f"the batch's first sequence id {header.first_sequence_id} is not above the last"
+                f" one, {self._last_added}"
             )
         if size > self.max_message_bytes:
-            raise MessageTooLarge(f"{size} bytes; the topic allows {self.max_message_bytes}")
+            raise MessageTooLarge(
+                f"the batch is too large: {size} bytes; the topic allows {self.max_message_bytes}"
+            )
         if (
             header.uncompressed_bytes > self.max_message_bytes
             and (largest := max_payload_bytes(encoded, header)) > self.max_message_bytes
         ):
             raise MessageTooLarge(
-                f"a message of {largest} bytes before compression; the topic allows"
+                f"a message is too large: {largest} bytes before compression; the topic allows"
                 f" {self.max_message_bytes}"
             )
         if self.pending_bytes + size > self.limits.queue_bytes and self.pending_bytes:
             self._refused_bytes = size
             raise ProducerQueueFull(
-                f"{self.pending_bytes} bytes are already queued; await ready() and send again"
+                f"the queue is full: {self.pending_bytes} bytes are already queued;"
+                " await ready() and send again"
             )
         self._seal()
         self._user_numbers = True
@@ -286,7 +301,7 @@ class ProducerCore:
 
     @property
     def has_space(self) -> bool:
-        """Whether enough of the queue is free, also for the message that was refused last."""
+        """Whether enough of the queue is free, including space for the last refused message."""
         return not self.pending_bytes or (
             self.pending_bytes <= self.limits.queue_bytes * READY_FRACTION
             and self.pending_bytes + self._refused_bytes <= self.limits.queue_bytes
@@ -299,12 +314,12 @@ class ProducerCore:
             return self._open
         return self._queue[-1] if self._queue else self._in_flight[-1] if self._in_flight else None
 
-    # What the link tells.
+    # Connection events.
 
     def opened(
         self, producer_name: str, producer_epoch: int, last_sequence_id: int, max_message_bytes: int
     ) -> None:
-        """A connection is ready: send everything that is not settled, oldest first."""
+        """Handle a new connection, on which all unsettled batches are resent, oldest first."""
         self._back_to_queue()
         self._linked = True
         self.producer_name, self.producer_epoch = producer_name, producer_epoch
@@ -319,12 +334,15 @@ class ProducerCore:
             self.last_sequence_id = last_sequence_id
 
     def moved(self) -> None:
-        """The next connection goes to another cluster, where this producer is new."""
+        """Record that the next connection goes to another cluster, where this producer is new."""
         self._moved, self.producer_epoch = True, 0
 
     def _continue_after(self, last_sequence_id: int) -> None:
-        """An earlier producer of this name may have used our next numbers in this cluster, which
-        would then drop our messages as duplicates."""
+        """Shift automatic sequence ids past the last one that the new cluster has stored.
+
+        An earlier producer with this name may have used the same ids there, and the cluster would
+        then drop our messages as duplicates.
+        """
         self._moved, self._stored_before = False, -1
         if self._next_sequence_id is None:
             return
@@ -337,9 +355,9 @@ class ProducerCore:
         self._last_added += shift
 
     def paced(self, messages_per_s: int, bytes_per_s: int, *, throttled: bool) -> None:
-        """The topic's publish rate (0: no limit), and whether it holds this producer back."""
+        """Apply the topic's publish rate (0 means no limit), and record whether it throttles us."""
         capacity_bytes = self.max_message_bytes - HEADER.size - len(self.producer_name.encode())
-        # Half: with all columns a message takes more than the overhead that is counted for it.
+        # Use half, because a message with all columns takes more than OVERHEAD_BYTES.
         self._batch_bytes = paced_size(
             min(self.limits.batch_bytes, capacity_bytes // 2), bytes_per_s
         )
@@ -354,7 +372,7 @@ class ProducerCore:
         )
 
     def disconnected(self) -> None:
-        """The connection was lost: the outcome of batches in flight is unknown."""
+        """Handle a lost connection by returning the batches in flight to the queue."""
         self._linked = False
         self._set_throttled(False)
         self._back_to_queue()
@@ -371,12 +389,12 @@ class ProducerCore:
         return in_flight < eager
 
     def next_batches(self) -> list[bytes]:
-        """The batches of the next frame; empty if nothing can be sent now."""
+        """Return the batches for the next frame, or an empty list if none can be sent now."""
         found: list[bytes] = []
         size = 0
         while size < self.limits.frame_bytes and self.sendable:
             if not self._queue:
-                if found:  # the frame is worth sending as it is; the open batch may still grow
+                if found:  # send the frame as it is, and let the open batch grow
                     break
                 self._seal()
             batch = self._queue[0]
@@ -399,11 +417,11 @@ class ProducerCore:
         error: MagnetarError | None = None,
         parts: Sequence[StoredPart] = (),
     ) -> Batch | None:
-        """Handle a receipt and return the settled batch, or None if the receipt is a repetition.
+        """Handle a receipt. Return the settled batch, or None for a duplicate receipt.
 
-        Raises InvalidFrame if the receipt is not for the oldest batch. Raises `error` if the
-        outcome is unknown or the batch was cut, so that the connection must be replaced, and if it
-        applies to all later batches too, so that the producer has ended.
+        Raises InvalidFrame if the receipt is not for the oldest batch. Raises `error` in two cases:
+        when the connection must be replaced, because the outcome is unknown or the batch was partly
+        stored; and when the error applies to all later batches too, which ends the producer.
         """
         if not self._in_flight:
             self._check_duplicate_receipt(first_sequence_id)
@@ -413,14 +431,16 @@ class ProducerCore:
             self._check_duplicate_receipt(first_sequence_id)
             return None
         if count != batch.count - batch.already_stored:
-            raise InvalidFrame(f"a receipt for {count} of {batch.count} messages")
+            raise InvalidFrame(f"invalid receipt: it covers {count} of {batch.count} messages")
         if parts:
             batch.stored_parts = tuple(sorted({*batch.stored_parts, *parts}))
         if error is None:
             return self._settle(batch, (ledger_id, entry_id))
         if isinstance(error, SequenceOverlap):
             if error.last_sequence_id < batch.waiting_sequence_id:
-                raise InvalidFrame("an overlap that overlaps nothing")
+                raise InvalidFrame(
+                    "invalid receipt: the reported overlap ends before the batch begins"
+                )
             if batch.skip_stored(error.last_sequence_id):
                 raise error
             return self._settle(batch, (0, -1))
@@ -428,10 +448,10 @@ class ProducerCore:
             raise error
         return self._settle(batch, error)
 
-    # What time and fate bring.
+    # Timeouts and failures.
 
     def seconds_to_expiry(self) -> float | None:
-        """Seconds until the oldest message reaches `send_timeout_s`; None: none can expire."""
+        """Return the seconds until the oldest message times out, or None if no message can."""
         oldest = self._oldest()
         if oldest is None or self.send_timeout_s <= 0:
             return None
@@ -439,11 +459,10 @@ class ProducerCore:
         return since_s + self.send_timeout_s - self._clock.monotonic_s()
 
     def expire(self, reason: MagnetarError | None = None) -> list[Batch]:
-        """If the oldest message has waited too long, fail all messages, since skipping it would
-        break their order. `reason` says why there is no connection, or why nothing is stored.
+        """Fail all messages if the oldest has timed out, since skipping it would break their order.
 
-        If this returns any batches, the connection must be replaced. Their sequence ids can then
-        be given again.
+        `reason` explains why there is no connection, or why nothing is being stored. If any batches
+        are returned, the connection must be replaced, and their sequence ids may be used again.
         """
         left = self.seconds_to_expiry()
         if left is None or left > 0:
@@ -452,8 +471,8 @@ class ProducerCore:
         self._last_added = self._last_acknowledged
         return self.fail_all(
             OperationTimeout(
-                f"not acknowledged within {self.send_timeout_s:g} s; it may or may not be stored"
-                f"{reason_suffix(reason)}"
+                f"the message was not acknowledged within {self.send_timeout_s:g} s; it may or may"
+                f" not be stored{reason_suffix(reason)}"
             )
         )
 
@@ -469,7 +488,7 @@ class ProducerCore:
             batch.outcome = error
         return failed
 
-    # Inside.
+    # Internals.
 
     def _upcoming(self, sequence_id: int | None) -> int:
         if sequence_id is not None:
@@ -489,7 +508,7 @@ class ProducerCore:
             len(batch.payloads) >= self._batch_messages
         ):
             return False
-        # A batch is wholly stored before this producer began, or wholly new.
+        # A batch must hold either only duplicates from an earlier producer or only new messages.
         stored_before = self._stored_before
         return batch.first_sequence_id > stored_before or (
             self._upcoming(sequence_id) <= stored_before
@@ -525,20 +544,23 @@ class ProducerCore:
             self._last_acknowledged = batch.last_sequence_id
             self.last_sequence_id = max(self.last_sequence_id, batch.last_sequence_id)
         elif self._oldest() is None:
-            # Certainly not stored, and nothing came after it: its numbers are free again.
+            # The batch is certainly not stored and has no successors, so its ids can be reused.
             self._added_up_to(batch.waiting_sequence_id - 1)
         return batch
 
     def _check_duplicate_receipt(self, first_sequence_id: int) -> None:
         if first_sequence_id > self.last_sequence_id:
-            raise InvalidFrame(f"a receipt for {first_sequence_id} is not the oldest batch's")
+            raise InvalidFrame(
+                f"unexpected receipt: sequence id {first_sequence_id} does not start the oldest"
+                " batch"
+            )
 
 
 def paced_size(limit: int, per_s: int) -> int:
-    """The messages or bytes of a batch under this publish rate; 0 is no limit."""
+    """Return the batch limit (messages or bytes) under a publish rate. A rate of 0 is unlimited."""
     return min(limit, math.ceil(per_s / PACED_BATCHES_PER_S)) if per_s else limit
 
 
 def reason_suffix(reason: MagnetarError | None) -> str:
-    """The reason in parentheses, for the end of an error text."""
+    """Format a reason in parentheses, for the end of an error message."""
     return f" ({reason})" if reason is not None else ""

@@ -1,8 +1,8 @@
-"""Which partition a message goes to.
+"""Chooses the partition of a message.
 
-A key decides, where there is one: the same key goes to the same partition while their number
-stays the same, from every client that hashes alike. Messages without a key go to one partition
-for a run of them, then to the next, so that partitions fill evenly and batches form all the same.
+A key always maps to the same partition, as long as the number of partitions and the hashing scheme
+stay the same. Messages without a key go to one partition in a run, and then to the next, so that
+partitions fill evenly and batches still form.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ Hash = Callable[[str], int]
 
 
 def hash_of(scheme: HashingScheme) -> Hash:
-    """The hash function of a scheme."""
+    """Return the hash function of a scheme."""
     match scheme:
         case HashingScheme.Murmur3_32Hash:
             return murmur3_32
@@ -37,20 +37,21 @@ def hash_of(scheme: HashingScheme) -> Hash:
 
 
 def route(router: MessageRouter, message: OutgoingMessage, partitions: int) -> int:
-    """Ask the user's router; raises InvalidArgument if the partition does not exist."""
+    """Call the application's router. Raises InvalidArgument if it returns an invalid partition."""
     number = router(message, partitions)
     if isinstance(number, bool) or not isinstance(number, int) or not 0 <= number < partitions:
         raise InvalidArgument(
-            f"the message router chose {number!r}; there are partitions 0 to {partitions - 1}"
+            f"the message router returned an invalid partition {number!r}; expected 0 to"
+            f" {partitions - 1}"
         )
     return number
 
 
 def first_partitions(stored: Sequence[int]) -> int:
-    """Return how many partitions a producer name began with, from what each partition has stored.
+    """Return the number of partitions that the topic had when a producer name was first used.
 
-    Earlier releases stored nothing. Their producers opened every partition, so those that stored a
-    number were added later.
+    `stored` has the count that each partition recorded for the name. Earlier releases recorded 0,
+    and their producers opened every partition, so any partitions with a count were added later.
     """
     if stored[0]:
         return min(stored[0], len(stored))
@@ -58,11 +59,11 @@ def first_partitions(stored: Sequence[int]) -> int:
 
 
 class RoundRobin:
-    """The turns of messages without a key.
+    """Chooses partitions in turn for messages without a key.
 
-    A run ends early when the batch it filled has left, so that a slow producer's messages go
-    round one by one. When `even` it does not, and nothing but their count decides where messages
-    go: a run of the same messages repeated goes where it went before.
+    A run ends early once its batch has been sent, so a slow producer changes the partition with
+    every message. With `even`, only the message count ends a run, so that resending the same
+    messages routes them to the same partitions.
     """
 
     __slots__ = ("_even", "_left", "_left_bytes", "_number", "_ticket", "run_messages")
@@ -78,7 +79,7 @@ class RoundRobin:
         self._ticket: Ticket | None = None
 
     def partition(self, partitions: int) -> int:
-        """The partition of the next message; does not advance."""
+        """Return the partition for the next message. Call `sent` once it is queued."""
         ticket = self._ticket
         if self._left <= 0 or (
             not self._even
@@ -88,14 +89,16 @@ class RoundRobin:
         return self._number % partitions
 
     def sent(self, size_bytes: int, ticket: Ticket) -> None:
-        """Record that a message was sent to this partition."""
+        """Record that a message was queued for the current partition."""
         self._left -= 1
         self._left_bytes -= size_bytes
         self._ticket = ticket
 
     def begin_many(self, count: int, partitions: int) -> int:
-        """Prepare for this many messages at once. Returns how many go to each partition in a row,
-        so that each gets its share in one piece."""
+        """Prepare to route `count` messages, and return the run length to use.
+
+        The length is chosen so that each partition gets its share in one run.
+        """
         share = -(-count // partitions)
         if self._even or share <= self.run_messages:
             return self.run_messages
@@ -103,13 +106,13 @@ class RoundRobin:
         return share
 
     def run(self, run_messages: int, partitions: int) -> tuple[int, int]:
-        """The partition of the next messages, and how many it takes at most."""
+        """Return the current partition, and the number of messages left in its run."""
         if self._left <= 0:
             self._begin(run_messages)
         return self._number % partitions, self._left
 
     def sent_many(self, count: int) -> None:
-        """Record that this many messages were sent to the partition."""
+        """Record that `count` messages were queued for the current partition."""
         self._left -= count
         self._ticket = None
 

@@ -1,4 +1,4 @@
-"""What may be said of a message when it is sent: checked, and as its batch keeps it."""
+"""Validates the options of a message, and converts them to the form that a batch stores."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def options_of(
     tag: str | None = None,
     time_to_live: timedelta | float | None = None,
 ) -> Options:
-    """As `Producer.send` takes them; raises InvalidArgument."""
+    """Convert the arguments of `Producer.send`. Raises InvalidArgument if one is invalid."""
     if tag is not None and not _is_tag(tag):
         raise InvalidArgument(f"{quoted(tag)} is not a valid tag: use text without spaces, | and *")
     copied = dict(properties) if properties else None
@@ -38,8 +38,8 @@ def options_of(
     if copied:
         if len(copied) > MAX_PROPERTIES:
             raise InvalidArgument(
-                f"a message has at most {MAX_PROPERTIES} properties, not {len(copied)}; move some"
-                " into its content"
+                f"too many properties: a message may have {MAX_PROPERTIES}, not {len(copied)};"
+                " move some into its content"
             )
         for key, value in copied.items():
             size_bytes += _text_bytes(key) + _text_bytes(value) + 8
@@ -58,7 +58,7 @@ def options_of(
 def _delivery_time_ms(
     clock: Clock, deliver_at: int | None, deliver_after: timedelta | float | None
 ) -> int | None:
-    """As `Options` has it."""
+    """Return the value for `Options.deliver_at_ms`, which is negative for a delay."""
     by_this_clock_ms = due_ms(clock, deliver_at, deliver_after)
     if deliver_after is None:
         return by_this_clock_ms
@@ -68,7 +68,10 @@ def _delivery_time_ms(
 def due_ms(
     clock: Clock, deliver_at: int | None, deliver_after: timedelta | float | None
 ) -> int | None:
-    """When a message is to be delivered; None: at once. Raises InvalidArgument."""
+    """Return the delivery time in milliseconds since the epoch, or None for immediate delivery.
+
+    Raises InvalidArgument if both arguments are given, or if one is invalid.
+    """
     if deliver_after is not None:
         if deliver_at is not None:
             raise InvalidArgument("give deliver_at or deliver_after, not both")
@@ -83,7 +86,7 @@ def due_ms(
 
 
 def _is_tag(text: object) -> bool:
-    """Whether a consumer can ask for it."""
+    """Return whether the value is a tag that a consumer's `tags` expression can select."""
     return (
         isinstance(text, str)
         and bool(text)
@@ -102,7 +105,7 @@ def _time_ms(time_ms: int) -> int:
 
 
 def milliseconds(span: timedelta | float) -> int:
-    """Raises InvalidArgument."""
+    """Convert a timedelta or seconds to milliseconds. Raises InvalidArgument for other values."""
     seconds = span.total_seconds() if isinstance(span, timedelta) else span
     if not (
         isinstance(seconds, int) or (isinstance(seconds, float) and math.isfinite(seconds * 1000))
@@ -125,7 +128,7 @@ def _time_to_live_ms(span: timedelta | float) -> int:
 
 def _text_bytes(text: object) -> int:
     if not isinstance(text, str):
-        raise InvalidArgument(f"keys and properties are str, not {type(text).__name__}")
+        raise InvalidArgument(f"keys and properties must be str, not {type(text).__name__}")
     try:
         return len(text.encode())
     except UnicodeEncodeError as error:

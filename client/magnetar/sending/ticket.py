@@ -1,4 +1,4 @@
-"""What `send` returns: an awaitable for the message's id."""
+"""Tickets, the awaitable results of `send` and `send_many`."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ MessageRange = tuple[Batch, int, int, int]
 
 
 def settled(batch: Batch) -> asyncio.Future[None]:
-    """The batch's future, which is done when the outcome is known; created on first use."""
+    """Return the future that completes when the batch's outcome is known, creating it if needed."""
     future: asyncio.Future[None] | None = batch.waiter
     if future is None:
         future = batch.waiter = asyncio.get_running_loop().create_future()
@@ -32,13 +32,18 @@ def notify_waiters(batch: Batch) -> None:
         future.set_result(None)
     if batch.observers is not None:
         observers, batch.observers = batch.observers, None
-        for tell in observers:
-            tell()
+        for observer in observers:
+            observer()
 
 
 class Ticket:
-    """Await it to get the message's id, or the error; it can be awaited repeatedly. The id is a
-    MessageId, or a ScheduledId for a delayed message."""
+    """The pending result of `Producer.send`.
+
+    Awaiting it returns the `MessageId` once the message is durable, or a `ScheduledId` for a
+    delayed message. If the message failed, awaiting raises the error, such as `OperationTimeout`,
+    `BacklogQuotaExceeded`, `ProducerFenced` or `TopicTerminated`. A ticket can be awaited any
+    number of times, or not at all.
+    """
 
     __slots__ = ("_batch", "_index", "_partition")
 
@@ -48,7 +53,7 @@ class Ticket:
         self._partition = partition
 
     def done(self) -> bool:
-        """Whether the outcome is known."""
+        """Return whether the message is durable or has failed."""
         return self._batch.outcome is not None
 
     @property
@@ -58,17 +63,28 @@ class Ticket:
 
     @property
     def error(self) -> MagnetarError | None:
-        """The error, if the message failed. Reading it does not keep `flush` from raising it."""
+        """The error if the message failed, or None. Reading it does not stop `flush` from raising
+        it."""
         outcome = self._batch.outcome
         return outcome if isinstance(outcome, MagnetarError) else None
 
     def result(self) -> MessageId | ScheduledId:
-        """The id, or raises the error; only call this when it is `done`."""
+        """Return the message's id without waiting. Call this only when `done` returns True.
+
+        Returns:
+            The `MessageId`, or a `ScheduledId` for a delayed message.
+
+        Raises:
+            MagnetarError: The message failed with this error.
+        """
         return self._batch.message_id(self._partition, self._index)
 
     def add_done_callback(self, tell: Callable[[Ticket], object]) -> None:
-        """Call `tell(ticket)` when the outcome is known, immediately if it already is. `tell` must
-        not raise."""
+        """Call a function when the outcome is known, or immediately if it already is.
+
+        Args:
+            tell: The callback, which receives this ticket. It must not raise.
+        """
         batch = self._batch
         if batch.outcome is not None:
             tell(self)
@@ -87,7 +103,11 @@ class Ticket:
 
 
 class Tickets:
-    """Tickets for many messages; await it to get all ids, in order, or the first error."""
+    """The pending results of `Producer.send_many` or `Producer.send_batch`.
+
+    Awaiting the object returns the list of all ids in order, or raises the first error. Iterating
+    over it yields a `Ticket` for each message.
+    """
 
     __slots__ = ("_partition", "_parts")
 
@@ -96,12 +116,12 @@ class Tickets:
         self._partition = partition
 
     def done(self) -> bool:
-        """Whether all outcomes are known."""
+        """Return whether every message is durable or has failed."""
         return all(batch.outcome is not None for batch, _, _ in self._parts)
 
     @property
     def error(self) -> MagnetarError | None:
-        """The first error so far. Reading it does not keep `flush` from raising it."""
+        """The first error so far, or None. Reading it does not stop `flush` from raising it."""
         outcomes = (batch.outcome for batch, _, _, _ in self._located())
         return next((one for one in outcomes if isinstance(one, MagnetarError)), None)
 
@@ -118,7 +138,7 @@ class Tickets:
         for batch, _, _, _ in parts:
             if batch.outcome is None:
                 yield from asyncio.shield(settled(batch))
-        # The first error is raised for all of these messages.
+        # Raising the first error reports the failures of all these messages.
         for batch, first, count, _ in parts:
             batch.report(first, count)
         return [

@@ -1,4 +1,4 @@
-"""What waits in a topic's schedule, for those who sent it."""
+"""A producer's access to the delayed messages of its topic."""
 
 from __future__ import annotations
 
@@ -16,7 +16,8 @@ if TYPE_CHECKING:
 
 
 class TopicSchedule:
-    """Cancels and moves what waits, through any broker; a partitioned topic has one for all."""
+    """Cancels and reschedules the delayed messages of a topic or its partitions, through any
+    broker."""
 
     def __init__(self, connections: Connections, topic: str) -> None:
         self._connections = connections
@@ -24,7 +25,6 @@ class TopicSchedule:
         self._made: Schedule | None = None
 
     async def cancel(self, scheduled_id: ScheduledId) -> ScheduleOutcome:
-        """See `Producer.cancel`."""
         return await self._calls.cancel(self._topic, scheduled_id)
 
     async def reschedule(
@@ -33,10 +33,11 @@ class TopicSchedule:
         deliver_at: int | None,
         deliver_after: timedelta | float | None,
     ) -> ScheduleOutcome:
-        """See `Producer.reschedule`."""
         at_ms = due_ms(self._connections.clock, deliver_at, deliver_after)
         if at_ms is None:
-            raise InvalidArgument("give deliver_at or deliver_after as the new time")
+            raise InvalidArgument(
+                "the new delivery time is missing; give deliver_at or deliver_after"
+            )
         after_ms = 0 if deliver_after is None else max(milliseconds(deliver_after), 1)
         return await self._calls.move(self._topic, scheduled_id, at_ms, deliver_after_ms=after_ms)
 
@@ -44,8 +45,8 @@ class TopicSchedule:
     def _calls(self) -> Schedule:
         if self._connections.sites.several:
             raise NotSupported(
-                "a scheduled id is valid only at the site that gave it; cancel or move the message"
-                " with a client for that site alone"
+                "cannot cancel or reschedule through a client with several sites; a scheduled id"
+                " is valid only at the site that issued it, so use a client for that site alone"
             )
         if self._made is None:
             from magnetar.admin.any_broker import AnyBroker

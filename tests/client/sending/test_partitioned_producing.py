@@ -172,7 +172,7 @@ async def test_a_router_decides_of_everything(client: Client) -> None:
 
     assert [one.partition for one in ids] == [size % 8 for size in [*range(10), *range(20)]]
     wrong = await partitioned(client, message_router=lambda _message, _count: 8)
-    with pytest.raises(InvalidArgument, match="chose 8"):
+    with pytest.raises(InvalidArgument, match="invalid partition 8"):
         wrong.send(b"x")
 
 

@@ -70,7 +70,7 @@ def test_a_key_that_is_no_text_is_refused(scheme: HashingScheme) -> None:
 
 @pytest.mark.parametrize("answer", [-1, 3, "1", None, True])
 def test_a_router_that_misses_is_told_so(answer: object) -> None:
-    with pytest.raises(InvalidArgument, match="partitions 0 to 2"):
+    with pytest.raises(InvalidArgument, match="expected 0 to 2"):
         chosen(lambda _message, _count: answer, OutgoingMessage(b""), 3)  # type: ignore[arg-type,return-value]
 
 
