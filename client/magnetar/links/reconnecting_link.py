@@ -40,11 +40,12 @@ class ReconnectingLink(ABC):
 
     @property
     def closed(self) -> bool:
-        """Whether it has ended for good."""
+        """Whether the object is closed or has ended with an error."""
         return self._end is not None
 
     @property
     def is_connected(self) -> bool:
+        """Whether the object is connected to its topic's broker now."""
         return self._stream is not None
 
     @abstractmethod

@@ -1,9 +1,9 @@
-"""The messages of several links as one stream, served in turns.
+"""Merges the messages of several links into one stream, in round-robin order.
 
-Nothing is buffered here: a message stays in its own link's queue until it is handed out, so that
-seeks, permits and given-back messages work as for one topic. A link says when it has something;
-from then on it stands in line, gives a few messages when it is its turn, and goes to the back.
-So a quiet topic waits for a turn of each busy one, not for their backlogs.
+Nothing is buffered here. A message stays in its link's queue until it is handed out, so seeks,
+permits and redelivery work as for one topic. A link that has messages joins the ready queue,
+delivers a few messages in its turn, and moves to the back. So a quiet topic waits for one turn of
+each busy topic, not for their backlogs.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ it has ended."""
 
 
 def _ignore(*_: object) -> None:
-    """A callback that does nothing."""
+    """Do nothing."""
 
 
 class MergedReceive(Generic[Link]):
@@ -45,7 +45,8 @@ class MergedReceive(Generic[Link]):
         self.on_arrival: Callable[[Link], None] = _ignore
         self.on_taken: Callable[[], None] = _ignore
         self.has_all_links: Callable[[], bool] = lambda: True
-        """Asked when all links are at their end. After False, `wake` must follow."""
+        """Returns whether no partition is missing. It is called when all links have reached their
+        end; if it returns False, `wake` must be called later."""
         self._links: dict[Link, None] = {}
         self._ready: deque[Link] = deque()
         self._listed: set[Link] = set()
@@ -55,10 +56,9 @@ class MergedReceive(Generic[Link]):
         self._pending_errors: deque[MagnetarError] = deque(maxlen=MAX_PENDING_ERRORS)
         self._receivers = Waiters()
         self.end: MagnetarError | None = None
-        """The error that ended it, raised when no message is left."""
+        """The error that ended the merged stream. It is raised when no message is left."""
 
     def add(self, link: Link) -> None:
-        """Add a link."""
         self._links[link] = None
         link.on_ready = lambda: self._enqueue(link)
         self._enqueue(link)
@@ -80,34 +80,39 @@ class MergedReceive(Generic[Link]):
         self._receivers.wake()
 
     def report(self, error: MagnetarError) -> None:
-        """Raise it from the next `receive`."""
+        """Queue an error for the next `receive` to raise."""
         self._pending_errors.append(error)
         self._receivers.wake()
 
     def finish(self, error: MagnetarError) -> None:
-        """Raise it from every `receive` from now on."""
+        """End the merged stream, so that `receive` raises this error once no message is left."""
         if self.end is None:
             self.end = error
         self._receivers.wake()
 
     async def receive(self, timeout_millis: int | None) -> Message:
-        """Wait for the next message. Raises OperationTimeout, EndOfTopic after the last message of
-        the last topic, or the pending error."""
+        """Wait for the next message.
+
+        Raises OperationTimeout, the pending error, or EndOfTopic once all topics have ended.
+        """
         found = self._take(1, None) or await self._wait(timeout_millis, 1, None)
         return found[0]
 
     async def receive_many(
         self, max_messages: int, timeout_millis: int | None, max_bytes: int | None
     ) -> list[Message]:
-        """Receive all available messages; waits for at least one. Returns none if there are
-        suspects, which must be received through `poison_guard`. Raises what `receive` raises."""
+        """Wait for at least one message, and return all that are available.
+
+        Returns an empty list if suspects arrive, because they must be received through
+        `poison_guard`. Raises the same errors as `receive`.
+        """
         check_bounds(max_messages, max_bytes)
         return self._take(max_messages, max_bytes) or await self._wait(
             timeout_millis, max_messages, max_bytes
         )
 
     async def wait_for_message(self) -> None:
-        """Wait for a message; raises what `receive` raises."""
+        """Wait until a message is queued. Raises the pending error, or EndOfTopic."""
         while self._first_with_messages() is None:
             self.on_taken()
             self._raise_pending()
@@ -115,7 +120,7 @@ class MergedReceive(Generic[Link]):
 
     @property
     def any_ready(self) -> bool:
-        """Whether there is a message."""
+        """Whether any link has a queued message."""
         return self._first_with_messages() is not None
 
     @property
@@ -125,7 +130,10 @@ class MergedReceive(Generic[Link]):
         return first is not None and first.on_last_chance
 
     def _first_with_messages(self) -> Link | None:
-        """In line; whoever has none tells what it has to tell instead, and steps aside."""
+        """Return the first ready link that has messages, or None.
+
+        Empty links before it leave the ready queue, and their errors are recorded.
+        """
         while self._ready:
             link = self._ready[0]
             if link.ready_messages:
@@ -151,11 +159,12 @@ class MergedReceive(Generic[Link]):
                 while not self._is_enough(enough, enough_bytes):
                     await self._receivers.wait()
         except TimeoutError as error:
-            raise OperationTimeout(f"no {enough} messages within {timeout_millis} ms") from error
+            raise OperationTimeout(
+                f"fewer than {enough} messages arrived within {timeout_millis} ms"
+            ) from error
 
     def take(self, max_messages: int, max_bytes: int | None) -> list[Message]:
-        """Take the available messages, possibly none. If there are none, raise the pending error,
-        if any."""
+        """Return queued messages without waiting. If there are none, raise any pending error."""
         found = self._take(max_messages, max_bytes)
         if not found:
             self._raise_pending()
@@ -195,7 +204,7 @@ class MergedReceive(Generic[Link]):
                 continue
             if not found:
                 if link.ready_messages:
-                    break  # too large for what is left
+                    break  # the next message does not fit into this batch
                 self._dequeue()
                 continue
             self._at_end.discard(link)
@@ -213,7 +222,7 @@ class MergedReceive(Generic[Link]):
             if self._left <= 0:
                 self._ready.rotate(-1)
                 self._left = TURN_MESSAGES
-        self.on_taken()  # also of nothing: what waited may be gone with its link
+        self.on_taken()  # even if empty, since a removed link may have freed capacity
         return taken
 
     def _handle_error(self, link: Link, error: MagnetarError) -> None:
@@ -228,10 +237,10 @@ class MergedReceive(Generic[Link]):
         if self.end is not None:
             raise self.end
         if self._all_at_end and self.has_all_links():
-            raise EndOfTopic("all topics were terminated and all of their messages received")
+            raise EndOfTopic("all topics were terminated, and all their messages were received")
 
     def _is_enough(self, enough: int, enough_bytes: int | None) -> bool:
-        """Whether to stop waiting: there is enough, no more will come, or an error is pending."""
+        """Return whether a batch is full, no more messages will come, or an error is pending."""
         if self._pending_errors or self.end is not None:
             return True
         count = size_bytes = 0
@@ -251,7 +260,8 @@ class MergedReceive(Generic[Link]):
 
     @property
     def _all_at_end(self) -> bool:
-        """A seek back takes a link from its end before its messages come."""
+        """Whether every link is at the end of its topic. This rechecks them, since a seek may have
+        moved one back before any of its messages has arrived."""
         if not self._links or len(self._at_end) < len(self._links):
             return False
         self._at_end = {one for one in self._at_end if isinstance(one.trouble, EndOfTopic)}

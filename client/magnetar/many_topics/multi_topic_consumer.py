@@ -33,15 +33,15 @@ from magnetar.topic import TopicName
 KNOWN_LEDGERS: Final = 10_000
 """Number of ledgers whose topic is remembered, to acknowledge messages by id."""
 BATCH_MESSAGES: Final = 1_000
-"""How many messages `batch_receive` waits for without a policy."""
+"""The number of messages that `batch_receive` waits for if its policy has no message limit."""
 
 
 class MultiTopicConsumer(Consumer):
-    """See Consumer. Made by `Client.subscribe`.
+    """The `Consumer` of several topics or partitions. `Client.subscribe` creates it.
 
-    Order holds within a partition or a plain topic. What comes later, new partitions and new
-    topics that match a pattern, is consumed from its first message, within seconds. A topic that
-    fails does not keep the others: `receive` raises its error once, and goes on.
+    Messages are ordered only within a topic or partition. New partitions, and new topics that match
+    the pattern, are consumed from their first message within seconds. If one topic fails, `receive`
+    raises its error once and then continues with the others.
     """
 
     def __init__(
@@ -73,7 +73,7 @@ class MultiTopicConsumer(Consumer):
         if options.on_active_changed is not None:
             options = replace(options, on_active_changed=self._member_active)
         if later:
-            # All of its messages came after this subscription began.
+            # All messages of a later topic were published after this subscription began.
             options = replace(
                 options,
                 initial_position=InitialPosition.Earliest,
@@ -92,13 +92,13 @@ class MultiTopicConsumer(Consumer):
             one.resume()
 
     async def open(self, deadline_s: float) -> None:
-        """Open all topics; called once by the client."""
+        """Open all topics. The client calls this once."""
         if isinstance(self._choice, TopicPattern):
             subscribed_ms = await self._stored.begin(self._choice)
             self._options = replace(self._options, subscribed_ms=subscribed_ms)
         await self._members.open(deadline_s)
 
-    # What it is.
+    # Properties.
 
     @property
     def topic(self) -> str:
@@ -109,7 +109,6 @@ class MultiTopicConsumer(Consumer):
 
     @property
     def topics(self) -> list[str]:
-        """See Consumer."""
         return sorted(self._members.links)
 
     @property
@@ -123,17 +122,15 @@ class MultiTopicConsumer(Consumer):
 
     @property
     def is_connected(self) -> bool:
-        """Whether it is connected to every topic."""
         return all(one.is_connected for one in list(self._members.links.values()))
 
     @property
     def is_active(self) -> bool:
-        """Whether this consumer is served by any topic now."""
+        """Whether this consumer is active in at least one topic or partition."""
         return any(one.is_active for one in list(self._members.links.values()))
 
     @property
     def closed(self) -> bool:
-        """See Consumer."""
         return self._merged.end is not None
 
     @property
@@ -143,7 +140,6 @@ class MultiTopicConsumer(Consumer):
     # Receiving.
 
     async def receive(self, timeout_millis: int | None = None) -> Message:
-        """See Consumer."""
         (message,) = await self._received(1, timeout_millis, None)
         if message.entry.ledger_id != self._last_ledger_id:
             self._remember(message)
@@ -155,7 +151,6 @@ class MultiTopicConsumer(Consumer):
         timeout_millis: int | None = None,
         max_bytes: int | None = None,
     ) -> list[Message]:
-        """See Consumer."""
         messages = await self._received(max_messages, timeout_millis, max_bytes)
         self._remember_all(messages)
         return messages
@@ -171,7 +166,6 @@ class MultiTopicConsumer(Consumer):
         )
 
     async def batch_receive(self, policy: BatchReceivePolicy | None = None) -> list[Message]:
-        """See Consumer."""
         policy = policy or self._options.batch_receive_policy or BatchReceivePolicy()
         limit, max_bytes = policy.max_num_message, policy.max_num_bytes or None
         with suppress(OperationTimeout):
@@ -188,13 +182,11 @@ class MultiTopicConsumer(Consumer):
         return messages
 
     def pause(self) -> None:
-        """See Consumer."""
         self._paused = True
         for one in self._members.links.values():
             one.pause()
 
     def resume(self) -> None:
-        """See Consumer."""
         self._paused = False
         for one in self._members.links.values():
             one.resume()
@@ -210,12 +202,10 @@ class MultiTopicConsumer(Consumer):
     # Settling.
 
     def acknowledge(self, message: Message | MessageId) -> Acknowledgement:
-        """See Consumer."""
         owner = self._owner(message)
         return _DONE if owner is None else owner.acknowledge(message)
 
     def acknowledge_many(self, messages: Iterable[Message | MessageId]) -> Acknowledgements:
-        """See Consumer."""
         return Acknowledgements(
             chain.from_iterable(
                 owner.acknowledge_many(own).groups
@@ -225,27 +215,23 @@ class MultiTopicConsumer(Consumer):
         )
 
     def acknowledge_cumulative(self, message: Message | MessageId) -> Acknowledgement:
-        """See Consumer; this applies only to the message's own topic or partition."""
         owner = self._owner(message)
         return _DONE if owner is None else owner.acknowledge_cumulative(message)
 
     def negative_acknowledge(
         self, message: Message | MessageId, delay: Delay | None = None, reason: str = ""
     ) -> None:
-        """See Consumer."""
         owner = self._members.links.get(self._topic_of(message))
-        if owner is not None:  # else it has been given back already
+        if owner is not None:  # otherwise closing its link already gave it back
             owner.negative_acknowledge(message, delay, reason)
 
     def give_back(self, messages: Iterable[Message]) -> None:
-        """See Consumer."""
         for message in messages:
             owner = self._members.links.get(self._topic_of(message))
             if owner is not None:
                 owner.give_back((message,))
 
     def redeliver_unacknowledged_messages(self) -> None:
-        """See Consumer."""
         self._refuse_if_ended()
         for one in self._members.links.values():
             one.redeliver_unacknowledged_messages()
@@ -255,7 +241,6 @@ class MultiTopicConsumer(Consumer):
     async def seek(
         self, where: MessageId | int | InitialPosition, *, start_message_id_inclusive: bool = True
     ) -> None:
-        """See Consumer. A time or an end applies to all topics, a message only to its own."""
         self._refuse_if_ended()
         ends = (MessageId.earliest, MessageId.latest)
         if isinstance(where, MessageId) and where not in ends:
@@ -267,16 +252,15 @@ class MultiTopicConsumer(Consumer):
         await self._members.for_all(lambda one: one.seek(where))
 
     async def last_message_id(self) -> MessageId | None:
-        """See Consumer. Raises InvalidArgument for several topics; use `last_message_ids`
-        instead."""
         found = await self.last_message_ids()
         if len(found) == 1:
             return next(iter(found.values()))
-        raise InvalidArgument(f"{len(found)} topics are consumed; use last_message_ids()")
+        raise InvalidArgument(
+            f"last_message_id() needs a single topic, but {len(found)} are consumed; use"
+            " last_message_ids()"
+        )
 
     async def last_message_ids(self) -> dict[str, MessageId | None]:
-        """The id of the last message of each topic and partition, by full name; None if it is
-        empty."""
         self._refuse_if_ended()
         await self._members.refresh()
         topics = list(self._members.links)
@@ -285,8 +269,6 @@ class MultiTopicConsumer(Consumer):
         )
 
     async def unsubscribe(self) -> None:
-        """Delete the subscription in every topic, and close the consumer. Raises ConsumerBusy, and
-        deletes nothing, if other consumers use it in any topic."""
         self._refuse_if_ended()
         if len(self._members.bases) > 1:
             await self._members.for_all(
@@ -297,22 +279,23 @@ class MultiTopicConsumer(Consumer):
                 await self._stored.delete(topic)
         await self._members.for_all(lambda one: one.unsubscribe())
         await self._members.stop_opening()
-        await self._members.for_all(lambda one: one.unsubscribe())  # of what came meanwhile
+        await self._members.for_all(lambda one: one.unsubscribe())  # links opened meanwhile
         if isinstance(self._choice, TopicPattern):
             await self._stored.end(self._choice)
         await self.close()
 
     @in_own_loop
     async def close(self) -> None:
-        """See Consumer."""
         await self._members.close()
 
-    # Whose a message is.
+    # Finding a message's topic.
 
     def _owner(self, message: Message | MessageId) -> TopicConsumer | None:
-        """The consumer of the message's topic; None if the topic was deleted, so that the message
-        is not delivered again. Raises the error that ended this consumer, and InvalidArgument if
-        the id does not tell the topic."""
+        """Return the consumer of a message's topic, or None if that topic was deleted.
+
+        Raises the error that ended that consumer, or InvalidArgument if the topic cannot be
+        determined from an id.
+        """
         topic = self._topic_of(message)
         owner = self._members.links.get(topic)
         if owner is None:
@@ -339,12 +322,13 @@ class MultiTopicConsumer(Consumer):
                 name = name.with_partition(message.partition)
             known = name.full in self._members.links or self._members.end_reason(name.full)
             if not known:
-                raise InvalidArgument(f"{message} belongs to no partition that is consumed here")
+                raise InvalidArgument(f"{message} does not belong to a partition of this consumer")
             return name.full
         topic = self._ledgers.get(message.ledger_id)
         if topic is None:
             raise InvalidArgument(
-                f"{message} may be of any topic: give the message itself, or an id received here"
+                f"cannot determine the topic of {message}; give the message itself, or an id that"
+                " this consumer received"
             )
         return topic
 
@@ -354,7 +338,7 @@ class MultiTopicConsumer(Consumer):
                 self._remember(message)
 
     def _remember(self, message: Message) -> None:
-        """Ledgers are of one topic each."""
+        """Record the topic of a message's ledger, so that the message can be settled by its id."""
         self._last_ledger_id = ledger_id = message.entry.ledger_id
         self._ledgers.pop(ledger_id, None)
         self._ledgers[ledger_id] = message.topic_name
@@ -374,7 +358,7 @@ class MultiTopicConsumer(Consumer):
 
 
 class _Topics:
-    """The messages of all topics as a source of `PoisonGuard`."""
+    """Adapts the consumers of all topics to the `Source` interface of `PoisonGuard`."""
 
     def __init__(self, members: TopicMembers[TopicConsumer]) -> None:
         self._members = members

@@ -23,9 +23,10 @@ ENDS = (MessageId.earliest, MessageId.latest)
 
 
 class MultiTopicReader(Closable):
-    """Like Reader, with order within each partition. Create it with `Client.create_reader`.
+    """Reads all partitions of a topic, each in order. Create it with `Client.create_reader`.
 
-    Partitions that the topic gets later are read from their first message, within seconds.
+    Its methods take the same arguments as those of `Reader`. New partitions are read from their
+    first message within seconds.
     """
 
     def __init__(
@@ -50,7 +51,7 @@ class MultiTopicReader(Closable):
         self._merged = self._members.merged
 
     async def open(self, deadline_s: float) -> None:
-        """Open all partitions; called once by the client."""
+        """Open all partitions. The client calls this once."""
         await self._members.open(deadline_s)
 
     @property
@@ -65,11 +66,11 @@ class MultiTopicReader(Closable):
 
     @property
     def is_connected(self) -> bool:
-        """Whether it is connected to every partition."""
+        """Whether the reader is connected to every partition."""
         return all(one.is_connected for one in list(self._members.links.values()))
 
     async def read_next(self, timeout_millis: int | None = None) -> Message:
-        """Wait for the next message of any partition; raises what `Reader.read_next` raises."""
+        """Wait for the next message of any partition; see `Reader.read_next`."""
         return await self._merged.receive(timeout_millis)
 
     async def read_many(
@@ -78,18 +79,22 @@ class MultiTopicReader(Closable):
         timeout_millis: int | None = None,
         max_bytes: int | None = None,
     ) -> list[Message]:
-        """Read all available messages; waits for at least one. Raises what `read_next` raises."""
+        """Wait for at least one message, and return all available; see `Reader.read_many`."""
         return await self._merged.receive_many(max_messages, timeout_millis, max_bytes)
 
     async def last_message_id(self) -> MessageId | None:
-        """Raises InvalidArgument for several partitions; use `last_message_ids` instead."""
+        """Return the id of the last message if there is one partition; see
+        `Reader.last_message_id`."""
         found = await self.last_message_ids()
         if len(found) == 1:
             return next(iter(found.values()))
-        raise InvalidArgument(f"{len(found)} partitions are read; use last_message_ids()")
+        raise InvalidArgument(
+            f"last_message_id() needs a single partition, but {len(found)} are read; use"
+            " last_message_ids()"
+        )
 
     async def last_message_ids(self) -> dict[str, MessageId | None]:
-        """The id of the last message of each partition, by full name; None if it is empty."""
+        """Return the id of the last message of each partition; see `Reader.last_message_ids`."""
         await self._members.refresh()
         topics = list(self._members.links)
         return dict(
@@ -97,10 +102,7 @@ class MultiTopicReader(Closable):
         )
 
     async def has_message_available(self) -> bool:
-        """Whether the topic has messages that were not read yet.
-
-        Raises NotSupported for a reader with a filter: only reading on can tell.
-        """
+        """Return whether any partition has unread messages; see `Reader.has_message_available`."""
         if any(await self._members.for_all(Reader.has_message_available)):
             return True
         known = len(self._members.links)
@@ -112,8 +114,7 @@ class MultiTopicReader(Closable):
     async def seek(
         self, where: MessageId | int | InitialPosition, *, start_message_id_inclusive: bool = True
     ) -> None:
-        """Continue from a publish time in milliseconds since the epoch or an end in all partitions,
-        or from a message in its own partition only; see `Reader.seek`."""
+        """Seek all partitions to a time or an end, or one partition to an id; see `Reader.seek`."""
         if isinstance(where, MessageId) and where not in ENDS:
             owner = None
             if where.partition >= len(self._members.links):
@@ -130,7 +131,7 @@ class MultiTopicReader(Closable):
 
     @in_own_loop
     async def close(self) -> None:
-        """Stop reading; closing twice is fine."""
+        """Close the reader. It is safe to call this twice."""
         await self._members.close()
 
     def __aiter__(self) -> MultiTopicReader:
@@ -144,34 +145,36 @@ class MultiTopicReader(Closable):
 
 
 AnyReader = Reader | MultiTopicReader
-"""What `Client.create_reader` returns."""
+"""The return type of `Client.create_reader`."""
 
 
 def single_start(start: Start) -> Place:
-    """The start position in a topic without partitions; raises InvalidArgument."""
+    """Return the start position for a non-partitioned topic. Raises InvalidArgument if invalid."""
     if isinstance(start, MessageId | InitialPosition):
         return start
     _check_messages(start)
     if len(start) == 1:
         return start[0]
-    raise InvalidArgument("a topic without partitions is read from one message, not from several")
+    raise InvalidArgument(f"a non-partitioned topic needs exactly one start id, not {len(start)}")
 
 
 def _starts_of(start: Start) -> Callable[[int], Place]:
-    """The start position in each partition; raises InvalidArgument."""
+    """Return a function from a partition to its start position. Raises InvalidArgument if
+    invalid."""
     if isinstance(start, InitialPosition) or start in ENDS:
         return lambda _: start
     if isinstance(start, MessageId):
         raise InvalidArgument(
-            f"{start} is of one partition: to go on in all of them, give a list with one id each;"
-            " to read one of them, name it as the topic"
+            f"the single id {start} cannot start a reader of a partitioned topic; give a list with"
+            " one id per partition, or name one partition as the topic"
         )
     _check_messages(start)
     places: dict[int, Place] = {}
     for one in start:
         if one.partition < 0 or one.partition in places:
             raise InvalidArgument(
-                f"{one}: begin with at most one message of each partition, and no others"
+                f"invalid start id {one}; give at most one id for each partition, and no id"
+                " without a partition"
             )
         places[one.partition] = one
     return lambda partition: places.get(partition, InitialPosition.Earliest)
@@ -180,5 +183,6 @@ def _starts_of(start: Start) -> Callable[[int], Place]:
 def _check_messages(start: object) -> None:
     if not isinstance(start, Sequence) or not all(isinstance(one, MessageId) for one in start):
         raise InvalidArgument(
-            f"a reader begins at an InitialPosition, a MessageId or a list of them, not {start!r}"
+            "the start must be an InitialPosition, a MessageId or a list of MessageIds, not"
+            f" {start!r}"
         )

@@ -14,11 +14,14 @@ class OwnDeadLetters:
 
     subscription: str
     named_topic: str = ""
-    """The full name of the topic in its dead-letter policy, if any."""
+    """The full name of the topic in the subscription's dead-letter policy, if any."""
 
     def left_out(self, topics: dict[str, int], expression: str) -> dict[str, int]:
-        """Return the matching topics without the subscription's dead-letter topics, and without
-        theirs, through which two subscriptions would pass a message to each other for ever."""
+        """Return the matching topics without the subscription's dead-letter topics.
+
+        The dead-letter topics of those topics are excluded too. Otherwise two subscriptions could
+        pass a message back and forth forever.
+        """
         dead = [name for name in topics if name.endswith(DEAD_SUFFIX)]
         own = {self.named_topic}
         if dead:
@@ -36,7 +39,10 @@ class OwnDeadLetters:
         return {name: partitions for name, partitions in topics.items() if name not in own}
 
     def _origin_matches(self, name: str, expression: str) -> bool:
-        """Also true if the original topic was deleted."""
+        """Return whether `name` is the default dead-letter topic of a matching topic.
+
+        This uses only the name, so it also works after the original topic was deleted.
+        """
         origin = name.removesuffix(f"-{self.subscription}{DEAD_SUFFIX}")
         try:
             return origin != name and re.fullmatch(expression, origin) is not None

@@ -1,8 +1,8 @@
-"""Limits prefetching to fewer messages than there are topics.
+"""Enforces a prefetch limit that is smaller than the number of topics.
 
-It is unknown which topics have messages, so all are asked at first. Messages beyond the limit are
-given back at once, so that other consumers get them, and their topics are asked first when there is
-room again.
+The consumer cannot know which topics have messages, so it starts by requesting from all of them.
+Messages beyond the limit are given back at once for other consumers, and their topics are resumed
+first when there is capacity again.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from typing import Final
 from magnetar.receiving.consumer import TopicConsumer
 
 RESUME_ALL_AFTER_S: Final = 0.02
-"""After this time all topics are asked again, not only those that had more messages."""
+"""The time after which all topics are resumed, not only those that recently had messages."""
 
 
 class PrefetchLimiter:
-    """For one consumer: at most `most` messages wait here at a time, over all `links`."""
+    """Limits one consumer to `max_messages` prefetched messages over all its `links`."""
 
     def __init__(self, max_messages: int, links: Mapping[str, TopicConsumer]) -> None:
         self._max_messages = max_messages
@@ -27,11 +27,11 @@ class PrefetchLimiter:
         self._likely: dict[TopicConsumer, None] = {}
         """Links that had messages lately, the least recent first."""
         self._held_back = False
-        """Some links are not asked for messages now."""
+        """Whether prefetching is suspended on any link."""
         self._timer: asyncio.TimerHandle | None = None
 
     def arrived(self, link: TopicConsumer) -> None:
-        """New messages may have come on this link."""
+        """Enforce the limit after messages may have arrived on this link."""
         if len(self._links) <= self._max_messages or not link.ready_messages:
             return
         self._likely.pop(link, None)
@@ -45,7 +45,7 @@ class PrefetchLimiter:
                 one.hold_back(True)
 
     def taken(self) -> None:
-        """Messages were received, so there may be room again."""
+        """Resume prefetching if the application has freed capacity by receiving messages."""
         if not self._held_back or (capacity := self._capacity) <= 0:
             return
         resumed = list(islice(self._likely, capacity))
@@ -61,7 +61,7 @@ class PrefetchLimiter:
         return self._max_messages - sum(one.ready_messages for one in self._links.values())
 
     def _on_timer(self) -> None:
-        """If there is still room, the links that were asked had nothing more."""
+        """Resume all links if those that were resumed first did not fill the capacity."""
         self._timer = None
         if self._capacity > 0:
             self._resume_all()

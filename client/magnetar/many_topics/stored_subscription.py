@@ -1,6 +1,7 @@
-"""The calls about a subscription as a whole, which any broker takes.
+"""Calls that concern a subscription as a whole, which any broker accepts.
 
-Brokers of release 0.2 do not know them. The consumer then works with each topic and partition.
+Brokers of release 0.2 do not support them. The consumer then handles each topic and partition
+separately.
 """
 
 from __future__ import annotations
@@ -27,7 +28,8 @@ from magnetar.topic import TopicName
 from magnetar.wire import admin_pb2 as pb
 
 NOT_STORED = (NotSupported, ResourceNotFound, Unauthorized)
-"""Why a pattern subscription may have no record. A role can have grants for single topics only."""
+"""Errors after which a pattern subscription works without a stored record. Unauthorized is one,
+because a role may have permissions for single topics only."""
 
 
 class StoredSubscription:
@@ -39,7 +41,7 @@ class StoredSubscription:
         self._checks = asyncio.Semaphore(MAX_CONCURRENT_OPENS)
 
     async def begin(self, pattern: TopicPattern) -> int:
-        """Return when the pattern subscription began; 0 if that is not recorded."""
+        """Register the pattern subscription. Return its creation time, or 0 if it is not stored."""
         with suppress(*NOT_STORED):
             reply = await invoke(
                 AnyBroker(self._connections, pattern.namespace),
@@ -60,7 +62,8 @@ class StoredSubscription:
             )
 
     async def refuse_if_shared(self, topic: TopicName) -> None:
-        """Raise ConsumerBusy if it has several consumers in this topic or partition."""
+        """Raise ConsumerBusy if the subscription has several consumers in this topic or
+        partition."""
         request = pb.SubscriptionRequest(
             topic=topic.full, subscription=self._name, member=self._member
         )
@@ -73,7 +76,7 @@ class StoredSubscription:
                 raise ConsumerBusy(f"other consumers use subscription {self._name!r}")
 
     async def delete(self, topic: TopicName) -> None:
-        """Delete it in all partitions or, with ConsumerBusy, in none."""
+        """Delete the subscription in all partitions, or raise ConsumerBusy and delete nothing."""
         request = pb.SubscriberRequest(
             topic=topic.full, subscription=self._name, member=self._member
         )

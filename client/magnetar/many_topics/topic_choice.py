@@ -30,18 +30,21 @@ class TopicPattern:
 
     @classmethod
     def parse(cls, given: str | re.Pattern[str]) -> TopicPattern:
-        """Parse `persistent://tenant/namespace/EXPRESSION` or a short form. Only the expression, in
-        RE2 syntax, may contain wildcards. Raises InvalidArgument."""
+        """Parse `persistent://tenant/namespace/EXPRESSION` or a short form.
+
+        Only the last part is a regular expression, in RE2 syntax. Raises InvalidArgument if the
+        pattern is invalid.
+        """
         text, flags = (given, "") if isinstance(given, str) else (given.pattern, _flags(given))
         if "://" in text and not text.startswith(SCHEME):
-            raise InvalidArgument(f"the pattern {text!r} is not for {SCHEME}tenant/namespace/...")
+            raise InvalidArgument(f"invalid pattern {text!r}: only {SCHEME} topics are supported")
         parts = text.removeprefix(SCHEME).split("/", 2)
         if len(parts) == 1 and not text.startswith(SCHEME):
             parts = [DEFAULT_TENANT, DEFAULT_NAMESPACE, text]
         if len(parts) != 3 or not parts[2] or "://" in parts[2]:
             raise InvalidArgument(
-                f"the pattern {text!r} is not {SCHEME}tenant/namespace/EXPRESSION; a pattern is"
-                " for the topics of one namespace"
+                f"invalid pattern {text!r}; write {SCHEME}tenant/namespace/EXPRESSION, since a"
+                " pattern covers one namespace"
             )
         tenant, namespace, local = parts
         check_name(tenant, "tenant")
@@ -50,12 +53,12 @@ class TopicPattern:
         return cls(f"{tenant}/{namespace}", f"{flags}{start}(?:{local})", text)
 
     def for_subscription(self, name: str, policy: DeadLetterPolicy | None) -> TopicPattern:
-        """This pattern, without the dead-letter topics of that subscription."""
+        """Return a copy of this pattern that excludes the subscription's dead-letter topics."""
         named = policy and policy.dead_letter_topic and TopicName.parse(policy.dead_letter_topic)
         return replace(self, dead_letters=OwnDeadLetters(name, named.base.full if named else ""))
 
     def wanted(self, matching: dict[str, int]) -> dict[str, int]:
-        """The topics to consume, of those that match the expression."""
+        """Return the matching topics that should be consumed, with their partition counts."""
         if self.dead_letters is None:
             return matching
         return self.dead_letters.left_out(matching, self.expression)
@@ -64,14 +67,17 @@ class TopicPattern:
 def _flags(given: re.Pattern[str]) -> str:
     known = re.IGNORECASE | re.UNICODE
     if not isinstance(given.pattern, str) or given.flags & ~known:
-        raise InvalidArgument("a pattern for topics may have the flag re.IGNORECASE, no other")
+        raise InvalidArgument(
+            "a topic pattern must be a str pattern with no flag other than re.IGNORECASE"
+        )
     return "(?i)" if given.flags & re.IGNORECASE else ""
 
 
 def chosen_topics(
     topic: Topics | None, pattern: str | re.Pattern[str] | None
 ) -> tuple[TopicName, ...] | TopicPattern:
-    """Parse the arguments of `subscribe`; raises InvalidArgument and InvalidTopicName."""
+    """Parse the `topic` and `pattern` arguments of `subscribe`. Raises InvalidArgument if
+    invalid."""
     if (topic is None) == (pattern is None):
         raise InvalidArgument("give either a topic, a list of topics, or a pattern")
     if pattern is not None:
@@ -81,15 +87,15 @@ def chosen_topics(
     if isinstance(topic, str):
         return (TopicName.parse(topic),)
     if not isinstance(topic, Iterable):
-        raise InvalidArgument(f"a topic is a str, not {type(topic).__name__}")
+        raise InvalidArgument(f"a topic must be a str, not {type(topic).__name__}")
     names = tuple(dict.fromkeys(TopicName.parse(one) for one in topic))
     if not 1 <= len(names) <= MAX_TOPICS:
-        raise InvalidArgument(f"subscribe to 1 to {MAX_TOPICS:,} topics at once, not {len(names)}")
+        raise InvalidArgument(f"a consumer must have 1 to {MAX_TOPICS:,} topics, not {len(names)}")
     return names
 
 
 def expanded(partitions: dict[str, int]) -> list[TopicName]:
-    """All topics, with partitioned ones replaced by their partitions."""
+    """Return the names of these topics, with each partitioned one replaced by its partitions."""
     found: dict[TopicName, None] = {}
     for text, count in partitions.items():
         name = TopicName.parse(text)

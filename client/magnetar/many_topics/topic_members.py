@@ -1,5 +1,4 @@
-"""Connects one consumer or reader to all of its topics, which may be created and deleted
-meanwhile."""
+"""Connects one consumer or reader to all its topics, as they are created and deleted."""
 
 from __future__ import annotations
 
@@ -23,13 +22,13 @@ from magnetar.topic import TopicName
 
 MAX_CONCURRENT_OPENS: Final = 16
 MAX_REOPEN_BACKOFF_S: Final = 10.0
-"""Longest wait before retrying a later topic that could not be opened."""
+"""The longest pause between attempts to open a newly found topic."""
 
 _log = logging.getLogger(__name__)
 
 Link = TypeVar("Link", bound=ConsumerLink)
 Make = Callable[[TopicName, bool], Link]
-"""Creates a link to a topic. The argument says whether the topic was added later."""
+"""Creates a link to a topic. The flag says whether the topic was found after the first opening."""
 Close = Callable[[Link], Coroutine[Any, Any, None]]
 
 
@@ -55,9 +54,11 @@ class TopicMembers(Generic[Link]):
         self.merged: MergedReceive[Link] = MergedReceive(self._on_link_error, connections.enter)
         self.merged.has_all_links = self._has_all_links
         self.links: dict[str, Link] = {}
-        """Links by the full name of the topic or partition. Properties that other threads may read,
-        through `magnetar.sync`, iterate over a copy, since links are added and removed
-        meanwhile."""
+        """The links by the full name of their topic or partition.
+
+        `magnetar.sync` reads properties from other threads while links are added and removed, so
+        those properties must iterate over a copy.
+        """
         self._partitions: dict[str, int] = {}
         self._ended: dict[str, MagnetarError] = {}
         """Topics that are not opened again, with the reason."""
@@ -66,7 +67,8 @@ class TopicMembers(Generic[Link]):
         self._at_end = False
         """Whether all links have reached their end, and the partitions must be counted again."""
         self._all_links: set[str] | None = None
-        """The links after that count. Terminated topics do not grow."""
+        """The links that were open when the partitions were last counted at the end of all topics.
+        If the count added none, the set is final, because terminated topics do not grow."""
         self._changed = asyncio.Event()
         self._opening = asyncio.Lock()
         self._unwatch: list[Callable[[], None]] = []
@@ -79,15 +81,15 @@ class TopicMembers(Generic[Link]):
         return list(self._partitions)
 
     def takes_all(self, topic: TopicName) -> bool:
-        """Whether the topic is partitioned, and all its partitions are wanted."""
+        """Return whether the topic is partitioned and all its partitions are consumed."""
         return bool(self._partitions.get(topic.full))
 
     def end_reason(self, topic: str) -> MagnetarError | None:
-        """Why the topic has no link any more, if that was reported."""
+        """Return the error that permanently ended this topic's link, or None."""
         return self._ended.get(topic)
 
     async def open(self, deadline_s: float) -> None:
-        """Open all links, or none: raises the first error, with the name of its topic."""
+        """Open all links, or none. Raises the first error, prefixed with the name of its topic."""
         try:
             if isinstance(self._choice, TopicPattern):
                 await self._find_matching(self._choice, deadline_s)
@@ -105,8 +107,7 @@ class TopicMembers(Generic[Link]):
         )
 
     async def for_all(self, work: Callable[[Link], Coroutine[Any, Any, Any]]) -> list[Any]:
-        """Run an action for all links concurrently; raises the first error, with the name of its
-        topic."""
+        """Run `work` on all links concurrently. Raises the first error, prefixed with its topic."""
         links = dict(self.links)
         results = await asyncio.gather(
             *(work(link) for link in links.values()), return_exceptions=True
@@ -119,8 +120,10 @@ class TopicMembers(Generic[Link]):
         return results
 
     async def refresh(self) -> None:
-        """Open the partitions that the watch has not reported yet, for calls that must cover them
-        all. Raises the first error."""
+        """Open any partitions that the watch has not reported yet, and raise the first error.
+
+        Calls that must cover all partitions use this first.
+        """
         await self._count_partitions()
         for error in (await self._open_missing()).values():
             if not self._is_gone(error):
@@ -139,7 +142,7 @@ class TopicMembers(Generic[Link]):
             await asyncio.gather(*self._closing, return_exceptions=True)
 
     async def stop_opening(self) -> None:
-        """Wait until no link is being opened."""
+        """Wait for links that are being opened, and then stop following new topics."""
         async with self._opening:
             self._stop_following()
 
@@ -152,7 +155,7 @@ class TopicMembers(Generic[Link]):
             following.cancel()
         return following
 
-    # What there is.
+    # Discovering topics and partitions.
 
     async def _find_named(self, names: Iterable[TopicName], deadline_s: float) -> None:
         semaphore = asyncio.Semaphore(MAX_CONCURRENT_OPENS)
@@ -224,10 +227,10 @@ class TopicMembers(Generic[Link]):
                 await first
         except TimeoutError as error:
             raise OperationTimeout(
-                f"no broker answered in time which topics match {pattern.text!r}"
+                f"timed out listing the topics that match {pattern.text!r}"
             ) from error
 
-    # Coming and going.
+    # Opening and closing links.
 
     async def _follow(self) -> None:
         backoff = Backoff(self._connections.random, max_s=MAX_REOPEN_BACKOFF_S)
@@ -251,7 +254,7 @@ class TopicMembers(Generic[Link]):
                 self.merged.wake()
             for full, error in errors.items():
                 if self._is_gone(error):
-                    continue  # until its end, or its new beginning, is told
+                    continue  # the watch will report its deletion or re-creation
                 if full not in self._reported:
                     self._reported.add(full)
                     self.merged.report(error)
@@ -281,7 +284,7 @@ class TopicMembers(Generic[Link]):
     async def _open_some(
         self, names: list[TopicName], deadline_s: float, *, later: bool
     ) -> dict[str, MagnetarError]:
-        """Open links to these topics; returns the errors of those that could not be opened."""
+        """Open links to these topics. Return the errors of those that could not be opened."""
         semaphore = asyncio.Semaphore(MAX_CONCURRENT_OPENS)
         errors: dict[str, MagnetarError] = {}
         count = len(self.links) + len(names)
@@ -323,7 +326,7 @@ class TopicMembers(Generic[Link]):
         try:
             await self._close(link)
         except MagnetarError as error:
-            _log.debug("%s is given up, and its link ended with: %s", link.topic, error)
+            _log.debug("closing the link to %s failed: %s", link.topic, error)
 
     def _on_link_error(self, link: Link, error: MagnetarError) -> MagnetarError | None:
         """Handle the error of a link, and return what to report. A link that has ended is
@@ -336,7 +339,7 @@ class TopicMembers(Generic[Link]):
         if self.links.get(link.topic) is link:
             del self.links[link.topic]
             if gone:
-                self._changed.set()  # it may have been made again
+                self._changed.set()  # it may have been created again
             else:
                 self._ended[link.topic] = error
             self._share()
@@ -344,14 +347,14 @@ class TopicMembers(Generic[Link]):
             return None if gone else error
         ended = {TopicName.parse(full).base.full for full in self._ended} if not self.links else ()
         if ended and all(name in ended or name in self._ended for name in self._partitions):
-            # A new partition that is not open yet must not keep it alive without the others.
+            # End now, even if a new partition has not been opened yet.
             self._stop_following()
             self.merged.finish(error)
             return None
         return error
 
     def _is_gone(self, error: MagnetarError) -> bool:
-        """Whether a deleted topic is no error, because it matched a pattern."""
+        """Return whether the error only means that a topic of the pattern was deleted."""
         return isinstance(error, TopicNotFound) and isinstance(self._choice, TopicPattern)
 
     def _share(self) -> None:
@@ -362,7 +365,7 @@ class TopicMembers(Generic[Link]):
 
 
 def of_topic(error: MagnetarError, topic: str) -> MagnetarError:
-    """The same error, with the name of its topic."""
+    """Return the error, or a copy of it whose message begins with the topic's name."""
     text = str(error)
     if topic in text:
         return error

@@ -1,8 +1,8 @@
 """Finds received messages that were not acknowledged or given back in time, without I/O.
 
-A wheel of slots: a message handed out goes into the slot of now, and each slot is looked at once,
-when it is due. What was settled meanwhile is told by a bit of its entry, so that nothing has to
-be taken out of a slot.
+This is a timing wheel. A message goes into the current slot when the application receives it, and
+each slot is checked once, when it is due. Settling a message only clears a bit of its entry, so
+nothing has to be removed from a slot.
 """
 
 from __future__ import annotations
@@ -17,8 +17,10 @@ SLOTS = 16
 
 
 class Timed:
-    """A delivered entry and which of its messages the user has not settled. Without them it
-    lets go of the entry, whose bytes must not be kept until the slot is due."""
+    """A delivered entry, and a bitmap of its unsettled messages.
+
+    `entry` is cleared once all are settled, so that its bytes are not kept until the slot is due.
+    """
 
     __slots__ = ("entry", "unsettled")
 
@@ -28,7 +30,7 @@ class Timed:
 
 
 class AcknowledgementTimeouts:
-    """Times are seconds on one clock that never goes back."""
+    """Tracks the acknowledgement deadlines of messages. Times are seconds on a monotonic clock."""
 
     def __init__(self, timeout_s: float) -> None:
         self._timeout_s = timeout_s
@@ -37,7 +39,7 @@ class AcknowledgementTimeouts:
         self._of_position: dict[Position, list[Timed]] = {}
 
     def __len__(self) -> int:
-        """The number of entries with unsettled messages."""
+        """Return the number of entries with unsettled messages."""
         return len(self._of_position)
 
     def handed_out(self, entry: ReceivedEntry, bits: int, now_s: float) -> None:
@@ -56,13 +58,13 @@ class AcknowledgementTimeouts:
         slot[timed] = slot.get(timed, 0) | bits
 
     def settled(self, position: Position, bits: int | None) -> None:
-        """Stop the timeout of messages that were acknowledged or given back; None: the whole
-        entry."""
+        """Stop the timeout of settled messages. `bits` of None means the whole entry."""
         for timed in list(self._of_position.get(position, ())):
             self._settle(position, timed, timed.unsettled if bits is None else bits)
 
     def settled_up_to(self, position: Position, index: int) -> None:
-        """Like `settled`, for all messages up to and including this one (-1: the whole entry)."""
+        """Stop the timeout of all messages up to and including this one (-1 means the whole
+        entry)."""
         for known in [known for known in self._of_position if known <= position]:
             whole = known < position or index < 0
             self.settled(known, None if whole else (2 << index) - 1)
@@ -78,11 +80,11 @@ class AcknowledgementTimeouts:
 
     @property
     def next_due_s(self) -> float | None:
-        """When to call `overdue` again; None: after the next message is handed out."""
+        """The time at which to call `overdue` next, or None if no slot is pending."""
         return self._slots[0][0] if self._slots else None
 
     def overdue(self, now_s: float) -> list[tuple[ReceivedEntry, int]]:
-        """The messages that were not settled in time; each is reported once."""
+        """Remove and return the messages that were not settled in time."""
         found: list[tuple[ReceivedEntry, int]] = []
         while self._slots and self._slots[0][0] <= now_s:
             for timed, bits in self._slots.popleft()[1].items():

@@ -12,7 +12,7 @@ from magnetar.runtime.clock import Clock
 
 
 class AcknowledgementTimer(AcknowledgementTimeouts):
-    """Calls `give_up` with each overdue message."""
+    """Calls `on_timeout` with each message whose acknowledgement is overdue."""
 
     def __init__(
         self, timeout_s: float, clock: Clock, on_timeout: Callable[[Message], None]
@@ -31,7 +31,7 @@ class AcknowledgementTimer(AcknowledgementTimeouts):
         self._arm(now_s)
 
     def stop(self) -> None:
-        """Report nothing more."""
+        """Stop the timer permanently."""
         self._stopped = True
         if self._timer is not None:
             self._timer.cancel()

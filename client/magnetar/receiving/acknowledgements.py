@@ -1,7 +1,7 @@
-"""Collects acknowledgements while earlier ones are being made durable.
+"""Collects acknowledgements into groups while earlier ones are being made durable.
 
-One group is in flight at a time; what comes meanwhile goes into the next. A group whose link was
-lost is sent again on the next one, so that its outcome is always known in the end.
+One group is in flight at a time, and new acknowledgements go into the next one. If the connection
+is lost, the group is resent on the next connection, so its outcome is always known eventually.
 """
 
 from __future__ import annotations
@@ -22,7 +22,10 @@ MAX_POSITIONS_PER_REQUEST = 10_000
 
 
 class Acknowledgement:
-    """A group of acknowledgements; await it to know that they are durable."""
+    """The pending result of `Consumer.acknowledge`, shared by acknowledgements sent together.
+
+    Await it to wait until they are durable. Awaiting raises the error if they failed.
+    """
 
     __slots__ = ("_future", "_on_awaited", "cumulative", "done", "entries", "epoch", "error", "ids")
 
@@ -32,9 +35,14 @@ class Acknowledgement:
         self.ids: dict[Position, int | None] = {}
         self.cumulative: MessageId | None = None
         self.epoch: int | None = None
-        """The epoch of all its messages. The broker ignores the group after a later seek."""
+        """The seek epoch of the group's messages. The broker ignores the group after a later seek.
+
+        :meta private:
+        """
         self.done = False
+        """Whether the acknowledgements are durable or have failed."""
         self.error: MagnetarError | None = None
+        """The error with which they failed, or None."""
         self._future: asyncio.Future[None] | None = None
 
     def __await__(self) -> Generator[object, None, None]:
@@ -48,17 +56,26 @@ class Acknowledgement:
 
     @property
     def urgent(self) -> bool:
-        """Whether it must be sent at once: somebody awaits it, or it is cumulative."""
+        """Whether the group must be sent at once, because it is awaited or cumulative.
+
+        :meta private:
+        """
         return self._future is not None or self.cumulative is not None
 
     def finish(self, error: MagnetarError | None) -> None:
-        """Set the outcome and wake the tasks that await it."""
+        """Set the outcome and wake the tasks that await it.
+
+        :meta private:
+        """
         self.done, self.error = True, error
         if self._future is not None and not self._future.done():
             self._future.set_result(None)
 
     def add_id(self, message_id: MessageId) -> None:
-        """Acknowledge by id; a batch index of -1 is the whole entry."""
+        """Add a message to the group by its id. A batch index of -1 means the whole entry.
+
+        :meta private:
+        """
         position = (message_id.ledger_id, message_id.entry_id)
         before = self.ids.get(position, 0)
         if message_id.batch_index < 0 or before is None:
@@ -67,13 +84,17 @@ class Acknowledgement:
             self.ids[position] = before | 1 << message_id.batch_index
 
     def bitmaps(self) -> dict[Position, int | None]:
-        """The acknowledged messages of each entry, without the cumulative one; None: the whole
-        entry."""
+        """Return a bitmap of the individually acknowledged messages of each entry.
+
+        A bitmap of None means the whole entry.
+
+        :meta private:
+        """
         found = dict(self.ids)
         for entry, indexes in self.entries.items():
             position = entry.position
             before = found.get(position, 0)
-            count = entry.view.count  # of a cut entry's messages only, never of the whole
+            count = entry.view.count  # for a filtered entry, only the messages that remain
             whole = len(indexes) >= count == len(entry.indexes) and not entry.view.picked
             bits = bits_of(indexes)
             if before is None or (whole and bits == bits_of(entry.indexes)):
@@ -84,15 +105,18 @@ class Acknowledgement:
 
 
 def dropped() -> Acknowledgement:
-    """The acknowledgement of a message from a site that was left: the new site delivers it again,
-    as it does a message whose acknowledgement had not crossed."""
+    """Return a completed acknowledgement, for a message from a site that the client has left.
+
+    Nothing is sent. The new site redelivers the message, as it does when an acknowledgement was not
+    replicated in time.
+    """
     group = Acknowledgement()
     group.finish(None)
     return group
 
 
 class Acknowledgements:
-    """Many acknowledgements; await it to know that all are durable."""
+    """Several groups of acknowledgements. Await it to wait until all are durable."""
 
     __slots__ = ("groups",)
 
@@ -105,7 +129,7 @@ class Acknowledgements:
 
 
 class Acknowledger:
-    """Collects, numbers and settles groups for one consumer."""
+    """Collects one consumer's acknowledgements into groups, and tracks the group in flight."""
 
     def __init__(self, queue: ReceiveQueue, on_awaited: Callable[[], None] = lambda: None) -> None:
         self._queue = queue
@@ -117,7 +141,10 @@ class Acknowledger:
         self._request_id = 0
 
     def add(self, message: Message | MessageId) -> Acknowledgement:
-        """Acknowledge one message; raises InvalidArgument."""
+        """Acknowledge one message and return its group.
+
+        Raises InvalidArgument for an invalid id, or for a message of another topic.
+        """
         if not isinstance(message, Message):
             return self._add_id(stored_id(message))
         group = self._group(message.entry.epoch)
@@ -132,13 +159,15 @@ class Acknowledger:
         return group
 
     def add_many(self, messages: Iterable[Message | MessageId]) -> Iterator[Acknowledgement]:
-        """Acknowledge messages and return their groups, with repetitions. Raises what `add` raises,
-        after adding the messages before."""
+        """Acknowledge messages and yield their groups, possibly with duplicates.
+
+        If a message is invalid, the earlier ones stay acknowledged and InvalidArgument is raised.
+        """
         entry: ReceivedEntry | None = None
         indexes: list[int] = []
         for message in messages:
             if isinstance(message, Message):
-                if message.entry is entry:  # most are of the entry of the one before
+                if message.entry is entry:  # usually the same entry as the previous message
                     indexes.append(message.index)
                     continue
                 group, entry = self.add(message), message.entry
@@ -187,7 +216,7 @@ class Acknowledger:
         return self._open or self._in_flight
 
     def next_request(self, request_id: int) -> pb.Acknowledge | None:
-        """The group to send now; None while another one is in flight."""
+        """Return the request for the next group, or None if there is none or one is in flight."""
         if not self.sendable:
             return None
         if self._full:
@@ -197,11 +226,11 @@ class Acknowledger:
         return self._request(request_id)
 
     def resend(self, request_id: int) -> pb.Acknowledge | None:
-        """The group that was in flight when the connection was lost, to be sent again."""
+        """Return a new request for the group that was in flight when the connection was lost."""
         return None if self._in_flight is None else self._request(request_id)
 
     def settled(self, request_id: int, error: MagnetarError | None) -> bool:
-        """Handle the broker's answer; returns False if it is not about the group in flight."""
+        """Handle the broker's response. Return False if it is not for the group in flight."""
         group = self._in_flight
         if group is None or request_id != self._request_id:
             return False
@@ -215,7 +244,7 @@ class Acknowledger:
         return True
 
     def fail(self, error: MagnetarError | None) -> None:
-        """End all groups with this outcome, without sending them."""
+        """Complete all groups with this outcome, without sending them."""
         for group in (self._in_flight, *self._full, self._open):
             if group is not None:
                 group.finish(error)
@@ -239,13 +268,14 @@ class Acknowledger:
 
 
 def _sort_key(message_id: MessageId) -> tuple[int, int, float]:
-    """How far a cumulative acknowledgement goes; the whole entry is beyond all its messages."""
+    """Return the sort key of a cumulative acknowledgement. A whole entry sorts after its
+    messages."""
     index = message_id.batch_index if message_id.batch_index >= 0 else inf
     return message_id.ledger_id, message_id.entry_id, index
 
 
 def cumulative_position(last: MessageId) -> pb.Position:
-    """The position to send for a cumulative acknowledgement."""
+    """Return the wire position of a cumulative acknowledgement."""
     return pb.Position(
         ledger_id=last.ledger_id,
         entry_id=last.entry_id,
@@ -255,7 +285,7 @@ def cumulative_position(last: MessageId) -> pb.Position:
 
 
 def position_of(position: Position, bits: int | None, epoch: int | None = None) -> pb.Position:
-    """As the wire has it; None: the whole entry."""
+    """Return the wire position of an entry's messages. `bits` of None means the whole entry."""
     found = pb.Position(ledger_id=position[0], entry_id=position[1], batch_index=-1, epoch=epoch)
     if bits is not None:
         found.batch_indexes = bits.to_bytes((bits.bit_length() + 7) // 8, "little")

@@ -1,4 +1,4 @@
-"""Delays acknowledgements that nobody awaits, so that they are sent together."""
+"""Delays acknowledgements that are not awaited, so that they are sent together."""
 
 from __future__ import annotations
 
@@ -10,8 +10,11 @@ from magnetar.runtime.clock import Clock
 
 
 class AcknowledgementGrouper:
-    """Keeps one consumer's requests `interval_s` apart, since each costs the broker a write to its
-    bookies. Calls `go` when held acknowledgements must be sent."""
+    """Keeps one consumer's acknowledgement requests `interval_s` apart.
+
+    Each request costs the broker a write to its bookies. `flush` is called when the held
+    acknowledgements must be sent.
+    """
 
     def __init__(self, clock: Clock, interval_s: float, flush: Callable[[], None]) -> None:
         self._clock = clock
@@ -22,11 +25,11 @@ class AcknowledgementGrouper:
 
     @property
     def holds(self) -> bool:
-        """Whether acknowledgements are held."""
+        """Whether acknowledgements are being held."""
         return self._timer is not None
 
     def hold(self) -> bool:
-        """Hold acknowledgements until `go` is called; returns False if they must be sent now."""
+        """Hold acknowledgements until `flush` is called. Return False if they must be sent now."""
         if self._timer is None:
             left_s = self._sent_s + self._interval_s - self._clock.monotonic_s()
             if left_s <= 0:
@@ -40,7 +43,7 @@ class AcknowledgementGrouper:
         self._sent_s = self._clock.monotonic_s()
 
     def stop(self) -> None:
-        """Stop holding acknowledgements; `go` is not called."""
+        """Stop holding acknowledgements, without calling `flush`."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

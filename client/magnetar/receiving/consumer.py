@@ -1,4 +1,4 @@
-"""A consumer of one topic: receives its messages and settles them."""
+"""The consumer of one topic or partition."""
 
 from __future__ import annotations
 
@@ -46,14 +46,14 @@ from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import to_exception
 
 CLOSE_GRACE_S = 1.0
-"""Time to say goodbye on a new connection, if the last one was lost before."""
+"""The time allowed for sending the close request on a new connection, if the last one was lost."""
 TIMED_OUT = "acknowledgement timeout"
 
 _log = logging.getLogger(__name__)
 
 
 class TopicConsumer(ConsumerLink, Consumer):
-    """See Consumer."""
+    """The `Consumer` of one topic or partition."""
 
     def __init__(
         self, connections: Connections, topic: TopicName, options: ConsumerOptions
@@ -71,8 +71,8 @@ class TopicConsumer(ConsumerLink, Consumer):
             connections.clock, options.ack_grouping_time_ms / 1000, self._wake
         )
         self._reported_unacknowledged: dict[Position, int] = {}
-        """The messages in hand as told to the broker on reconnecting; it does not deliver them
-        again."""
+        """The unacknowledged messages that were reported on reconnecting. The broker does not
+        redeliver them."""
         timeout_ms = options.unacked_messages_timeout_ms
         self._timeouts = (
             AcknowledgementTimer(
@@ -99,7 +99,6 @@ class TopicConsumer(ConsumerLink, Consumer):
 
     @property
     def is_active(self) -> bool:
-        """See Consumer."""
         if self._options.consumer_type is ConsumerType.Failover:
             return self._active
         return self.is_connected
@@ -130,8 +129,8 @@ class TopicConsumer(ConsumerLink, Consumer):
         return await super()._receive_many(max_messages, timeout_millis, max_bytes)
 
     async def begin(self, messages: Iterable[Message]) -> None:
-        """Tell the broker that the application is about to receive these messages, and wait until
-        it knows."""
+        """Report that the application is about to receive these messages, and await the
+        response."""
         bits: dict[Position, int] = {}
         for message in messages:
             position = message.entry.position
@@ -145,7 +144,6 @@ class TopicConsumer(ConsumerLink, Consumer):
             )
 
     async def receive(self, timeout_millis: int | None = None) -> Message:
-        """See Consumer."""
         message = await self._receive(timeout_millis)
         if self._timeouts is not None:
             self._timeouts.received((message,))
@@ -157,7 +155,6 @@ class TopicConsumer(ConsumerLink, Consumer):
         timeout_millis: int | None = None,
         max_bytes: int | None = None,
     ) -> list[Message]:
-        """See Consumer."""
         messages = await self._receive_many(max_messages, timeout_millis, max_bytes)
         if self._timeouts is not None and not self.poison_guard.for_handlers:
             self._timeouts.received(messages)
@@ -166,7 +163,6 @@ class TopicConsumer(ConsumerLink, Consumer):
     def take(
         self, most: int, most_bytes: int | None = None, *, at_least_one: bool = True
     ) -> list[Message]:
-        """See ConsumerLink."""
         messages = super().take(most, most_bytes, at_least_one=at_least_one)
         if self._timeouts is not None and not self.poison_guard.for_handlers:
             self._timeouts.received(messages)
@@ -182,7 +178,6 @@ class TopicConsumer(ConsumerLink, Consumer):
         return self._skipped
 
     def share_window(self, links: int) -> None:
-        """See ConsumerLink."""
         chosen = self._options.receiver_queue_size is not None
         self._queue.share_window(links, 1 if chosen else MIN_SHARED_WINDOW)
 
@@ -197,7 +192,6 @@ class TopicConsumer(ConsumerLink, Consumer):
         self._give_back_queued()
 
     async def batch_receive(self, policy: BatchReceivePolicy | None = None) -> list[Message]:
-        """See Consumer."""
         policy = policy or self._options.batch_receive_policy or BatchReceivePolicy()
         max_messages = policy.max_num_message or self._queue.full_at
         try:
@@ -218,18 +212,15 @@ class TopicConsumer(ConsumerLink, Consumer):
         return messages
 
     def pause(self) -> None:
-        """See Consumer."""
         self._queue.paused = True
 
     def resume(self) -> None:
-        """See Consumer."""
         self._queue.paused = False
         self._wake()
 
     # Settling.
 
     def acknowledge(self, message: Message | MessageId) -> Acknowledgement:
-        """See Consumer."""
         if self._end is not None:
             raise self._end
         if self._cluster and self._is_foreign(message):
@@ -242,7 +233,6 @@ class TopicConsumer(ConsumerLink, Consumer):
         return group
 
     def acknowledge_many(self, messages: Iterable[Message | MessageId]) -> Acknowledgements:
-        """See Consumer."""
         if self._timeouts is not None or self._cluster:
             return Acknowledgements(map(self.acknowledge, messages))
         if self._end is not None:
@@ -253,7 +243,6 @@ class TopicConsumer(ConsumerLink, Consumer):
             self._send_acknowledgements()
 
     def acknowledge_cumulative(self, message: Message | MessageId) -> Acknowledgement:
-        """See Consumer."""
         if self._end is not None:
             raise self._end
         if self._options.is_shared:
@@ -281,7 +270,6 @@ class TopicConsumer(ConsumerLink, Consumer):
     def negative_acknowledge(
         self, message: Message | MessageId, delay: Delay | None = None, reason: str = ""
     ) -> None:
-        """See Consumer."""
         if self._end is not None:
             raise self._end
         check_topic(message, self.topic)
@@ -294,7 +282,6 @@ class TopicConsumer(ConsumerLink, Consumer):
             self._returns.hold_key_of(message)
 
     def give_back(self, messages: Iterable[Message]) -> None:
-        """See Consumer."""
         if self._end is not None:
             raise self._end
         for message in messages:
@@ -303,7 +290,6 @@ class TopicConsumer(ConsumerLink, Consumer):
                 self._returns.add(*_place(message), UNPROCESSED)
 
     def redeliver_unacknowledged_messages(self) -> None:
-        """See Consumer."""
         if self._end is not None:
             raise self._end
         self._give_back_queued()
@@ -315,7 +301,6 @@ class TopicConsumer(ConsumerLink, Consumer):
     async def seek(
         self, where: MessageId | int | InitialPosition, *, start_message_id_inclusive: bool = True
     ) -> None:
-        """See Consumer."""
         seek = seek_request(where, start_message_id_inclusive)
         await self._acknowledged()
         self._refuse_foreign(where)
@@ -325,7 +310,6 @@ class TopicConsumer(ConsumerLink, Consumer):
             self._timeouts.clear()
 
     async def last_message_id(self) -> MessageId | None:
-        """See Consumer."""
         reply = await self._request(
             lambda request, request_id: setattr(request, "last_message_id_request", request_id)
         )
@@ -333,7 +317,6 @@ class TopicConsumer(ConsumerLink, Consumer):
         return None if last.empty else message_id_of(self._topic.partition, last.position)
 
     async def unsubscribe(self) -> None:
-        """See Consumer."""
         deadline_s = (
             self._connections.clock.monotonic_s() + self._connections.settings.operation_timeout_s
         )
@@ -341,19 +324,20 @@ class TopicConsumer(ConsumerLink, Consumer):
             lambda request: setattr(request, "unsubscribe", True)
         ):
             if isinstance(self._end, SubscriptionNotFound):
-                break  # the answer was lost, or another partition's came first
+                break  # the response was lost, or another partition deleted it first
             if self._end is not None:
                 raise self._end
             if isinstance(self._link_error, ConsumerBusy):
                 raise self._link_error
             if self._connections.clock.monotonic_s() > deadline_s:
-                raise OperationTimeout("the broker did not confirm the end of the subscription")
+                raise OperationTimeout(
+                    "the broker did not confirm the deletion of the subscription"
+                )
             await self._connections.clock.sleep(0.05)
         await self._stop()
 
     @in_own_loop
     async def close(self) -> None:
-        """See Consumer."""
         try:
             if self._end is None:
                 await self._acknowledged()
@@ -365,7 +349,7 @@ class TopicConsumer(ConsumerLink, Consumer):
             await self._stop()
 
     async def _send_close(self) -> None:
-        """Best effort: otherwise the broker waits for this consumer to come back."""
+        """Send the close request if possible. Without it, the broker waits for a reconnect."""
         if await self._send_last_frame(self._put_close):
             return
         with suppress(MagnetarError, TimeoutError):
@@ -389,21 +373,23 @@ class TopicConsumer(ConsumerLink, Consumer):
             self._wake()
 
     def _delays_acknowledgements(self) -> bool:
-        """Whether acknowledgements wait for more of them."""
+        """Return whether pending acknowledgements are held back to be grouped with later ones."""
         at_once = self._acknowledger.urgent or self.poison_guard.needed
         return self._acknowledgements_may_wait and not at_once and self._grouper.hold()
 
     async def _acknowledged(self) -> None:
-        """Wait until all acknowledgements so far are durable; raises OperationTimeout."""
+        """Wait until all acknowledgements so far are durable. Raises OperationTimeout."""
         if (newest := self._acknowledger.newest) is None:
             return
         try:
             async with asyncio.timeout(self._connections.settings.operation_timeout_s):
                 await newest
         except TimeoutError as error:
-            raise OperationTimeout("acknowledgements may not be durable") from error
+            raise OperationTimeout(
+                "the broker did not confirm the acknowledgements in time; they may not be durable"
+            ) from error
 
-    # For the link.
+    # Hooks of ConsumerLink.
 
     def _open_request(self) -> pb.OpenConsumer:
         opening = self._options.open_request()
@@ -487,7 +473,7 @@ class TopicConsumer(ConsumerLink, Consumer):
         self._set_active(False)
 
     def _return(self, position: Position, bits: int | None) -> None:
-        """Called when messages are given back, which may come again."""
+        """Update the consumer's state after messages were given back for redelivery."""
         if self.poison_guard.needed:
             self.poison_guard.settled.wake()
         self._at_end_of_topic = False
@@ -514,7 +500,7 @@ class TopicConsumer(ConsumerLink, Consumer):
 
 
 class _Topic:
-    """A consumer's messages as a source of `PoisonGuard`."""
+    """Adapts a consumer to the `Source` interface of `PoisonGuard`."""
 
     def __init__(self, consumer: TopicConsumer) -> None:
         self._consumer = consumer
@@ -541,7 +527,7 @@ class _Topic:
 
 
 def _place(message: Message | MessageId) -> tuple[Position, int | None]:
-    """The message's entry and its bit; None: the whole entry."""
+    """Return a message's entry position and its bit, or None as the bit for a whole entry."""
     if isinstance(message, Message):
         return message.entry.position, 1 << message.index
     found = stored_id(message)

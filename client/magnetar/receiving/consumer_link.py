@@ -1,4 +1,4 @@
-"""What consumers and readers share: the stream, permits and requests."""
+"""The base class of consumers and readers, which manages the stream, permits and requests."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from magnetar.wire.errors import RETRYABLE, to_exception
 from magnetar.wire.frames import Delivered, decode_deliveries
 
 RETRYABLE_LATER = (*RETRYABLE, ConsumerBusy)
-"""When reconnecting: the broker may not have noticed yet that the old connection was lost."""
+"""Errors to retry on reconnecting, when the broker may still count the old connection as open."""
 
 MIN_SHARED_WINDOW = 16
 """Minimum number of messages to prefetch for each of many topics."""
@@ -59,7 +59,7 @@ class ConsumerLink(ReconnectingLink):
         self._unsent: list[Fill] = []
         self._last_request_id = 0
         self._damaged: dict[Position, bool] = {}
-        """Positions of unreadable entries; True: the user was told."""
+        """The positions of unreadable entries, and whether each was reported to the application."""
         self._damage: list[MagnetarError] = []
         self._closed_by_broker = False
         self._link_error: MagnetarError | None = None
@@ -71,44 +71,50 @@ class ConsumerLink(ReconnectingLink):
         """Whether the broker recognised the consumer when it reconnected."""
         self._at_end_of_topic = False
         self._acknowledgements_may_wait = False
-        """Whether the broker allows this; it tells when that changes."""
+        """Whether the broker currently allows acknowledgements to be delayed for grouping."""
         self._skipped = 0
         self._held_up = ""
-        """Why the next messages cannot be read."""
+        """The reason why the broker cannot read the next messages, if any."""
         self.must_exist = False
-        """Whether a missing topic is an error, and is not created."""
+        """Whether a missing topic is an error instead of being created.
+
+        :meta private:
+        """
         self.on_ready: Callable[[], None] | None = None
-        """Called when there may be a message or an error to `take`."""
+        """Called when `take` may have a message or an error.
+
+        :meta private:
+        """
 
     @property
     def topic(self) -> str:
         """The topic's full name."""
         return self._topic.full
 
-    # For the classes built on it.
+    # Hooks for subclasses.
 
     @abstractmethod
     def _open_request(self) -> pb.OpenConsumer:
-        """The request that opens the next stream."""
+        """Return the request that opens the next stream."""
 
     @abstractmethod
     def _fill(self, request: pb.ConsumeRequest) -> bool:
-        """Add pending data to a frame; returns whether there was any."""
+        """Add pending data to a frame, and return whether there was any."""
 
     @abstractmethod
     def _on_request_done(self, done: pb.RequestDone) -> None:
-        """Handle the answer to a request that was not made with `_ask`."""
+        """Handle the response to a request that was not made with `_request`."""
 
     def _moved(self, error: SiteChanged) -> None:
-        """Called before a stream to another cluster is opened; raise the error to end."""
+        """Prepare for a stream to another cluster, or raise `error` to end the consumer."""
         raise error
 
     def _on_reconnected(self) -> None:
-        """Called when a new stream is open."""
+        """Handle the opening of a replacement stream."""
         return
 
     def _on_disconnected(self) -> None:
-        """Called when the stream was lost."""
+        """Handle the loss of the stream."""
         return
 
     @property
@@ -118,44 +124,56 @@ class ConsumerLink(ReconnectingLink):
 
     @property
     def _returning(self) -> bool:
-        """Whether messages were given back and the broker may not know yet."""
+        """Whether messages were given back that the broker has not confirmed yet."""
         return False
 
     def _active_changed(self, active: bool) -> None:
-        """Called when the broker starts or stops serving this consumer."""
+        """Handle the broker making this consumer active or inactive."""
         return
 
     async def _finish_pending(self) -> None:
         return
 
     def _ended(self, error: MagnetarError) -> None:
-        """Called when the consumer has ended."""
+        """Release resources after the consumer has ended with this error."""
         return
 
     def _skip_through(self) -> tuple[int, int, int] | None:
-        """Ignore messages up to and including this one."""
+        """Return the (ledger, entry, index) up to which deliveries are ignored, if any."""
         return None
 
-    # Receiving, where this is one of several links.
+    # Receiving as one of several merged links.
 
     @property
     def ready_messages(self) -> int:
-        """Number of messages that can be taken now."""
+        """The number of messages that can be taken now.
+
+        :meta private:
+        """
         return self._queue.count
 
     @property
     def ready_bytes(self) -> int:
-        """Size of the entries that contain them."""
+        """The size of the entries with queued messages.
+
+        :meta private:
+        """
         return self._queue.queued_bytes
 
     @property
     def queue_full(self) -> bool:
-        """Whether messages must be taken before more can arrive."""
+        """Whether messages must be taken before more can arrive.
+
+        :meta private:
+        """
         return self._queue.count >= self._queue.full_at
 
     @property
     def trouble(self) -> MagnetarError | None:
-        """The pending error, which `take` raises when no message is left."""
+        """The pending error, which `take` raises when no message is left.
+
+        :meta private:
+        """
         if self._damage:
             return self._damage[0]
         if self._end is not None:
@@ -164,24 +182,35 @@ class ConsumerLink(ReconnectingLink):
 
     @property
     def on_last_chance(self) -> bool:
-        """Whether the next message is on its last chance; see `PoisonGuard`."""
+        """Whether the next message is on its last chance; see `PoisonGuard`.
+
+        :meta private:
+        """
         return self._queue.on_last_chance
 
     @property
     def has_suspects(self) -> bool:
-        """Whether any suspects are queued; see `PoisonGuard`."""
+        """Whether any suspects are queued; see `PoisonGuard`.
+
+        :meta private:
+        """
         return self._queue.has_suspects
 
     @property
     def anything_in_hand(self) -> bool:
-        """Whether the application has messages that are not durably settled."""
+        """Whether the application has messages that are neither acknowledged nor given back.
+
+        :meta private:
+        """
         return self._queue.has_unacknowledged
 
     def take(
         self, most: int, most_bytes: int | None = None, *, at_least_one: bool = True
     ) -> list[Message]:
-        """Take the available messages, possibly none. If there are none, raise the pending error,
-        if any."""
+        """Return queued messages without waiting. If there are none, raise any pending error.
+
+        :meta private:
+        """
         if self._queue.count:
             return self._pop_many(most, most_bytes, at_least_one=at_least_one)
         if (error := self.trouble) is None:
@@ -191,7 +220,10 @@ class ConsumerLink(ReconnectingLink):
         raise error
 
     def share_window(self, links: int) -> None:
-        """Share the prefetch window among this many topics."""
+        """Share the prefetch window among this many topics.
+
+        :meta private:
+        """
         self._queue.share_window(links, MIN_SHARED_WINDOW)
 
     # Receiving.
@@ -250,18 +282,18 @@ class ConsumerLink(ReconnectingLink):
 
     @property
     def _no_more(self) -> bool:
-        """Whether an error or the end of the topic comes before the next message."""
+        """Whether no more messages can arrive now, because of an error or the end of the topic."""
         return bool(self._damage) or self._end is not None or (self._at_end_of_topic)
 
     def _end_of_topic_error(self) -> EndOfTopic:
-        return EndOfTopic(f"{self.topic} was terminated and all of it was received")
+        return EndOfTopic(f"{self.topic} was terminated, and all its messages were received")
 
-    # Requests with an answer.
+    # Requests.
 
     async def _request(self, fill: Callable[[pb.ConsumeRequest, int], None]) -> pb.ConsumeReply:
-        """Send a request and wait for its answer; repeat it after reconnecting.
+        """Send a request and wait for its response, resending it after a reconnect.
 
-        Raises OperationTimeout after the client's operation timeout, or the broker's error.
+        Raises the broker's error, or OperationTimeout after the client's operation timeout.
         """
         self._connections.enter()
         if self._end is not None:
@@ -279,7 +311,7 @@ class ConsumerLink(ReconnectingLink):
             async with asyncio.timeout(self._connections.settings.operation_timeout_s):
                 return await future
         except TimeoutError as error:
-            raise OperationTimeout("the broker did not answer in time") from error
+            raise OperationTimeout("the broker did not respond in time") from error
         finally:
             self._requests.pop(request_id, None)
             if fill_with_id in self._unsent:
@@ -290,7 +322,7 @@ class ConsumerLink(ReconnectingLink):
         return self._last_request_id
 
     def _is_foreign(self, message: Message | MessageId) -> bool:
-        """Whether it may come from another cluster; here its id would be another message's."""
+        """Return whether a message may be from another cluster, so that its id is invalid here."""
         return bool(self._cluster) and cluster_of(message) != self._cluster
 
     def _refuse_foreign(self, where: object) -> None:
@@ -298,13 +330,16 @@ class ConsumerLink(ReconnectingLink):
         if isinstance(where, MessageId) and not is_end and self._is_foreign(where):
             raise SiteChanged(
                 f"{self.topic} has moved to another cluster, and {where} was not received there;"
-                " seek to a time, or use a client for the site that gave this id"
+                " seek to a time, or use a client for the site that issued this id"
             )
 
-    # The link.
+    # Connection.
 
     async def open(self, deadline_s: float) -> None:
-        """Open the first stream; called once by the client."""
+        """Open the first stream. The client calls this once.
+
+        :meta private:
+        """
         self._stream = await self._connect(deadline_s, RETRYABLE)
         self._start_task(f"magnetar consumer of {self.topic}")
 
@@ -339,7 +374,7 @@ class ConsumerLink(ReconnectingLink):
     def _opened(self, frame: bytes) -> bool:
         reply = _parsed(frame)
         if not reply.HasField("opened"):
-            raise ConnectionFailed("the broker did not answer the opening of the consumer")
+            raise ConnectionFailed("the broker did not confirm the opening of the consumer")
         self._assigned_name = reply.opened.consumer_name
         self._skipped += reply.opened.skipped_messages
         if reply.opened.missed_messages:
@@ -362,8 +397,11 @@ class ConsumerLink(ReconnectingLink):
         return stream
 
     async def _connect_again(self) -> Stream:
-        """Retry while brokers fail. Raise ConsumerBusy if another consumer keeps this one's place
-        for the operation timeout."""
+        """Reconnect, retrying for as long as brokers fail.
+
+        Raises ConsumerBusy if another consumer occupies the subscription for the whole operation
+        timeout.
+        """
         attempts = None
         while True:
             try:
@@ -444,8 +482,11 @@ class ConsumerLink(ReconnectingLink):
                 self._wake()
 
     def _take(self, delivered: Delivered) -> None:
-        """Queue a delivery. If an entry is damaged, first replace the connection; if it is damaged
-        again, skip it and tell the user once."""
+        """Queue a delivery.
+
+        The first time that an entry is damaged, reconnect to get it again. If it is still damaged,
+        skip it and report the error to the application once.
+        """
         try:
             self._queue.add(delivered, self._skip_through())
         except InvalidFrame as error:
@@ -455,7 +496,7 @@ class ConsumerLink(ReconnectingLink):
                 if len(self._damaged) >= DAMAGED_ENTRIES:
                     del self._damaged[next(iter(self._damaged))]
                 self._damaged[position] = False
-                raise ConnectionFailed(f"{error}; the link is replaced") from error
+                raise ConnectionFailed(f"{error}; reconnecting") from error
             self._queue.skip_damaged(delivered)
             if not reported:
                 self._damaged[position] = True
@@ -522,7 +563,7 @@ class ConsumerLink(ReconnectingLink):
             self.on_ready()
 
     async def _send_last_frame(self, fill: Fill) -> bool:
-        """Send a last frame and wait for the broker's `closed`; returns whether it came."""
+        """Send a final frame, and return whether the broker confirmed it with `closed`."""
         if self._stream is None:
             return self._closed_by_broker
         self._detached.clear()
@@ -548,17 +589,17 @@ class ConsumerLink(ReconnectingLink):
 
 
 def check_bounds(max_messages: int, max_bytes: int | None) -> None:
-    """Check the limits of a `receive_many`; raises InvalidArgument."""
+    """Raise InvalidArgument if a limit of `receive_many` is below 1."""
     if max_messages < 1 or (max_bytes is not None and max_bytes < 1):
         raise InvalidArgument("max_messages and max_bytes must be at least 1")
 
 
 def _parsed(frame: bytes) -> pb.ConsumeReply:
-    """Parse a reply; raises the error that it contains."""
+    """Parse a reply, and raise the error that it contains, if any."""
     try:
         reply = pb.ConsumeReply.FromString(frame)
     except Exception as error:
-        raise ConnectionFailed(f"not a reply to a consumer: {error}") from error
+        raise ConnectionFailed(f"invalid reply to a consumer: {error}") from error
     if reply.HasField("error"):
         raise to_exception(reply.error)
     return reply

@@ -1,4 +1,4 @@
-"""The options of a subscription, checked once."""
+"""The validated options of a consumer."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ SHARED_QUEUE_SIZE = 1000
 """Messages to prefetch if other consumers could receive them instead."""
 MAX_ACK_GROUPING_MS = 3_600_000
 NEXT_IS_PAUSED: ContextVar[bool] = ContextVar("magnetar next consumer is paused", default=False)
-"""Set for one call of `Client.subscribe`, whose consumer then requests nothing before `resume`."""
+"""Makes the next call of `Client.subscribe` create a paused consumer."""
 
 _TYPES = {
     ConsumerType.Exclusive: pb.EXCLUSIVE,
@@ -36,7 +36,7 @@ _HOLDS = {None: pb.HOLD_DEFAULT, True: pb.HOLD, False: pb.PASS}
 
 @dataclass(frozen=True, slots=True)
 class ConsumerOptions:
-    """The arguments of `Client.subscribe`, except for the topic. Raises InvalidArgument."""
+    """The arguments of `Client.subscribe` except the topic. Invalid ones raise InvalidArgument."""
 
     subscription_name: str
     consumer_type: ConsumerType = ConsumerType.Exclusive
@@ -58,11 +58,11 @@ class ConsumerOptions:
     whole_topic: bool = False
     """Whether the consumer takes all partitions of its topic."""
     reconnecting: bool = False
-    """Whether it already has the subscription, in other partitions."""
+    """Whether the consumer is already attached to the subscription in other partitions."""
     subscribed_ms: int = 0
-    """When its pattern subscription began."""
+    """The time when the pattern subscription was created, or 0."""
     paused: bool = False
-    """Whether it is paused when it opens."""
+    """Whether the consumer starts paused."""
 
     def __post_init__(self) -> None:
         if not self.subscription_name:
@@ -71,19 +71,21 @@ class ConsumerOptions:
         check_choice("initial_position", self.initial_position, InitialPosition)
         if self.consumer_type is ConsumerType.Broadcast and not self.consumer_name:
             raise InvalidArgument(
-                "a broadcast consumer needs a consumer_name: its position is kept under it"
+                "a broadcast consumer needs a consumer_name, under which its position is stored"
             )
         check_size(self.receiver_queue_size)
         check_range("ack_grouping_time_ms", self.ack_grouping_time_ms, 0, MAX_ACK_GROUPING_MS)
         if self.unacked_messages_timeout_ms < 0:
-            raise InvalidArgument("unacked_messages_timeout_ms is 0 (never) or more")
+            raise InvalidArgument(
+                "unacked_messages_timeout_ms must not be negative; use 0 for no timeout"
+            )
         if self.on_active_changed and self.consumer_type is not ConsumerType.Failover:
-            raise InvalidArgument("on_active_changed is for failover subscriptions")
+            raise InvalidArgument("on_active_changed requires a failover subscription")
         _ = self.backoff
 
     @property
     def backoff(self) -> Backoffs:
-        """When a failed message is delivered again."""
+        """The delays before failed messages are redelivered."""
         return backoff_of(self.redelivery_backoff, self.negative_ack_redelivery_delay_ms)
 
     @property
@@ -100,13 +102,13 @@ class ConsumerOptions:
 
     @property
     def window(self) -> int | None:
-        """Messages to prefetch; None: depends on their size."""
+        """The number of messages to prefetch, or None if it depends on their size."""
         if self.receiver_queue_size is None and self.is_shared:
             return SHARED_QUEUE_SIZE
         return self.receiver_queue_size
 
     def open_request(self) -> pb.OpenConsumer:
-        """The request to open the subscription, without the topic."""
+        """Return the request that opens the subscription, without the topic."""
         earliest = self.initial_position is InitialPosition.Earliest
         opening = pb.OpenConsumer(
             subscription=self.subscription_name,

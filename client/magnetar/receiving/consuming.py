@@ -17,17 +17,33 @@ from magnetar.redelivery_backoff import Delay
 
 
 class Consumer(Closable):
-    """Receives a subscription's messages. Create it with `Client.subscribe`, and use it in the same
-    event loop as the client.
+    """Receives the messages of a subscription. Create it with `Client.subscribe`.
 
-    Each message is delivered at least once. A lost connection is replaced automatically; messages
-    that you have received and not given back are not delivered again.
+    Each message is delivered at least once. After a lost connection the consumer reconnects, and
+    does not repeat messages that you have received and not given back. Use it in the same event
+    loop as its client. `async for` yields messages until the end of a terminated topic.
+
+    Once the consumer has ended, methods that receive or settle messages raise the error that ended
+    it, or `AlreadyClosed` after `close`.
+
+    With several topics or partitions, messages are ordered only within each of them. If one topic
+    fails, `receive` raises its error once and then continues with the others.
+
+    Example::
+
+        async with await client.subscribe("orders", "billing") as consumer:
+            async for message in consumer:
+                print(message.data)
+                consumer.acknowledge(message)
     """
 
     poison_guard: PoisonGuard
-    """Decides how to hand out messages that may have crashed a worker."""
+    """Isolates messages that may have crashed a worker.
 
-    # What it is.
+    :meta private:
+    """
+
+    # Properties.
 
     @property
     @abstractmethod
@@ -41,7 +57,8 @@ class Consumer(Closable):
 
     @property
     @abstractmethod
-    def subscription_name(self) -> str: ...
+    def subscription_name(self) -> str:
+        """The subscription's name."""
 
     @property
     @abstractmethod
@@ -50,13 +67,13 @@ class Consumer(Closable):
 
     @property
     @abstractmethod
-    def is_connected(self) -> bool: ...
+    def is_connected(self) -> bool:
+        """Whether the consumer is connected to all of its topics and partitions."""
 
     @property
     @abstractmethod
     def is_active(self) -> bool:
-        """Whether this consumer is served now. A failover subscription serves one consumer at a
-        time."""
+        """Whether the consumer is connected and, in a failover subscription, the active one."""
 
     @property
     @abstractmethod
@@ -65,16 +82,25 @@ class Consumer(Closable):
 
     @property
     @abstractmethod
-    def paused(self) -> bool: ...
+    def paused(self) -> bool:
+        """Whether `pause` has stopped the prefetching of messages."""
 
     # Receiving.
 
     @abstractmethod
     async def receive(self, timeout_millis: int | None = None) -> Message:
-        """Wait for the next message.
+        """Wait for the next message. No message is lost if the call is cancelled.
 
-        Raises OperationTimeout, EndOfTopic after the last message of a terminated topic, or the
-        error that ended this consumer.
+        Args:
+            timeout_millis: How long to wait, in milliseconds. None means no limit.
+
+        Returns:
+            The next message.
+
+        Raises:
+            OperationTimeout: No message arrived in time.
+            EndOfTopic: The topic is terminated, and all its messages were received.
+            InvalidFrame: An entry is damaged and was skipped. The consumer continues.
         """
 
     @abstractmethod
@@ -84,18 +110,39 @@ class Consumer(Closable):
         timeout_millis: int | None = None,
         max_bytes: int | None = None,
     ) -> list[Message]:
-        """Receive all available messages; waits for at least one. Raises what `receive` raises.
+        """Wait for at least one message, and return all that are available.
 
-        `max_bytes` limits their total size, including properties and keys, but one message is
-        always returned.
+        Args:
+            max_messages: The maximum number of messages.
+            timeout_millis: How long to wait for the first message, in milliseconds. None means no
+                limit.
+            max_bytes: The maximum total size, including properties and keys. The first message is
+                returned even if it is larger. None means no limit.
+
+        Returns:
+            One or more messages.
+
+        Raises:
+            OperationTimeout: No message arrived in time.
+            EndOfTopic: The topic is terminated, and all its messages were received.
+            InvalidArgument: `max_messages` or `max_bytes` is below 1.
+            InvalidFrame: An entry is damaged and was skipped. The consumer continues.
         """
 
     @abstractmethod
     async def batch_receive(self, policy: BatchReceivePolicy | None = None) -> list[Message]:
-        """Wait for a batch of messages, as the policy given here or to `subscribe` says.
+        """Wait until a batch of messages is full or its timeout has passed.
 
-        Returns fewer messages, or none, after the policy's timeout, and when the receive queue is
-        full. Raises EndOfTopic, or the error that ended this consumer.
+        Args:
+            policy: The limits of the batch. The default is the `batch_receive_policy` given to
+                `Client.subscribe`, or else 100 messages, 10 MiB and 100 ms.
+
+        Returns:
+            The messages. There are fewer than the limit if the receive queue is full or the timeout
+            has passed; after a timeout there may be none.
+
+        Raises:
+            EndOfTopic: The topic is terminated, and all its messages were received.
         """
 
     @abstractmethod
@@ -108,53 +155,114 @@ class Consumer(Closable):
 
     @abstractmethod
     def _start_handling(self, message: Message) -> Message | None:
-        """For listeners: start the message's acknowledgement timeout, and pass it through the
-        interceptors. Returns None if its topic is no longer consumed."""
+        """Start a message's acknowledgement timeout and run the interceptors, before its handler.
+
+        Returns the message to handle, or None if its topic is no longer consumed.
+        """
 
     @property
     @abstractmethod
     def _skipped_messages(self) -> int:
-        """How many stored messages the subscription began after, if this consumer created it."""
+        """The number of stored messages that the subscription skipped, if this consumer created
+        it."""
 
     # Settling.
 
     @abstractmethod
     def acknowledge(self, message: Message | MessageId) -> Awaitable[None]:
-        """Mark the message as processed, so that it is not delivered again. Await the result to
-        wait until this is durable; if you do not, it may be sent a few milliseconds later."""
+        """Mark a message as processed, so that it is not redelivered.
+
+        Args:
+            message: The message or its id.
+
+        Returns:
+            An awaitable that completes when the acknowledgement is durable. If it is not awaited,
+            the acknowledgement is sent within `ack_grouping_time_ms`.
+
+        Raises:
+            InvalidArgument: The message is from another topic, or the id is invalid.
+        """
 
     @abstractmethod
     def acknowledge_many(self, messages: Iterable[Message | MessageId]) -> Awaitable[None]:
-        """Acknowledge several messages; see `acknowledge`."""
+        """Mark several messages as processed, so that they are not redelivered.
+
+        Args:
+            messages: The messages or their ids.
+
+        Returns:
+            An awaitable that completes when all acknowledgements are durable. Awaiting it is
+            optional, as for `acknowledge`.
+
+        Raises:
+            InvalidArgument: A message is from another topic, or an id is invalid. The messages
+                before it are still acknowledged.
+        """
 
     @abstractmethod
     def acknowledge_cumulative(self, message: Message | MessageId) -> Awaitable[None]:
-        """Acknowledge this message and all before it, including failed ones. Not available if
-        several consumers share the messages, or with `hold_failed_keys`."""
+        """Acknowledge a message and all earlier ones in its partition, including failed ones.
+
+        Args:
+            message: The last message to acknowledge, or its id.
+
+        Returns:
+            An awaitable that completes when the acknowledgement is durable. Awaiting it is
+            optional.
+
+        Raises:
+            InvalidArgument: The subscription is shared or key-shared, `hold_failed_keys` is True,
+                or the message is from another topic.
+        """
 
     @abstractmethod
     def negative_acknowledge(
         self, message: Message | MessageId, delay: Delay | None = None, reason: str = ""
     ) -> None:
-        """Report that processing failed. The message is delivered again after `delay`, in seconds
-        or as a timedelta.
+        """Report that processing a message failed, so that it is redelivered after a delay.
 
-        Without a delay, `redelivery_backoff` decides by the redelivery count, which requires a
-        Message and not an id. The broker keeps the delay, even if this consumer ends. A dead letter
-        contains the `reason`, up to 1 KiB.
+        The broker keeps track of the delay, so it applies even if this consumer ends.
+
+        Args:
+            message: The message or its id. Prefer the message: an id has neither the redelivery
+                count that the backoff needs nor the key that `hold_failed_keys` needs.
+            delay: The delay, in seconds or as a timedelta, up to 49 days. By default it comes from
+                the `redelivery_backoff` or `negative_ack_redelivery_delay_ms` given to
+                `Client.subscribe`.
+            reason: A text that is stored with the message if it becomes a dead letter. It is
+                truncated to 1 KiB.
+
+        Raises:
+            InvalidArgument: The delay or id is invalid, or the message is from another topic.
         """
 
     @abstractmethod
     def give_back(self, messages: Iterable[Message]) -> None:
-        """Return unprocessed messages. They are delivered again in their original order, and this
-        does not count as a failure."""
+        """Give back unprocessed messages without counting a failure.
+
+        They are redelivered in their original order.
+
+        Args:
+            messages: Messages that this consumer has received.
+
+        Raises:
+            InvalidArgument: A message is from another topic.
+        """
 
     @abstractmethod
     def redeliver_unacknowledged_messages(self) -> None:
-        """Have all received and unacknowledged messages delivered again immediately."""
+        """Request the immediate redelivery of all received but unacknowledged messages."""
 
     def reconsume_later(self, message: Message | MessageId, delay: Delay) -> None:
-        """The same as `negative_acknowledge` with a delay."""
+        """Redeliver a message after a delay. This is the same as `negative_acknowledge`.
+
+        Args:
+            message: The message or its id.
+            delay: The delay, in seconds or as a timedelta.
+
+        Raises:
+            InvalidArgument: The delay or id is invalid, or the message is from another topic.
+        """
         self.negative_acknowledge(message, delay)
 
     # The subscription.
@@ -163,30 +271,66 @@ class Consumer(Closable):
     async def seek(
         self, where: MessageId | int | InitialPosition, *, start_message_id_inclusive: bool = True
     ) -> None:
-        """Continue from a message, or from a publish time in milliseconds since the epoch. The
-        message itself is delivered too, unless `start_message_id_inclusive` is False.
+        """Move the subscription to another position. This affects all its consumers.
 
-        This affects all consumers of the subscription. Unacknowledged messages after the new
-        position are delivered again.
+        Messages after the new position are delivered even if they were acknowledged, and messages
+        before it count as acknowledged. With several topics or partitions, a time or an end applies
+        to all of them, and a message id only to its own.
+
+        Args:
+            where: A message id, a publish time in milliseconds since the epoch, or an end of the
+                topic.
+            start_message_id_inclusive: Whether the message with the given id is delivered too.
+
+        Raises:
+            InvalidArgument: The position is invalid.
+            SiteChanged: The id comes from another cluster than the one that serves the topic now.
+            OperationTimeout: The broker did not respond in time.
         """
 
     @abstractmethod
     async def last_message_id(self) -> MessageId | None:
-        """The id of the topic's last message; None if the topic is empty."""
+        """Return the id of the topic's last message.
+
+        Returns:
+            The id, or None if the topic is empty.
+
+        Raises:
+            InvalidArgument: There are several topics or partitions. Use `last_message_ids`.
+            OperationTimeout: The broker did not respond in time.
+        """
 
     async def last_message_ids(self) -> dict[str, MessageId | None]:
-        """The id of the last message of each topic and partition, by full name; None if it is
-        empty."""
+        """Return the id of the last message of each topic and partition.
+
+        Returns:
+            The ids by the full name of the topic or partition, with None for an empty one.
+
+        Raises:
+            OperationTimeout: A broker did not respond in time.
+        """
         return {self.topic: await self.last_message_id()}
 
     @abstractmethod
     async def unsubscribe(self) -> None:
-        """Delete the subscription and close the consumer."""
+        """Delete the subscription in all topics of this consumer, and close the consumer.
+
+        A broadcast consumer deletes only its own position.
+
+        Raises:
+            ConsumerBusy: Other consumers are using the subscription. Nothing is deleted.
+            OperationTimeout: The broker did not respond in time.
+        """
 
     @abstractmethod
     async def close(self) -> None:
-        """Send outstanding acknowledgements, give back prefetched messages, and disconnect. Closing
-        twice is fine."""
+        """Send pending acknowledgements, give back prefetched messages, and disconnect.
+
+        Messages that were received but not settled count as failed. It is safe to call this twice.
+
+        Raises:
+            OperationTimeout: The broker did not confirm the acknowledgements in time.
+        """
 
     def __aiter__(self) -> Self:
         return self

@@ -1,14 +1,14 @@
-"""The keys whose later messages wait for a failed one, until the broker knows about the failure.
+"""Blocks the key of a failed message until the broker has confirmed the failure.
 
-The broker holds such a key from when it hears of the failure. What it had sent before may still
-arrive; that is given back, so that it comes again behind the message that failed. The answer to
-the request that tells of the failure comes behind everything sent before it was known.
+The broker holds back the key as soon as it learns of the failure, but messages that it sent earlier
+may still arrive. The consumer gives those back, so that they are redelivered after the failed
+message. The broker's confirmation arrives after all such messages.
 """
 
 from __future__ import annotations
 
 Place = tuple[int, int, int]
-"""Ledger, entry, index in the batch."""
+"""A message's ledger id, entry id and batch index."""
 
 
 class FailedKeys:
@@ -30,17 +30,17 @@ class FailedKeys:
         self._unsent.append((key, place))
 
     def sent(self, request_id: int) -> None:
-        """Record that this request tells the broker about all failures so far."""
+        """Record that this request reports all failures so far to the broker."""
         if self._unsent:
             self._sent[request_id], self._unsent = self._unsent, []
 
     def confirmed(self, request_id: int) -> None:
-        """Forget the failures that the broker now knows about."""
+        """Forget the failures that this request reported, since the broker now holds their keys."""
         for key, place in self._sent.pop(request_id, ()):
             self._forget(key, place)
 
     def refuses(self, key: str | None, place: Place) -> bool:
-        """Whether the message must wait. The failed message itself never does."""
+        """Return whether a message must wait for an earlier failed message with the same key."""
         failed = self._failed.get(key) if key is not None else None
         if key is None or failed is None:
             return False

@@ -34,7 +34,6 @@ class InterceptedConsumer(TopicConsumer):
         self._interceptors = ConsumerInterceptors(options.interceptors)
 
     async def receive(self, timeout_millis: int | None = None) -> Message:
-        """See Consumer."""
         return self._intercept(await super().receive(timeout_millis))
 
     async def receive_many(
@@ -43,7 +42,6 @@ class InterceptedConsumer(TopicConsumer):
         timeout_millis: int | None = None,
         max_bytes: int | None = None,
     ) -> list[Message]:
-        """See Consumer."""
         return list(
             map(
                 self._intercept, await super().receive_many(max_messages, timeout_millis, max_bytes)
@@ -51,28 +49,23 @@ class InterceptedConsumer(TopicConsumer):
         )
 
     async def batch_receive(self, policy: BatchReceivePolicy | None = None) -> list[Message]:
-        """See Consumer."""
         return list(map(self._intercept, await super().batch_receive(policy)))
 
     def take(
         self, most: int, most_bytes: int | None = None, *, at_least_one: bool = True
     ) -> list[Message]:
-        """See ConsumerLink."""
         taken = super().take(most, most_bytes, at_least_one=at_least_one)
         return list(map(self._intercept, taken))
 
     def acknowledge(self, message: Message | MessageId) -> Acknowledgement:
-        """See Consumer."""
         acknowledgement = super().acknowledge(message)
         self._interceptors.on_acknowledge(self, message, False)
         return acknowledgement
 
     def acknowledge_many(self, messages: Iterable[Message | MessageId]) -> Acknowledgements:
-        """See Consumer."""
         return Acknowledgements(map(self.acknowledge, messages))
 
     def acknowledge_cumulative(self, message: Message | MessageId) -> Acknowledgement:
-        """See Consumer."""
         acknowledgement = super().acknowledge_cumulative(message)
         self._interceptors.on_acknowledge(self, message, True)
         return acknowledgement
@@ -80,7 +73,6 @@ class InterceptedConsumer(TopicConsumer):
     def negative_acknowledge(
         self, message: Message | MessageId, delay: Delay | None = None, reason: str = ""
     ) -> None:
-        """See Consumer."""
         super().negative_acknowledge(message, delay, reason)
         self._interceptors.on_negative_acknowledge(self, message, reason)
 

@@ -1,4 +1,4 @@
-"""A receive queue that finds the messages of a key."""
+"""A receive queue that indexes its messages by key."""
 
 from __future__ import annotations
 
@@ -12,8 +12,10 @@ from magnetar.receiving.receive_queue import Position, ReceiveQueue
 
 
 def key_of(view: EntryView, index: int) -> str | None:
-    """The message's key; None if it is damaged, which is reported when the user reads the
-    message."""
+    """Return a message's key, or None if it has none or the key is damaged.
+
+    The damage is reported later, when the application reads the message.
+    """
     try:
         return view.key(index)
     except InvalidFrame:
@@ -21,7 +23,7 @@ def key_of(view: EntryView, index: int) -> str | None:
 
 
 class KeyedQueue(ReceiveQueue):
-    """A ReceiveQueue that also lists its messages by key, if they have one."""
+    """A ReceiveQueue that can withdraw the queued messages of one key."""
 
     def __init__(self, topic_name: str, partition: int, *, fixed_window: int | None = None) -> None:
         super().__init__(topic_name, partition, fixed_window=fixed_window)
@@ -50,7 +52,6 @@ class KeyedQueue(ReceiveQueue):
         return found
 
     def pop(self) -> Message | None:
-        """See ReceiveQueue."""
         message = super().pop()
         if message is not None:
             self._forget(message)
@@ -59,7 +60,6 @@ class KeyedQueue(ReceiveQueue):
     def pop_many(
         self, max_messages: int, max_bytes: int | None = None, *, at_least_one: bool = True
     ) -> list[Message]:
-        """See ReceiveQueue."""
         messages = super().pop_many(max_messages, max_bytes, at_least_one=at_least_one)
         for message in messages:
             self._forget(message)
@@ -75,7 +75,7 @@ class KeyedQueue(ReceiveQueue):
                 self._of_key.setdefault(key, deque()).append((entry, index))
 
     def _forget(self, message: Message) -> None:
-        """The message is the first of its key, since both lists are in arrival order."""
+        """Remove a popped message from the key index, where it is the first of its key."""
         key = key_of(message.entry.view, message.index)
         if key is not None:
             waiting = self._of_key[key]

@@ -1,4 +1,4 @@
-"""Messages to give back. They are sent to the broker at once, which waits for their delay."""
+"""Queues negative acknowledgements. They are sent at once, and the broker applies their delays."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from magnetar.wire import broker_pb2 as pb
 
 MAX_REASONS_PER_REQUEST = 1000
 KEPT_ENTRIES = 10_000
-"""Maximum number of entries given back while disconnected; the oldest lose their delay."""
+"""The maximum number of entries to remember across a reconnect. Older ones lose their delay."""
 
 _log = logging.getLogger(__name__)
 
 
 class Terms(NamedTuple):
-    """How messages are given back."""
+    """The delay and reason of a negative acknowledgement, and whether it counts as a failure."""
 
     delay_ms: int = 0
     reason: str = ""
@@ -30,10 +30,11 @@ UNPROCESSED = Terms(uncounted=True)
 
 
 class NegativeAcknowledger:
-    """The messages that one consumer gives back.
+    """Collects the messages that one consumer gives back.
 
-    What could not be sent when the link was lost is kept: the next link brings those messages
-    again, and then they are given back on the same terms instead of being handed out.
+    Negative acknowledgements that were unsent when the connection was lost are kept. When the next
+    connection redelivers those messages, they are given back on the same terms instead of being
+    passed to the application.
     """
 
     def __init__(self, topic: str) -> None:
@@ -42,14 +43,16 @@ class NegativeAcknowledger:
         self._kept: dict[Position, list[tuple[Terms, int | None]]] = {}
 
     def add(self, position: Position, bits: int | None, terms: Terms) -> None:
-        """Give back messages of one entry; None: all of it."""
+        """Give back messages of one entry. `bits` of None means the whole entry."""
         group = self._groups.setdefault(terms, {})
         before = group.get(position, 0)
         group[position] = None if bits is None or before is None else before | bits
 
     def fill(self, request: pb.ConsumeRequest, request_id: int) -> None:
-        """Put as many messages into the request as it may contain; there must be some. The answer
-        to `request_id` confirms all of them."""
+        """Move as many pending messages into the request as fit. At least one must be pending.
+
+        The response to `request_id` confirms all of them.
+        """
         capacity = MAX_POSITIONS_PER_REQUEST
         for terms in list(islice(self._groups, MAX_REASONS_PER_REQUEST)):
             group = self._groups[terms]
@@ -70,9 +73,11 @@ class NegativeAcknowledger:
         return bool(self._groups)
 
     def link_lost(self, not_redelivered: Mapping[Position, int]) -> None:
-        """Keep messages that were not sent, until the broker delivers them again on a new
-        connection. Those it `left_here` it does not deliver again; they must still be given
-        back."""
+        """Keep the unsent negative acknowledgements until their messages are redelivered.
+
+        Those for the messages in `not_redelivered` stay pending, and are sent on the new
+        connection.
+        """
         groups, self._groups = self._groups, {}
         dropped = 0
         for terms, group in groups.items():
@@ -89,8 +94,9 @@ class NegativeAcknowledger:
                 self._kept.setdefault(position, []).append((terms, bits))
         if dropped:
             _log.warning(
-                "a consumer of %s gave back messages of more than %d entries while it had no link:"
-                " those of the first %d come again at once, without their delay and reason",
+                "a consumer of %s gave back messages of more than %d entries while it was"
+                " disconnected; those of the first %d are redelivered at once, without their"
+                " delay and reason",
                 self._topic,
                 KEPT_ENTRIES,
                 dropped,
@@ -98,17 +104,17 @@ class NegativeAcknowledger:
 
     @property
     def keeps(self) -> bool:
-        """Whether `take_kept` may find something."""
+        """Whether any negative acknowledgements are kept from a lost connection."""
         return bool(self._kept)
 
     def take_kept(self, position: Position, bits: int) -> Iterator[tuple[Terms, int]]:
-        """Remove and return those of the delivered messages that were given back before."""
+        """Remove and yield the kept negative acknowledgements for these redelivered messages."""
         for terms, kept in self._kept.pop(position, ()):
             found = bits if kept is None else bits & kept
             if found:
                 yield terms, found
 
     def forget(self) -> None:
-        """Forget all messages, after a seek or at the end."""
+        """Forget all messages, after a seek or when the consumer ends."""
         self._groups.clear()
         self._kept.clear()

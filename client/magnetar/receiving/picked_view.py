@@ -1,4 +1,4 @@
-"""An entry that the broker cut for a filter, read by the batch indexes of the one it cut."""
+"""A view of an entry from which the broker has filtered out messages."""
 
 from __future__ import annotations
 
@@ -8,7 +8,10 @@ from magnetar.errors import InvalidFrame
 
 
 class PickedView(EntryView):
-    """Messages keep the index that is in their ids, so nothing outside knows of the cut."""
+    """A filtered entry whose messages are accessed by their original batch indexes.
+
+    Message ids therefore stay valid, and callers need not know that the entry was filtered.
+    """
 
     __slots__ = ("_places", "indexes")
     picked = True
@@ -16,26 +19,24 @@ class PickedView(EntryView):
     def __init__(self, buffer: Buffer, picked: bytes) -> None:
         super().__init__(buffer)
         self.indexes = indexes_of(int.from_bytes(picked, "little"))
-        """Those there are, growing."""
+        """The original batch indexes of the remaining messages, ascending."""
         if len(self.indexes) != self.header.count:
             raise InvalidFrame(
-                f"{self.header.count} messages under {len(self.indexes)} batch indexes"
+                f"invalid filtered entry: it has {self.header.count} messages but"
+                f" {len(self.indexes)} batch indexes"
             )
         self._places = {index: place for place, index in enumerate(self.indexes)}
 
     def payload(self, index: int) -> bytes:
-        """The message's bytes as its producer gave them."""
         return super().payload(self._places[index])
 
     def sequence_id(self, index: int) -> int:
         return super().sequence_id(self._places[index])
 
     def checksum(self, index: int) -> int | None:
-        """CRC32C of the message's bytes; None when the producer gave none."""
         return super().checksum(self._places[index])
 
     def properties(self, index: int) -> dict[str, str]:
-        """The message's properties, a new dict."""
         return super().properties(self._places[index])
 
     def _place(self, index: int) -> int:

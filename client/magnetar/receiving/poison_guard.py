@@ -1,10 +1,11 @@
-"""Hands out suspects: messages that a crashed worker had, one of which may have crashed it.
+"""Isolates suspects, which are messages that a worker held when it crashed.
 
-The broker is told before the application gets a suspect. So if this process crashes too, the
-message counts as delivered, and prefetched ones do not. A message on its last chance, which the
-next crash would send to the dead-letter topic, is handed out alone: everything else is settled
-before, and nothing follows until it is settled. So only a message that crashes its worker is given
-up.
+The consumer notifies the broker before the application receives a suspect. If this process crashes
+too, that message then counts as delivered, but prefetched messages do not.
+
+A suspect is on its last chance if one more crash would send it to the dead-letter topic. It is
+handed out alone: all earlier messages are settled first, and no message follows until it is
+settled. So only a message that really crashes its worker is dead-lettered.
 """
 
 from __future__ import annotations
@@ -19,15 +20,15 @@ from magnetar.message import Message
 from magnetar.runtime.clock import Clock
 
 ISOLATION_TIMEOUT_S: Final = 30.0
-"""How long a message on its last chance waits for others to be settled, and others for it. After
-that the application seems to collect messages before it settles any, and gets them together."""
+"""The longest wait for messages to be settled before or after a last-chance message. After that,
+isolation is turned off, since the application seems to collect messages before it settles any."""
 
 
 class Source(Protocol):
-    """Where messages come from: one topic, or several."""
+    """The source of a consumer's messages, from one topic or several."""
 
     async def wait_for_message(self) -> None:
-        """Wait for a message; raises the pending error, if any."""
+        """Wait until a message is queued, or raise the pending error."""
 
     @property
     def on_last_chance(self) -> bool:
@@ -44,25 +45,26 @@ class Source(Protocol):
     def pop_many(self, max_messages: int, max_bytes: int | None) -> list[Message]: ...
 
     async def begin(self, messages: Iterable[Message]) -> None:
-        """Tell the broker that the application is about to receive these messages."""
+        """Notify the broker that the application is about to receive these messages."""
 
     def give_back(self, messages: Iterable[Message]) -> None: ...
 
 
 class PoisonGuard:
-    """Belongs to one consumer, of one topic or several."""
+    """Controls how one consumer hands out suspects, over all its topics."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._lock = asyncio.Lock()
         self._isolating = self._isolation_disabled = False
         self._waits_since_s: float | None = None
-        """When it began to wait for other messages; this can span several calls that timed out."""
+        """The start of the wait for messages to be settled, which can span several timed-out
+        calls."""
         self.needed = False
-        """Whether there are suspects, or the application has one on its last chance."""
+        """Whether suspects are queued, or the application holds a message on its last chance."""
         self.for_handlers = False
-        """Whether received messages wait for a handler. Suspects are then handed out one by one,
-        and timeouts and interceptors wait for `Consumer._start_handling`."""
+        """Whether the consumer feeds a handler. Suspects are then handed out one by one, and
+        timeouts and interceptors are deferred to `Consumer._start_handling`."""
         self.settled = Waiters()
         """Woken when a message is settled."""
 
@@ -85,7 +87,7 @@ class PoisonGuard:
                 self._lock,
             ):
                 messages = await self._next(source, max_messages, max_bytes)
-                limit.reschedule(None)  # or who never waits would never get a suspect
+                limit.reschedule(None)  # or a timeout of 0 could never receive a suspect
                 return await self._report_suspects(source, messages)
         except TimeoutError as error:
             raise OperationTimeout(f"no message within {timeout_millis} ms") from error

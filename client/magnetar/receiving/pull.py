@@ -1,7 +1,7 @@
-"""Pulling: messages are asked for when there is time for them, and leased until they are settled.
+"""The pull consumer, which requests messages on demand and leases them until they are settled.
 
-Nothing is held between two calls: no stream, no messages fetched ahead. Whoever pulled may also
-be gone by the time another process settles what it got.
+It keeps no stream and prefetches nothing between calls. Another process may settle the messages,
+even after the one that pulled them has exited.
 """
 
 from __future__ import annotations
@@ -33,9 +33,16 @@ AddMessage = Callable[[Settlement, Message | MessageId], None]
 
 
 class PullConsumer(Closable):
-    """Pulls messages from a subscription. Create it with `Client.create_puller`.
+    """Pulls messages from a subscription on demand. Create it with `Client.create_puller`.
 
-    A message that is not settled within its lease is delivered again, counted as a failure.
+    A message that is not settled within its lease is redelivered, and this counts as a failure.
+    After `close`, the other methods raise `AlreadyClosed`.
+
+    Example::
+
+        async with await client.create_puller("jobs", "workers") as puller:
+            while messages := await puller.pull(10, wait_millis=500):
+                await puller.acknowledge(messages)
     """
 
     def __init__(
@@ -65,6 +72,7 @@ class PullConsumer(Closable):
 
     @property
     def subscription_name(self) -> str:
+        """The subscription's name."""
         return self._options.subscription_name
 
     @property
@@ -74,11 +82,16 @@ class PullConsumer(Closable):
 
     @property
     def closed(self) -> bool:
+        """Whether `close` has been called."""
         return self._closed
 
     async def open(self, deadline_s: float) -> None:
-        """Find the partitions; called by the client. A missing subscription is created now, so that
-        it gets what is published before the first pull."""
+        """Find the partitions and create the subscription if it is missing. The client calls this.
+
+        The subscription must exist now to keep messages published before the first pull.
+
+        :meta private:
+        """
         self._add(await self._partitions())
         first, *others = self._logs.values()
         await first.subscribe()
@@ -93,7 +106,7 @@ class PullConsumer(Closable):
                 )
 
     async def _refresh_partitions(self, every_s: float = PARTITION_CHECK_INTERVAL_S) -> None:
-        """There may be more of them by now."""
+        """Check for new partitions, unless the last check was less than `every_s` ago."""
         now_s = self._connections.clock.monotonic_s()
         if self._topic.partition not in self._logs and now_s - self._checked_s >= every_s:
             self._checked_s = now_s
@@ -102,19 +115,36 @@ class PullConsumer(Closable):
     async def pull(
         self, max_messages: int = 100, wait_millis: int = 0, max_bytes: int = 0
     ) -> list[Message]:
-        """Receive the available messages, up to a limit. Returns none if the first does not come in
-        time.
+        """Lease and return the available messages.
 
-        `max_bytes` (0: as the broker likes) bounds what they are together; one message comes in
-        any case. Of a partitioned topic the messages of one partition come, in turn. Raises
-        EndOfTopic after the last message of a terminated topic, ConsumerBusy while an exclusive
-        subscription has another consumer, AlreadyClosed when it is closed meanwhile.
+        For a partitioned topic, each call returns messages of one partition, and the partitions
+        take turns.
+
+        Args:
+            max_messages: The maximum number of messages, from 1 to 10,000.
+            wait_millis: How long to wait for the first message, in milliseconds, up to 60,000. 0
+                does not wait.
+            max_bytes: The maximum total size of the messages. The first message is returned even if
+                it is larger. 0 means the broker's limit.
+
+        Returns:
+            The messages, or an empty list if none arrived in time.
+
+        Raises:
+            InvalidArgument: An argument is out of range.
+            EndOfTopic: The topic is terminated, and all its messages are acknowledged.
+            ConsumerBusy: An exclusive subscription has another consumer.
+            AlreadyClosed: The puller was closed before or during the call.
         """
         self._check_open()
         if not 1 <= max_messages <= MAX_MESSAGES:
-            raise InvalidArgument(f"max_messages is 1 to {MAX_MESSAGES}")
+            raise InvalidArgument(
+                f"max_messages must be from 1 to {MAX_MESSAGES}, not {max_messages}"
+            )
         if not 0 <= wait_millis <= MAX_WAIT_MS or not 0 <= max_bytes < 1 << 32:
-            raise InvalidArgument(f"wait_millis is 0 to {MAX_WAIT_MS}, max_bytes 0 or more")
+            raise InvalidArgument(
+                f"wait_millis must be from 0 to {MAX_WAIT_MS}, and max_bytes from 0 to under 4 GiB"
+            )
         pulling = asyncio.get_running_loop().create_task(
             self._pull(max_messages, wait_millis, max_bytes)
         )
@@ -124,7 +154,7 @@ class PullConsumer(Closable):
         except asyncio.CancelledError:
             task = asyncio.current_task()
             if task is None or not task.cancelling():
-                self._check_open()  # it is `close` that cancelled
+                self._check_open()  # raises AlreadyClosed if `close` cancelled the pull
             raise
         finally:
             self._pulling.discard(pulling)
@@ -144,25 +174,49 @@ class PullConsumer(Closable):
         return found
 
     async def acknowledge(self, messages: Messages) -> None:
-        """Acknowledge messages; returns when this is durable. This also works after the lease, with
-        ids that were stored elsewhere, and for messages that another puller received."""
+        """Acknowledge messages, and wait until this is durable.
+
+        This also works after the lease has expired, and for messages that another puller received.
+
+        Args:
+            messages: A message or id, or a sequence of them.
+
+        Raises:
+            InvalidArgument: A message is from another topic, or an id is invalid.
+        """
         await self._settle(
             messages, lambda settlement, one: settlement.acknowledge.append(id_of(one))
         )
 
     async def acknowledge_cumulative(self, message: Message | MessageId) -> None:
-        """Acknowledge this message and all before it in the same partition."""
+        """Acknowledge a message and all earlier ones in its partition. Wait until this is durable.
+
+        Args:
+            message: The last message to acknowledge, or its id.
+
+        Raises:
+            InvalidArgument: The subscription does not allow cumulative acknowledgement (see
+                `Consumer.acknowledge_cumulative`), or the message is from another topic.
+        """
         self._check_open()
         await (await self._log_of(message)).settle(Settlement(cumulative=id_of(message)))
 
     async def negative_acknowledge(
         self, messages: Messages, delay: Delay | None = None, reason: str = ""
     ) -> None:
-        """Report that processing failed. The messages are delivered again after the delay, in
-        seconds or as a timedelta.
+        """Report that processing messages failed, so that they are redelivered after a delay.
 
-        None: as the redelivery back-off says for each one's redelivery count, which only a
-        Message tells. `reason` is kept with a dead letter, up to 1 KiB.
+        Args:
+            messages: A message or id, or a sequence of them. An id has no redelivery count, so the
+                backoff treats it as a first failure.
+            delay: The delay, in seconds or as a timedelta, up to 49 days. By default it comes from
+                the `redelivery_backoff` or `negative_ack_redelivery_delay_ms` given to
+                `Client.create_puller`.
+            reason: A text that is stored with a message if it becomes a dead letter. It is
+                truncated to 1 KiB.
+
+        Raises:
+            InvalidArgument: The delay or an id is invalid, or a message is from another topic.
         """
 
         def add(settlement: Settlement, one: Message | MessageId) -> None:
@@ -177,13 +231,30 @@ class PullConsumer(Closable):
         await self._settle(messages, add)
 
     async def give_back(self, messages: Messages) -> None:
-        """Return unprocessed messages. They are delivered again in their original order, and this
-        does not count as a failure."""
+        """Give back unprocessed messages without counting a failure.
+
+        They are redelivered in their original order.
+
+        Args:
+            messages: A message or id, or a sequence of them.
+
+        Raises:
+            InvalidArgument: A message is from another topic, or an id is invalid.
+        """
         await self._settle(messages, lambda settlement, one: settlement.unused.append(id_of(one)))
 
     async def extend_lease(self, messages: Messages, lease_millis: int | None = None) -> None:
-        """Renew the leases. Raises InvalidArgument if one has expired; its message is then
-        delivered again."""
+        """Renew the leases of messages.
+
+        Args:
+            messages: A message or id, or a sequence of them.
+            lease_millis: The new lease from now, in milliseconds, up to 12 hours. The default is
+                the `lease_millis` given to `Client.create_puller`.
+
+        Raises:
+            InvalidArgument: A lease has already expired, so its message is redelivered; or
+                `lease_millis` is out of range.
+        """
         lease_ms = self._lease_ms if lease_millis is None else lease_millis
         check_lease(lease_ms)
 
@@ -196,7 +267,9 @@ class PullConsumer(Closable):
     @in_own_loop
     async def close(self) -> None:
         """Cancel waiting pulls, and give back unsettled messages without counting a failure.
-        Closing twice is fine."""
+
+        It is safe to call this twice.
+        """
         if self._closed:
             return
         self._closed = True
@@ -205,16 +278,16 @@ class PullConsumer(Closable):
         await asyncio.gather(*self._pulling, return_exceptions=True)
         await all_done(log.leave() for log in self._logs.values())
 
-    # Inside.
+    # Internals.
 
     def _check_open(self) -> None:
         if self._closed:
-            raise AlreadyClosed("the puller is closed; make a new one")
+            raise AlreadyClosed("the puller is closed; create a new one")
 
     def _in_turn(self) -> list[PullLog]:
-        """The partitions that may have messages, starting with a different one each time."""
+        """Return the partitions that may have messages, starting with a different one each time."""
         logs = [log for log in self._logs.values() if not log.at_end]
-        if not logs:  # unless somebody sought back since
+        if not logs:  # check all again, since a seek may have moved the subscription back
             logs = list(self._logs.values())
             for log in logs:
                 log.at_end = False
@@ -225,7 +298,7 @@ class PullConsumer(Closable):
     async def _first(
         self, logs: list[PullLog], max_messages: int, max_bytes: int, wait_ms: int
     ) -> list[Message]:
-        """Ask the partitions in turn; if all are empty, wait for any of them."""
+        """Pull from the partitions in turn. If all are empty, wait for any of them."""
         deadline_s = self._connections.clock.monotonic_s() + wait_ms / 1000
         candidates = logs
         while candidates:
@@ -244,10 +317,10 @@ class PullConsumer(Closable):
     async def _wait_for_any(
         self, logs: list[PullLog], max_messages: int, max_bytes: int, wait_ms: int
     ) -> tuple[list[Message], list[PullLog]]:
-        """Return the messages of an older broker, and the partitions that have messages.
+        """Wait on all partitions. Return any messages, and the partitions that have messages.
 
-        The calls lease nothing, because all but one are cancelled: messages in an answer that is on
-        its way by then would count as failed.
+        The calls lease nothing, because all but one are cancelled, and messages in a cancelled
+        response would count as failed. Only brokers of an earlier release return messages here.
         """
         waiting = {
             asyncio.ensure_future(
@@ -270,7 +343,7 @@ class PullConsumer(Closable):
                     elif log.available:
                         available.append(log)
         finally:
-            # The broker takes back uncounted what these have not been answered with.
+            # Messages that the broker has not sent yet return to it without counting as failed.
             for task in waiting:
                 task.cancel()
             await asyncio.gather(*waiting, return_exceptions=True)
@@ -302,6 +375,6 @@ class PullConsumer(Closable):
 
 
 def check_lease(lease_ms: int) -> None:
-    """Raises InvalidArgument."""
+    """Raise InvalidArgument unless the lease is from 1 ms to 12 hours."""
     if not 1 <= lease_ms <= MAX_LEASE_MS:
-        raise InvalidArgument(f"a lease is 1 to {MAX_LEASE_MS} ms")
+        raise InvalidArgument(f"a lease must be from 1 to {MAX_LEASE_MS} ms, not {lease_ms}")

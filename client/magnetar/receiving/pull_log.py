@@ -1,4 +1,4 @@
-"""Receive and Settle at one log: a topic that is not partitioned, or one partition."""
+"""A pull consumer's Receive and Settle calls to one partition or non-partitioned topic."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ from magnetar.wire.errors import to_exception
 from magnetar.wire.frames import Delivered
 
 SLACK_S = 5.0
-"""How much longer than the requested wait an answer may take."""
+"""The time that a response may take beyond the requested wait."""
 MAX_CALL_WAIT_MS = 20_000
 """Longest wait of one call, since proxies cut calls that are silent for a minute."""
 
 
 @dataclass(slots=True)
 class Settlement:
-    """What is told of messages of one log."""
+    """The acknowledgements, failures and lease renewals to send in one Settle call."""
 
     acknowledge: list[MessageId] = field(default_factory=list)
     cumulative: MessageId | None = None
@@ -44,13 +44,13 @@ class Settlement:
 
 @dataclass(slots=True)
 class Subscribed:
-    """Where a puller last had its subscription, in any partition; see `Sites.cluster_of`."""
+    """The cluster in which a puller last used its subscription; see `Sites.cluster_of`."""
 
     cluster: int | None = None
 
 
 class PullLog:
-    """Makes the calls to the owner of one log."""
+    """Pulls and settles the messages of one partition or non-partitioned topic."""
 
     def __init__(
         self,
@@ -69,17 +69,20 @@ class PullLog:
         self._pulled = False
         self._pulled_at: int | None = None
         self.at_end = False
-        """Whether the topic is terminated and all of it was acknowledged."""
+        """Whether the topic is terminated and all its messages are acknowledged."""
         self.available = False
-        """Whether the last call only waited, and there was a message."""
+        """Whether the last call was `wait_only` and found that messages are available."""
 
     @property
     def topic(self) -> str:
         return self._topic.full
 
     async def subscribe(self) -> None:
-        """Create the subscription if it is missing. A refusal is left to the first pull, which
-        gets it too, unless it is that of an older broker."""
+        """Create the subscription if it is missing.
+
+        Refusals are ignored. The first pull raises the same error, unless the refusal came from an
+        older broker that does not support this call.
+        """
         opening = self._options.open_request()
         opening.topic = self._topic.full
 
@@ -99,8 +102,11 @@ class PullLog:
     async def receive(
         self, max_messages: int, max_bytes: int, wait_ms: int, *, wait_only: bool = False
     ) -> list[Message]:
-        """Pull messages; see `PullConsumer.pull`. With `wait_only`, set `available` instead,
-        unless the broker is of an earlier release."""
+        """Pull messages from this partition; see `PullConsumer.pull`.
+
+        With `wait_only`, lease nothing and only set `available`. Brokers of an earlier release
+        ignore that flag.
+        """
         while True:
             call_wait_ms = min(wait_ms, MAX_CALL_WAIT_MS)
             wait_ms -= call_wait_ms
@@ -118,7 +124,7 @@ class PullLog:
 
         def request(relay: bool) -> bytes:
             nonlocal cluster, until_s
-            # A call that is repeated, as when its token expired, waits only for the rest.
+            # A retried call, for example after a token expired, waits only for the remaining time.
             left_ms = wait_ms if until_s is None else max(round((until_s - now_s()) * 1000), 0)
             until_s = until_s or now_s() + wait_ms / 1000
             cluster = self._connections.sites.cluster_of(opening.topic)
@@ -177,7 +183,7 @@ class PullLog:
         return [Message(entry, index) for index in indexes]
 
     async def settle(self, settlement: Settlement) -> None:
-        """Settle messages; returns when acknowledgements are durable. Raises the broker's error."""
+        """Settle messages, and wait until the acknowledgements are durable."""
         try:
             await self._calls.call(
                 "Settle",
@@ -187,12 +193,12 @@ class PullLog:
                 retry_timeout_s=self._connections.settings.operation_timeout_s,
             )
         except SubscriptionNotFound:
-            # After a change of site, only the next pull creates it.
+            # After a site switch, the subscription does not exist until the next pull.
             if self._pulled_at in (None, self._connections.sites.cluster_of(self._topic.full)):
                 raise
 
     def _settle_request(self, settlement: Settlement, relay: bool) -> bytes:
-        """Leaves out the ids of other clusters, which belong to other messages in this one."""
+        """Build the Settle request, omitting ids from other clusters, which are invalid here."""
         cluster = self._connections.sites.cluster_of(self._topic.full)
 
         def positions(message_ids: list[MessageId]) -> list[pb.Position]:
@@ -220,8 +226,7 @@ class PullLog:
         return request.SerializeToString()
 
     async def leave(self) -> None:
-        """Give back unsettled messages. It is no error if the subscription was deleted, or the
-        permission revoked."""
+        """Give back unsettled messages, ignoring a deleted subscription or a revoked permission."""
         if self._pulled:
             try:
                 await self.settle(Settlement(close=True))
@@ -230,7 +235,8 @@ class PullLog:
 
 
 def positions_of(message_ids: Iterable[MessageId]) -> list[pb.Position]:
-    """The positions to send, one for each entry; a batch index below 0 is the whole entry."""
+    """Convert ids to wire positions, one per entry. A negative batch index means the whole
+    entry."""
     bits: dict[tuple[tuple[int, int], int | None], int | None] = {}
     for one in message_ids:
         key = ((one.ledger_id, one.entry_id), epoch_of(one))

@@ -1,4 +1,4 @@
-"""A reader: a topic's messages from a chosen place, without a subscription."""
+"""The reader, which reads a topic from a chosen position without a subscription."""
 
 from __future__ import annotations
 
@@ -16,9 +16,18 @@ from magnetar.wire import broker_pb2 as pb
 
 
 class Reader(ConsumerLink, Closable):
-    """Reads each message once and in order. Create it with `Client.create_reader`.
+    """Reads a topic's messages once and in order. Create it with `Client.create_reader`.
 
-    A lost connection is replaced automatically, and reading continues after the last message.
+    After a lost connection the reader reconnects and continues after the last message. A reader
+    acknowledges nothing and does not keep messages from being deleted. `async for` yields messages
+    until the end of a terminated topic. Once the reader has ended, reading raises the error that
+    ended it, or `AlreadyClosed` after `close`.
+
+    Example::
+
+        async with await client.create_reader("weather") as reader:
+            while await reader.has_message_available():
+                print((await reader.read_next()).data)
     """
 
     def __init__(
@@ -42,20 +51,31 @@ class Reader(ConsumerLink, Closable):
         self._tags = tags
 
     async def open(self, deadline_s: float) -> None:
-        """Open the first stream; called once by the client."""
+        """Open the first stream. The client calls this once.
+
+        :meta private:
+        """
         if isinstance(self._start, MessageId):
             self._enter_cluster(self.topic)
             self._refuse_foreign(self._start)
         await super().open(deadline_s)
         if self._start is InitialPosition.Latest:
-            # The end moves on: a next link must begin where this one did.
+            # The end of the topic moves, so a reconnect must start where this stream did.
             self._begin_after(await self.last_message_id())
 
     async def read_next(self, timeout_millis: int | None = None) -> Message:
-        """Wait for the next message.
+        """Wait for the next message. No message is lost if the call is cancelled.
 
-        Raises OperationTimeout, EndOfTopic after the last message of a terminated topic, or the
-        error that ended this reader.
+        Args:
+            timeout_millis: How long to wait, in milliseconds. None means no limit.
+
+        Returns:
+            The next message.
+
+        Raises:
+            OperationTimeout: No message arrived in time.
+            EndOfTopic: The topic is terminated, and all its messages were read.
+            SiteChanged: The client has switched to another cluster, which ends the reader.
         """
         return await self._receive(timeout_millis)
 
@@ -65,11 +85,36 @@ class Reader(ConsumerLink, Closable):
         timeout_millis: int | None = None,
         max_bytes: int | None = None,
     ) -> list[Message]:
-        """Read all available messages; waits for at least one. Raises what `read_next` raises."""
+        """Wait for at least one message, and return all that are available.
+
+        Args:
+            max_messages: The maximum number of messages.
+            timeout_millis: How long to wait for the first message, in milliseconds. None means no
+                limit.
+            max_bytes: The maximum total size, including properties and keys. The first message is
+                returned even if it is larger. None means no limit.
+
+        Returns:
+            One or more messages.
+
+        Raises:
+            OperationTimeout: No message arrived in time.
+            EndOfTopic: The topic is terminated, and all its messages were read.
+            InvalidArgument: `max_messages` or `max_bytes` is below 1.
+            SiteChanged: The client has switched to another cluster, which ends the reader.
+        """
         return await self._receive_many(max_messages, timeout_millis, max_bytes)
 
     async def last_message_id(self) -> MessageId | None:
-        """The id of the topic's last message; None if the topic is empty."""
+        """Return the id of the topic's last message.
+
+        Returns:
+            The id, or None if the topic is empty.
+
+        Raises:
+            InvalidArgument: The topic has several partitions. Use `last_message_ids`.
+            OperationTimeout: The broker did not respond in time.
+        """
         reply = await self._request(
             lambda request, request_id: setattr(request, "last_message_id_request", request_id)
         )
@@ -77,18 +122,31 @@ class Reader(ConsumerLink, Closable):
         return None if last.empty else message_id_of(self._topic.partition, last.position)
 
     async def last_message_ids(self) -> dict[str, MessageId | None]:
-        """The same as `last_message_id`, by the topic's full name, as for partitioned topics."""
+        """Return the id of the last message of the topic, or of each of its partitions.
+
+        Returns:
+            The ids by the full name of the topic or partition, with None for an empty one.
+
+        Raises:
+            OperationTimeout: A broker did not respond in time.
+        """
         return {self.topic: await self.last_message_id()}
 
     async def has_message_available(self) -> bool:
-        """Whether the topic has messages that were not read yet.
+        """Return whether the topic has messages that this reader has not read yet.
 
-        Raises NotSupported for a reader with a filter: only reading on can tell.
+        Raises:
+            NotSupported: The reader has a filter or tags and no prefetched message. Call
+                `read_next` with a timeout instead.
+            OperationTimeout: The broker did not respond in time.
         """
         if self._queue.count:
             return True
         if self._filter.strip() or self._tags.strip() not in ("", "*"):
-            raise NotSupported("a reader with a filter cannot tell; call read_next with a timeout")
+            raise NotSupported(
+                "has_message_available does not support a reader with a filter or tags; call"
+                " read_next with a timeout"
+            )
         last = await self.last_message_id()
         if self._queue.count:
             return True
@@ -108,7 +166,10 @@ class Reader(ConsumerLink, Closable):
         return found >= start if self._start_inclusive else found > start
 
     async def _is_since(self, message_id: MessageId, time_ms: int) -> bool:
-        """Compare times, since the answer to a seek by time does not contain a position."""
+        """Return whether a message was stored at or after `time_ms`.
+
+        This compares times because the response to a seek by time contains no position.
+        """
         from magnetar.admin.any_broker import AnyBroker
         from magnetar.admin.messages import Messages
 
@@ -116,14 +177,27 @@ class Reader(ConsumerLink, Closable):
         try:
             message = await Messages(site).get(self.topic, message_id)
         except MessageNotFound:
-            return bool(self._queue.count)  # deleted meanwhile, as everything before it
+            return bool(self._queue.count)  # it was deleted, and so were all earlier messages
         return bool(self._queue.count) or message.append_timestamp >= time_ms
 
     async def seek(
         self, where: MessageId | int | InitialPosition, *, start_message_id_inclusive: bool = True
     ) -> None:
-        """Continue from a message, or from a publish time in milliseconds since the epoch. The
-        message itself is read too, unless `start_message_id_inclusive` is False."""
+        """Continue reading at another position.
+
+        In a partitioned topic, a time or an end applies to all partitions, and a message id only to
+        its own.
+
+        Args:
+            where: A message id, a publish time in milliseconds since the epoch, or an end of the
+                topic.
+            start_message_id_inclusive: Whether the message with the given id is read too.
+
+        Raises:
+            InvalidArgument: The position is invalid.
+            SiteChanged: The id comes from another cluster than the one that serves the topic now.
+            OperationTimeout: The broker did not respond in time.
+        """
         inclusive = start_message_id_inclusive
         seek = seek_request(where, inclusive)
         self._refuse_foreign(where)
@@ -140,7 +214,7 @@ class Reader(ConsumerLink, Closable):
 
     @in_own_loop
     async def close(self) -> None:
-        """Stop reading; closing twice is fine."""
+        """Close the reader. It is safe to call this twice."""
         if self._end is None:
             await self._send_last_frame(lambda request: setattr(request, "close", True))
         await self._stop()
@@ -164,7 +238,7 @@ class Reader(ConsumerLink, Closable):
         else:
             self._start, self._start_inclusive = last, False
 
-    # For the link.
+    # Hooks of ConsumerLink.
 
     def _open_request(self) -> pb.OpenConsumer:
         opening = pb.OpenConsumer(
@@ -199,7 +273,7 @@ class Reader(ConsumerLink, Closable):
         return start.ledger_id, start.entry_id, index
 
     def _on_reconnected(self) -> None:
-        # A link cannot be opened at a time: seek again unless something was read since.
+        # A stream cannot be opened at a time, so repeat the seek unless a message was read since.
         seek = self._time_seek
         if seek is not None and self._queue.last_handed_out is None:
             request_id = self._next_request_id()
@@ -209,7 +283,7 @@ class Reader(ConsumerLink, Closable):
         return False
 
     def _on_request_done(self, done: pb.RequestDone) -> None:
-        """Readers acknowledge nothing."""
+        """Do nothing, since a reader sends no acknowledgements."""
 
 
 def _start_of(where: MessageId | int | InitialPosition) -> MessageId | InitialPosition:

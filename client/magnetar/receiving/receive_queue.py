@@ -1,9 +1,11 @@
 """The prefetched messages of a consumer, without I/O.
 
-Guards three things: the broker never has leave to send more than the window; messages of before
-a seek are not handed out after it; and a new link does not bring again what the user has in
-hand. For the last, each entry that has messages neither acknowledged nor given back is held: a
-bit a message, not the bytes.
+The queue guarantees three things:
+
+- The broker never has permits for more messages than fit into the window.
+- Messages delivered before a seek are not handed out after it.
+- A reconnect does not repeat messages that the application already has. For this, the queue keeps
+  bitmaps (but not the bytes) of every entry with unacknowledged messages.
 """
 
 from __future__ import annotations
@@ -27,7 +29,7 @@ MAX_WINDOW = 50_000
 SHARED_WINDOW_BYTES = 64 << 10
 """Minimum prefetch size of each of many queues that share a window."""
 SHARED_WINDOW = 256
-"""The same as a number of messages, if they are small."""
+"""The lower bound for the message limit of each of many queues that share a window."""
 HELD_ENTRIES = 100_000
 """Maximum number of entries to remember. Messages of older ones may be received twice after a
 reconnect."""
@@ -43,7 +45,7 @@ Refuse = Callable[[Position, EntryView, Indexes], Indexes]
 
 @dataclass(slots=True)
 class Held:
-    """Bits over an entry's batch indexes."""
+    """The state of an entry's messages, as bitmaps over their batch indexes."""
 
     indexes: int
     handed_out: int = 0
@@ -52,7 +54,7 @@ class Held:
 
 
 def bits_of(indexes: Indexes) -> int:
-    """The bitmap with these bits set."""
+    """Return the bitmap in which these indexes are set."""
     if isinstance(indexes, range):
         return ((1 << len(indexes)) - 1) << indexes.start
     bits = 0
@@ -62,7 +64,8 @@ def bits_of(indexes: Indexes) -> int:
 
 
 def parse_delivery(client_part: memoryview, delivered: Delivered) -> tuple[EntryView, Indexes]:
-    """The entry, read by the batch indexes of its messages' ids, and which of them are meant."""
+    """Return a view of a delivered entry, and the batch indexes that are meant for this
+    consumer."""
     if delivered.picked:
         cut = PickedView(client_part, delivered.picked)
         return cut, cut.indexes
@@ -75,15 +78,19 @@ def parse_delivery(client_part: memoryview, delivered: Delivered) -> tuple[Entry
 
 
 def check_size(messages: int | None) -> None:
-    """Check a `receiver_queue_size`; raises InvalidArgument."""
+    """Raise InvalidArgument if a `receiver_queue_size` is invalid."""
     if messages is not None and not (isinstance(messages, int) and 1 <= messages <= MAX_PERMITS):
         raise InvalidArgument(
-            f"receiver_queue_size is a number from 1 to {MAX_PERMITS}, not {messages!r}"
+            f"receiver_queue_size must be an integer from 1 to {MAX_PERMITS}, not {messages!r}"
         )
 
 
 class ReceiveQueue:
-    """`fixed_window` is in messages; None: it depends on the size of the messages."""
+    """Queues prefetched messages and computes the permits for more.
+
+    `fixed_window` is the number of messages to prefetch. If it is None, the number depends on their
+    size.
+    """
 
     def __init__(
         self,
@@ -107,14 +114,13 @@ class ReceiveQueue:
         self.on_suspects: Callable[[], None] = _ignore
         self.wall_ms: Callable[[], int] = lambda: 0
         self._last_suspects: ReceivedEntry | None = None
-        """The last entry that waits here and has some."""
+        """The last queued entry that contains suspects."""
         self.cluster = 0
-        """Where the messages come from; see `Sites.cluster_of`."""
+        """The cluster that delivers the messages; see `Sites.cluster_of`."""
         self.paused = False
-        """Whether no messages are requested."""
+        """Whether the application has paused prefetching."""
         self.held_back = False
-        """Whether no messages are requested now, because the consumer's other queues have
-        enough."""
+        """Whether prefetching is suspended because the consumer's other queues have enough."""
         self._granted = 0
         """Permits that the broker has left on this connection."""
         self.epoch = 0
@@ -125,12 +131,12 @@ class ReceiveQueue:
         """Size of the entries with queued messages."""
         self.last_handed_out: tuple[int, int, int] | None = None
         self.first_delivered: Position | None = None
-        """Where delivery began, until something is handed out."""
+        """The position of the first entry that was queued since the start or the last seek."""
 
     def add(self, delivered: Delivered, skip_through: tuple[int, int, int] | None = None) -> None:
-        """Queue a delivery; raises InvalidFrame if it is damaged.
+        """Queue a delivery. Raises InvalidFrame if it is damaged.
 
-        Messages up to `not_above` (ledger, entry, index) were handed out before.
+        Messages up to and including `skip_through` (ledger, entry, index) are ignored.
         """
         prefix, client_part = parse_prefix(delivered.entry)
         view, indexes = parse_delivery(client_part, delivered)
@@ -138,7 +144,7 @@ class ReceiveQueue:
         if delivered.epoch > self.epoch:
             self.begin_epoch(delivered.epoch)
         elif self._new_link:
-            self.epoch = delivered.epoch  # another broker counts from the beginning
+            self.epoch = delivered.epoch  # another broker restarts the epoch count
         self._new_link = False
         if delivered.epoch < self.epoch:
             return
@@ -180,8 +186,10 @@ class ReceiveQueue:
         self.queued_bytes += entry.view.header.uncompressed_bytes
 
     def skip_damaged(self, delivered: Delivered) -> None:
-        """An entry that cannot be read used up permits all the same: those its header tells of,
-        or, when not even that can be read, all there were."""
+        """Account for the permits that an unreadable entry used.
+
+        If even its header is unreadable, assume that it used all of them.
+        """
         try:
             count = parse_header(parse_prefix(delivered.entry)[1]).count
         except InvalidFrame:
@@ -191,7 +199,7 @@ class ReceiveQueue:
         self._granted -= count - skip.bit_count()
 
     def pop(self) -> Message | None:
-        """The next message, or None."""
+        """Remove and return the next message, or None if the queue is empty."""
         if not self.count:
             return None
         entry = self._entries[0]
@@ -207,7 +215,10 @@ class ReceiveQueue:
     def pop_many(
         self, max_messages: int, max_bytes: int | None = None, *, at_least_one: bool = True
     ) -> list[Message]:
-        """Up to `most` messages. With a limit in bytes, one message is returned in any case."""
+        """Remove and return messages up to the limits.
+
+        With `at_least_one`, the first message is returned even if it exceeds `max_bytes`.
+        """
         found: list[Message] = []
         while self.count and max_messages > 0:
             entry = self._first()
@@ -232,7 +243,7 @@ class ReceiveQueue:
         return found
 
     def _first(self) -> ReceivedEntry:
-        """The entry with the next message; there is one."""
+        """Return the entry with the next message. The queue must not be empty."""
         entry = self._entries[0]
         while entry.next_index == len(entry.indexes):  # the rest of it was withdrawn
             self._hand_out_rest(self._entries.popleft())
@@ -240,7 +251,8 @@ class ReceiveQueue:
         return entry
 
     def withdraw(self, entry: ReceivedEntry, bits: int) -> int:
-        """Remove these messages from the queue; returns those that were still queued."""
+        """Remove these messages from the queue. Return the bitmap of those that were still
+        queued."""
         at = entry.next_index
         left = [index for index in entry.indexes[at:] if not bits >> index & 1]
         found = bits_of(entry.indexes[at:]) & bits
@@ -271,8 +283,10 @@ class ReceiveQueue:
         self._drop(lambda entry: entry.next_index == len(entry.indexes))
 
     def unacknowledged(self) -> dict[Position, int]:
-        """What was handed out and is neither durably acknowledged nor given back, once
-        everything queued was withdrawn."""
+        """Return the messages that were handed out but not durably acknowledged or given back.
+
+        The result is complete only after all queued messages were withdrawn.
+        """
         return {
             position: bits
             for position, held in self._held.items()
@@ -298,8 +312,8 @@ class ReceiveQueue:
         return False
 
     def share_window(self, queues: int, min_window: int) -> None:
-        """This is one of so many queues that together fetch ahead what one would, but each has
-        a window of at least so many messages."""
+        """Shrink the window to one of `queues` equal shares, but not below `min_window`
+        messages."""
         if self._fixed_window is not None:
             self._window = max(self._fixed_window // queues, min(min_window, self._fixed_window))
         elif queues > self._queues:
@@ -307,7 +321,7 @@ class ReceiveQueue:
         self._queues = queues
 
     def due_permits(self) -> int:
-        """Permits to send now, or 0, since they are sent in bulk."""
+        """Return the permits to send now and count them as granted, or 0 if too few are due."""
         if self.paused or self.held_back:
             return 0
         due = self._window - self._granted - self.count
@@ -323,11 +337,11 @@ class ReceiveQueue:
 
     @property
     def full_at(self) -> int:
-        """When this many messages are queued, no more may arrive before some are received."""
+        """The number of queued messages at which the broker may have no permits left."""
         return max(self._window * 3 // 4, 1)
 
     def acknowledged(self, position: Position, bits: int | None) -> None:
-        """Record that messages are durably acknowledged; None: the whole entry."""
+        """Record that messages are durably acknowledged. `bits` of None means the whole entry."""
         held = self._held.get(position)
         if held is None:
             return
@@ -337,8 +351,7 @@ class ReceiveQueue:
             self._out.pop(position, None)
 
     def acknowledged_up_to(self, position: Position, index: int) -> None:
-        """Like `acknowledged`, for all messages up to and including this one (-1: the whole
-        entry)."""
+        """Record a durable cumulative acknowledgement. An `index` of -1 means the whole entry."""
         for held_position in [known for known in self._held if known <= position]:
             whole = held_position < position or index < 0
             self.acknowledged(held_position, None if whole else (2 << index) - 1)
@@ -380,7 +393,8 @@ class ReceiveQueue:
 
     @property
     def resume_after(self) -> tuple[int, int, int] | None:
-        """The last message handed out, for readers; partly read entries included."""
+        """The last message that was handed out, even from a partly read entry. Readers resume
+        here."""
         if self._entries and self._entries[0].next_index:
             entry = self._entries[0]
             return (*entry.position, entry.indexes[entry.next_index - 1])
@@ -440,13 +454,13 @@ class ReceiveQueue:
 
 
 def _ignore() -> None:
-    """A callback that does nothing."""
+    """Do nothing."""
 
 
 def _fitting(
     entry: ReceivedEntry, at: int, stop: int, max_bytes: int, at_least_one: bool
 ) -> tuple[int, int]:
-    """Where to stop between `at` and `stop`, and how many bytes are left then."""
+    """Return the end of the messages from `at` to `stop` that fit, and the bytes that remain."""
     for place in range(at, stop):
         size = entry.view.message_bytes(entry.indexes[place])
         if size > max_bytes and not (at_least_one and place == at):

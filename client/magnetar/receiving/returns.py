@@ -1,7 +1,7 @@
-"""Messages that a consumer gives back, until the broker knows about them.
+"""Tracks the messages that a consumer gives back, until the broker has confirmed them.
 
 Until then the broker may still deliver messages that must wait for them. Those are given back too,
-before the user sees them.
+before the application sees them.
 """
 
 from __future__ import annotations
@@ -18,7 +18,8 @@ from magnetar.wire import broker_pb2 as pb
 
 
 class Returns:
-    """The returned messages of one consumer, which does the I/O. Calls `added` for each of them."""
+    """The messages that one consumer gives back, without I/O. `added` is called for each
+    addition."""
 
     def __init__(
         self, topic: str, queue: ReceiveQueue, added: Callable[[Position, int | None], None]
@@ -29,7 +30,7 @@ class Returns:
         self._negatives = NegativeAcknowledger(topic)
         self._failed_keys = FailedKeys()
         self._last_sent = self._last_known = 0
-        """Ids of the last request, and of the last one that was answered."""
+        """The ids of the last request that was sent, and of the last one that was confirmed."""
 
     @property
     def sendable(self) -> bool:
@@ -38,11 +39,11 @@ class Returns:
 
     @property
     def pending(self) -> bool:
-        """Whether there are messages that the broker may not know about."""
+        """Whether any messages were given back that the broker has not confirmed yet."""
         return self._negatives.sendable or self._last_known < self._last_sent
 
     def add(self, position: Position, bits: int | None, terms: Terms) -> None:
-        """Give back messages of one entry; None: the whole entry."""
+        """Give back messages of one entry. `bits` of None means the whole entry."""
         self._negatives.add(position, bits, terms)
         self._queue.given_back(position, -1 if bits is None else bits)
         self._added(position, bits)
@@ -52,8 +53,8 @@ class Returns:
         self._add_withdrawn(self._queue.withdraw_all())
 
     def hold_key_of(self, message: Message) -> None:
-        """Give back later messages of the same key, so that they are not received before this one,
-        which failed."""
+        """Give back the later messages of a failed message's key, so that they do not overtake
+        it."""
         if self._keyed_queue is None:
             return
         key = key_of(message.entry.view, message.index)
@@ -63,14 +64,14 @@ class Returns:
             self._add_withdrawn(self._keyed_queue.withdraw_after(message))
 
     def fill(self, request: pb.ConsumeRequest, request_id: int) -> None:
-        """Put as much into the request as fits."""
+        """Move as many pending negative acknowledgements into the request as fit."""
         self._last_sent = request_id
         self._negatives.fill(request, request_id)
         if not self._negatives.sendable:
             self._failed_keys.sent(request_id)
 
     def confirmed(self, request_id: int) -> None:
-        """The broker has handled this request."""
+        """Record that the broker has handled this request."""
         if request_id == self._last_sent:
             self._last_known = request_id
         if self._failed_keys:
@@ -78,17 +79,17 @@ class Returns:
             self._update_filter()
 
     def link_lost(self) -> None:
-        """There will be no answer to the last request."""
+        """Stop expecting a response to the last request."""
         self._last_known = self._last_sent
 
     def send_again(self, not_redelivered: Mapping[Position, int]) -> None:
-        """On a new connection: the broker delivers everything again, except what it `left_here`."""
+        """Prepare for a new connection, which redelivers all messages except `not_redelivered`."""
         self._negatives.link_lost(not_redelivered)
         self._failed_keys.clear()
         self._update_filter()
 
     def forget(self) -> None:
-        """Give nothing back, after a seek or at the end."""
+        """Discard all pending messages, after a seek or when the consumer ends."""
         self._negatives.forget()
         self._failed_keys.clear()
         self._update_filter()

@@ -1,4 +1,4 @@
-"""Positions in a topic, as users name them and as requests contain them."""
+"""Converts positions in a topic between the SDK's types and those of the protocol."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from magnetar.wire import broker_pb2 as pb
 
 
 def initial_position_of(position: InitialPosition) -> pb.InitialPosition.ValueType:
-    """The value to send."""
+    """Convert an initial position to its wire value."""
     return pb.EARLIEST if position is InitialPosition.Earliest else pb.LATEST
 
 
 def message_id_of(partition: int, position: pb.Position) -> MessageId:
-    """Convert a received position."""
+    """Convert a wire position to a message id."""
     return MessageId(partition, position.ledger_id, position.entry_id, position.batch_index)
 
 
@@ -25,16 +25,19 @@ def put_seek(request: pb.ConsumeRequest, request_id: int, seek: pb.Seek) -> None
 
 
 def seek_request(where: MessageId | int | InitialPosition, inclusive: bool) -> pb.Seek:
-    """The request to seek to a message, a time, or an end of the topic."""
+    """Build the request to seek to a message, a time, or an end of the topic."""
     if isinstance(where, InitialPosition):
         return pb.Seek(initial_position=initial_position_of(where))
     if isinstance(where, int):
         if where <= 0:
-            raise InvalidArgument("a publish time is in milliseconds since the epoch, above 0")
+            raise InvalidArgument(
+                f"a publish time must be above 0, in milliseconds since the epoch; got {where}"
+            )
         return pb.Seek(publish_time_ms=where)
     if not isinstance(where, MessageId):
         raise InvalidArgument(
-            f"seek to a MessageId, a publish time in ms, or an InitialPosition, not {where!r}"
+            f"cannot seek to {where!r}; give a MessageId, a publish time in ms, or an"
+            " InitialPosition"
         )
     if where in (MessageId.earliest, MessageId.latest):
         at_start = where == MessageId.earliest

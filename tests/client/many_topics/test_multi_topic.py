@@ -87,9 +87,9 @@ async def test_ids_are_acknowledged_in_their_own_topic(here: Place) -> None:
 
     assert data(await received(consumer, 1)) == [b"b2"]
     assert (await consumer.last_message_ids())[full("b")] == ids[-1]
-    with pytest.raises(InvalidArgument, match="may be of any topic"):
+    with pytest.raises(InvalidArgument, match="cannot determine the topic"):
         consumer.acknowledge(MessageId(-1, 999_999, 0, 0))
-    with pytest.raises(InvalidArgument, match="may be of any topic"):
+    with pytest.raises(InvalidArgument, match="cannot determine the topic"):
         await consumer.seek(MessageId(-1, 999_999, 0, 0))
 
 

@@ -99,9 +99,13 @@ async def test_ids_of_partitions_that_are_not_there_are_refused(here: Place) -> 
     consumer = await here.client.subscribe("orders", "s")
 
     for wrong in (MessageId(7, 1, 1, 0), MessageId(-1, 1, 1, 0)):
-        with pytest.raises(InvalidArgument, match="belongs to no partition"):
+        with pytest.raises(
+            InvalidArgument, match="does not belong to a partition of this consumer"
+        ):
             consumer.acknowledge(wrong)
-        with pytest.raises(InvalidArgument, match="belongs to no partition"):
+        with pytest.raises(
+            InvalidArgument, match="does not belong to a partition of this consumer"
+        ):
             await consumer.seek(wrong)
     with pytest.raises(InvalidArgument):
         consumer.acknowledge("x")  # type: ignore[arg-type]
@@ -451,9 +455,9 @@ async def test_a_reader_of_one_partition_and_refusals(here: Place) -> None:
 
     with pytest.raises(InvalidArgument, match="give a list"):
         await here.client.create_reader("orders", ids[0])
-    with pytest.raises(InvalidArgument, match="at most one message of each"):
+    with pytest.raises(InvalidArgument, match="at most one id for each"):
         await here.client.create_reader("orders", [ids[0], ids[0]])
-    with pytest.raises(InvalidArgument, match="without partitions"):
+    with pytest.raises(InvalidArgument, match="non-partitioned topic"):
         await here.client.create_reader(partition(0), ids[:2])
     filtered = await here.client.create_reader("orders", tags="a")
     with pytest.raises(NotSupported):

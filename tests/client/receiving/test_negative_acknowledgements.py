@@ -243,8 +243,9 @@ def test_what_is_given_back_without_a_link_is_kept_up_to_a_bound_and_told_beyond
     negatives.link_lost({})
 
     assert caplog.messages == [
-        "a consumer of orders gave back messages of more than 10000 entries while it had no link:"
-        " those of the first 3 come again at once, without their delay and reason"
+        "a consumer of orders gave back messages of more than 10000 entries while it was"
+        " disconnected; those of the first 3 are redelivered at once, without their delay and"
+        " reason"
     ]
     assert not list(negatives.take_kept((1, 2), 0b1))
     assert list(negatives.take_kept((1, 3), 0b1)) == [(terms, 0b1)]
