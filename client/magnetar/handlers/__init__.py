@@ -1,4 +1,10 @@
-"""Functions that are called for each message, and requests that wait for a reply.
+"""Message handlers, and requests that wait for a reply.
 
-Start at `handling`, the methods that a client has for them.
+- `handling`: the client's methods for handlers and requests.
+- `listeners`: starts and stops all handlers of a client.
+- `listener`: runs one handler on one subscription.
+- `key_queues`: keeps messages with the same key in order.
+- `sigterm`: turns SIGTERM into a graceful stop.
+- `requests`: sends requests and replies.
+- `inbox`: matches replies to their requests.
 """

@@ -1,4 +1,4 @@
-"""The part of a client that binds functions to topics."""
+"""The client's methods for message handlers, requests and replies."""
 
 from __future__ import annotations
 
@@ -27,16 +27,14 @@ REQUEST_TIMEOUT_S = 10.0
 
 
 class Handling:
-    """A part of Client."""
+    """A base class of `Client` that provides handlers, requests and replies."""
 
     _listeners: Listeners | None = None
 
     _requests: Requests | None = None
 
     subscribe: Subscribe
-    """See Client."""
     create_producer: Callable[..., Coroutine[Any, Any, AnyProducer]]
-    """See Client."""
     _connections: Connections
 
     def on(
@@ -49,19 +47,39 @@ class Handling:
         stop_timeout_s: float = STOP_TIMEOUT_S,
         **options: Any,
     ) -> Callable[[Function], Function]:
-        """Bind an `async def handler(message)` to a subscription; `run` serves it.
+        """Return a decorator that binds an `async def handler(message)` to a subscription.
 
-        A message is acknowledged when its handler returns. If the handler raises, the message is
-        delivered again, with the text of the exception as the reason. All options of `subscribe`
-        are accepted, such as `redelivery_backoff`, `dead_letter_policy`, or a `pattern` with None
-        for `topics`. Up to `concurrency` messages are handled at a time; unless the subscription is
-        shared, messages with the same key are handled one after the other.
+        `run` or `start_listeners` starts the handler. A message is acknowledged when the handler
+        returns. If the handler raises, the message is negatively acknowledged with the exception's
+        text as the reason. If a new subscription skips stored messages, a warning with their number
+        is logged.
 
-        On a stop, running handlers have `stop_timeout_s` to finish and are then cancelled. Other
-        messages go to other consumers, or are delivered after the next start.
+        Example::
 
-        A new subscription starts at `initial_position`; the stored messages that it skips are
-        counted in a warning.
+            @client.on("signups", "welcome-mail", concurrency=8)
+            async def welcome(message):
+                print(message.data)
+
+            await client.run()
+
+        Args:
+            topics: A topic name, a list of names, or a compiled pattern. Give None to use the
+                `pattern` option.
+            subscription: The subscription's name.
+            consumer_type: How the consumers of the subscription share its messages.
+            concurrency: The maximum number of messages that are handled at a time. Unless the type
+                is `Shared`, messages with the same key are handled one after the other.
+            stop_timeout_s: The seconds that running handlers have to finish on a stop. Then they
+                are cancelled, and their messages are redelivered without counting a failure.
+            **options: Any other arguments of `subscribe`, such as `initial_position`,
+                `redelivery_backoff` or `dead_letter_policy`.
+
+        Returns:
+            A decorator that registers the handler and returns it unchanged.
+
+        Raises:
+            InvalidArgument: The decorator raises this if the handler is not an `async def`, the
+                subscription name is empty, or a number is out of range.
         """
 
         def bind(handler: Function) -> Function:
@@ -79,24 +97,32 @@ class Handling:
         return bind
 
     async def run(self) -> None:
-        """Run all handlers until `stop_listeners` is called, their topics end, or this is
-        cancelled. In the main thread SIGTERM stops them too, and this returns, unless the program
-        has its own handler for that signal.
+        """Run all handlers until `stop_listeners`, cancellation, or the end of their topics.
 
-        Raises InvalidArgument if there is no handler, and the error that ended one of them. When it
-        returns or raises, all handlers are stopped, and the messages they handled are acknowledged.
+        In the main thread, SIGTERM also stops the handlers and makes this return, unless the
+        program has its own handler for that signal. When the call returns or raises, all handlers
+        are stopped and the messages that they handled are acknowledged.
+
+        Raises:
+            InvalidArgument: No handler is bound.
+            MagnetarError: A handler could not subscribe, or its consumer ended with this error.
         """
         with sigterm_event(asyncio.get_running_loop()) as stop:
             await self._all_listeners().run(stop)
 
     async def start_listeners(self) -> None:
-        """Run the handlers bound so far in the background; raises what `subscribe` raises."""
+        """Start the handlers that are bound so far, and let them run in the background.
+
+        Raises:
+            MagnetarError: `subscribe` failed for one of the handlers. None of them is started.
+        """
         await self._all_listeners().start()
 
     async def stop_listeners(self) -> None:
-        """Let running handlers finish, and give back the other messages. `run` then returns.
+        """Let running handlers finish, give back the other messages, and make `run` return.
 
-        In a handler this returns at once, and the stop ends after that handler.
+        Inside a handler this returns at once, and the stop completes when that handler has
+        finished.
         """
         if self._listeners is not None:
             await self._listeners.stop()
@@ -110,11 +136,24 @@ class Handling:
         properties: Mapping[str, str] | None = None,
         partition_key: str | None = None,
     ) -> Message:
-        """Send a request and wait for the reply; see `reply` for the other side.
+        """Send a request and wait for its reply. `reply` implements the other side.
 
-        `timeout` is in seconds or a timedelta. Raises OperationTimeout if there is no reply in
-        time; the request then expires. Raises RequestFailed if the handler raised, and what `send`
-        raises.
+        Args:
+            topic: The topic to which the request is published.
+            content: The request's payload.
+            timeout: How long to wait, in seconds or as a timedelta. The request expires after this
+                time.
+            properties: The request's properties. `reply_to` and `correlation_id` are reserved.
+            partition_key: The key that selects the partition.
+
+        Returns:
+            The reply message.
+
+        Raises:
+            OperationTimeout: No reply arrived in time. The request may still have been handled.
+            RequestFailed: The handler raised an exception, or its reply could not be sent.
+            InvalidArgument: The timeout is not above 0, or a reserved property is set.
+            MagnetarError: The request could not be sent; see `Producer.send`.
         """
         return await self._all_requests().request(
             topic, content, timeout, properties, partition_key
@@ -128,10 +167,24 @@ class Handling:
         concurrency: int = 1,
         **options: Any,
     ) -> Callable[[ReplierFunction], ReplierFunction]:
-        """Bind an `async def handler(message)` that returns the reply to each request: bytes, a
-        Reply with properties, or None. The options are those of `on`. If the handler raises, or
-        its reply cannot be sent, the requester gets the error, and the request is not handled
-        again. A request whose timeout has passed is not handled.
+        """Return a decorator that binds an `async def handler(message)` which replies to requests.
+
+        The handler returns bytes, a `Reply` with properties, or None for an empty reply. If it
+        raises, or its reply is refused, the requester gets `RequestFailed` and the request is not
+        handled again. Expired requests are skipped. `run` or `start_listeners` starts the handler.
+
+        Args:
+            topics: A topic name, a list of names, or a compiled pattern. Give None to use the
+                `pattern` option.
+            subscription: The subscription's name. Repliers with the same name share the requests.
+            concurrency: The maximum number of requests that are handled at a time.
+            **options: Any other arguments of `on`.
+
+        Returns:
+            A decorator that registers the handler and returns it unchanged.
+
+        Raises:
+            InvalidArgument: The decorator raises this in the same cases as that of `on`.
         """
         consumer_type = options.pop("consumer_type", ConsumerType.Shared)
         stop_timeout_s = options.pop("stop_timeout_s", STOP_TIMEOUT_S)
@@ -139,7 +192,7 @@ class Handling:
         def bind(handler: ReplierFunction) -> ReplierFunction:
             if not is_asynchronous(handler):
                 raise InvalidArgument(
-                    "a handler is an `async def`; plain functions are for magnetar.sync"
+                    "a handler must be an `async def`; use magnetar.sync for plain functions"
                 )
             self._all_listeners().add(
                 topics,
@@ -158,16 +211,24 @@ class Handling:
     async def reply_to(
         self, request: Message, content: bytes, properties: Mapping[str, str] | None = None
     ) -> None:
-        """Reply to a request that was received without `reply`; returns when the reply is sent.
+        """Reply to a request that was received as an ordinary message, and wait until it is sent.
 
-        Raises InvalidArgument if the message does not ask for a reply, or asks a client with
-        credentials for one in another tenant, and what `send` raises.
+        Args:
+            request: The request message.
+            content: The reply's payload.
+            properties: The reply's properties.
+
+        Raises:
+            InvalidArgument: The message is not a request, or this client has credentials and the
+                reply topic is outside the request's tenant.
+            MagnetarError: The reply could not be sent; see `Producer.send`.
         """
         await self._all_requests().reply(request, content, properties)
 
     @property
     def late_replies(self) -> int:
-        """Number of replies that arrived after their requests had timed out."""
+        """The number of replies that arrived after their requests had timed out, or as
+        duplicates."""
         return 0 if self._requests is None else self._requests.late_replies
 
     @property

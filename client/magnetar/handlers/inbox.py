@@ -17,7 +17,8 @@ _log = logging.getLogger(__name__)
 
 
 class Inbox:
-    """Owns its consumer. Counts late and duplicate replies."""
+    """Matches replies to waiting requests, and counts late and duplicate ones. It owns its
+    consumer."""
 
     def __init__(self, consumer: Consumer) -> None:
         self._consumer = consumer
@@ -34,11 +35,11 @@ class Inbox:
 
     @property
     def ended(self) -> bool:
-        """Whether it has ended, so that no more replies arrive."""
+        """Whether the inbox has stopped receiving replies."""
         return self._reading.done()
 
     def expect(self) -> tuple[str, asyncio.Future[Message]]:
-        """Returns the id and the future reply of a new request; call `forget` afterwards."""
+        """Return a new correlation id and the future of its reply. Call `forget` afterwards."""
         self._last_id += 1
         correlation_id = str(self._last_id)
         future: asyncio.Future[Message] = asyncio.get_running_loop().create_future()
@@ -46,7 +47,7 @@ class Inbox:
         return correlation_id, future
 
     def forget(self, correlation_id: str) -> None:
-        """Stop waiting for a reply; one that arrives now is late."""
+        """Stop waiting for a reply. If it still arrives, it counts as late."""
         self._waiting.pop(correlation_id, None)
 
     async def close(self) -> None:
@@ -67,7 +68,7 @@ class Inbox:
                 except InvalidFrame as error:
                     if self._consumer.closed:
                         raise
-                    _log.error("replies at %s are left out: %s", self._consumer.topic, error)
+                    _log.error("skipped unreadable replies in %s: %s", self._consumer.topic, error)
         except MagnetarError as error:
             end = error
         finally:

@@ -11,7 +11,7 @@ KeyOf = Callable[[Message], str | None]
 
 
 class KeyQueues:
-    """For each key, one message is ready or being handled; the others wait for it."""
+    """Queues messages by key. Only the first message of each key is ready or being handled."""
 
     __slots__ = ("_key_of", "_queues", "_ready", "count")
 
@@ -35,7 +35,7 @@ class KeyQueues:
             self._ready.append(message)
 
     def next(self) -> Message | None:
-        """A message to handle now, or None; call `handled` or `failed` afterwards."""
+        """Remove and return a ready message, or None. Call `handled` or `failed` afterwards."""
         if not self._ready:
             return None
         self.count -= 1

@@ -1,5 +1,4 @@
-"""A handler bound to a subscription: handles each message, then acknowledges it or gives it
-back."""
+"""Runs one handler on the messages of a subscription, and settles them."""
 
 from __future__ import annotations
 
@@ -20,9 +19,9 @@ from magnetar.receiving.keyed_queue import key_of
 from magnetar.runtime.clock import Clock
 
 WAITING_A_HANDLER = 16
-"""Messages that may wait for another of the same key, for each concurrent handler."""
+"""The number of messages, per concurrent handler, that may wait for an earlier one of their key."""
 CANCEL_TIMEOUT_S = 5.0
-"""Time for a cancelled handler to end."""
+"""The time that a cancelled handler has to finish."""
 ACKNOWLEDGE_TIMEOUT_S = 5.0
 """Time that a stop waits for outstanding acknowledgements before it gives messages back."""
 GENERATOR_ERROR = (
@@ -34,7 +33,7 @@ Subscribe = Callable[[], Awaitable[Consumer]]
 
 _log = logging.getLogger(__name__)
 _CALL: ContextVar[asyncio.Task[Any] | None] = ContextVar("magnetar handler call", default=None)
-"""The task of the handler call that the current code belongs to, also in its threads and tasks."""
+"""The task of the current handler call. Tasks and threads that the handler starts inherit it."""
 
 
 class HandlerInterrupted(Exception):
@@ -48,19 +47,21 @@ class _Call:
     message: Message
     started: bool = True
     interrupted: bool = False
-    """Whether a stop cancelled it."""
+    """Whether the call was cancelled because the listener is stopping."""
 
 
 class Listener:
-    """Acknowledges a message when its handler returns. If the handler raises, gives the message
-    back, with the text of the exception as the reason.
+    """Calls a handler for each message of a subscription.
 
-    Up to `concurrency` messages are handled at a time. With `keeps_order`, those of the same key
-    are handled one after the other. If the subscription `holds_keys`, a failure also gives back the
-    messages that wait for the failed one. On `stop`, handlers have `stop_timeout_s` to finish.
+    A message is acknowledged when the handler returns. If the handler raises, the message is
+    negatively acknowledged with the exception's text as the reason.
 
-    Each call has its own context variables, and its acknowledgement timeout starts with it. With an
-    `expiry_clock`, a message whose time to live ended while it waited here is given back.
+    Up to `concurrency` messages are handled at a time. With `keeps_order`, messages with the same
+    key are handled one after the other. With `holds_keys`, a failure also gives back the messages
+    that wait for the failed one. On `stop`, handlers have `stop_timeout_s` to finish.
+
+    Each call has its own context variables, and a message's acknowledgement timeout starts with its
+    call. With an `expiry_clock`, a message that expired while it waited here is given back.
     """
 
     def __init__(
@@ -95,19 +96,19 @@ class Listener:
         self._failures: list[tuple[Message, str]] = []
         """Failed messages whose handlers ended during a stop."""
         self._interrupted: list[Message] = []
-        """Messages whose handlers a stop cancelled. They have not failed."""
+        """Messages whose handlers were cancelled by a stop. They do not count as failed."""
         self.handled = 0
         """Number of messages whose handler succeeded."""
         self.failed = 0
 
     @property
     def consumer(self) -> Consumer | None:
-        """None before the start."""
+        """The listener's consumer, or None before the first start."""
         return self._consumer
 
     @property
     def started(self) -> bool:
-        """Whether it was started since the last `stop`."""
+        """Whether the listener was started since the last `stop`."""
         return self._fetching is not None
 
     @property
@@ -121,7 +122,7 @@ class Listener:
         return _CALL.get() in self._running
 
     async def start(self) -> None:
-        """Subscribe, and handle what the consumer receives; raises what `subscribe` raises."""
+        """Subscribe and start handling messages. Errors of `subscribe` propagate."""
         self._consumer = await self._subscribe()
         self._consumer.poison_guard.for_handlers = True
         self._context = copy_context()
@@ -138,16 +139,18 @@ class Listener:
         self._fetching.add_done_callback(self._log_error)
 
     async def finished(self) -> None:
-        """Wait for `stop` or the end of a terminated topic; raises any other error that ended
-        it."""
+        """Wait until the listener is stopped or its topic ends. Raise the error if it failed."""
         if (fetching := self._fetching) is not None:
             await asyncio.wait({fetching})
             if not fetching.cancelled():
                 fetching.result()
 
     async def stop(self) -> None:
-        """Let running handlers finish, cancel those that take too long, give back all other
-        messages, and close the consumer. Stopping twice is fine."""
+        """Stop the listener and close its consumer. It is safe to call this twice.
+
+        Running handlers may finish, and are cancelled if they take too long. All other messages are
+        given back.
+        """
         self.begin_stop()
         if self._stopping is not None:
             await asyncio.shield(self._stopping)
@@ -184,12 +187,14 @@ class Listener:
             await asyncio.wait(self._running, timeout=CANCEL_TIMEOUT_S)
         if self._running:
             _log.error(
-                "%d handlers of %s go on after they were cancelled", len(self._running), self.name
+                "%d handlers of %s are still running after they were cancelled",
+                len(self._running),
+                self.name,
             )
             self._interrupted += [call.message for call in self._running.values()]
             self._running = {}
         if self._last_acknowledgement is not None:
-            # What is given back before could come here once more.
+            # Acknowledge first, or the messages given back could be redelivered here.
             with suppress(MagnetarError, TimeoutError):
                 async with asyncio.timeout(ACKNOWLEDGE_TIMEOUT_S):
                     await self._last_acknowledgement
@@ -207,7 +212,7 @@ class Listener:
                 self._concurrency - len(self._running) + self._max_waiting - self._queues.count
             )
             if consumer.poison_guard.needed:
-                # What waits in a lane would count as handed out if this process ended now.
+                # Queued messages would count as delivered if this process crashed now.
                 capacity = 1 if len(self._running) + self._queues.count < self._concurrency else 0
             if capacity <= 0:
                 self._capacity_freed.clear()
@@ -218,14 +223,14 @@ class Listener:
             except EndOfTopic:
                 if not self._running:
                     return
-                # What fails now comes again.
+                # A message whose handler fails now is redelivered.
                 await asyncio.wait(self._running, return_when=asyncio.FIRST_COMPLETED)
                 continue
             except MagnetarError as error:
                 if consumer.closed:
                     raise
-                # Of one message that is damaged, or of one topic of several: told once.
-                _log.error("%s: something is left out: %s", self.name, error)
+                # A damaged entry, or one failed topic of several. It is raised only once.
+                _log.error("%s: skipped a message or topic: %s", self.name, error)
                 continue
             for message in messages:
                 self._queues.add(message)
@@ -285,7 +290,7 @@ class Listener:
         try:
             self._settle(call, failure)
         except MagnetarError as error:
-            _log.warning("%s: a handled message may come again: %s", self.name, error)
+            _log.warning("%s: a handled message may be redelivered: %s", self.name, error)
         self._capacity_freed.set()
         self._begin()
 
@@ -315,7 +320,7 @@ class Listener:
 
 
 def failure_text(error: BaseException) -> str:
-    """Return `TypeName: text`, which can be encoded whatever the exception holds."""
+    """Format an exception as `TypeName: text`, replacing characters that UTF-8 cannot encode."""
     try:
         text = str(error)
     except Exception:
@@ -324,8 +329,11 @@ def failure_text(error: BaseException) -> str:
 
 
 def _expired_here(message: Message, now_ms: int) -> bool:
-    """Whether its time to live ended after it arrived. The broker decides on what is given back,
-    and an end before the arrival only shows that the clocks differ."""
+    """Return whether a message's time to live has run out since it arrived at this client.
+
+    If it seems to have expired before it arrived, the clocks differ, so the time is counted from
+    the arrival. The broker makes the final decision once the message is given back.
+    """
     entry = message.entry
     ttl_ms = entry.view.expires_after_ms(message.index)
     if not ttl_ms:

@@ -1,4 +1,4 @@
-"""All handlers of a client: bound by decorators, started, run and stopped together."""
+"""Starts, runs and stops all handlers of a client together."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from magnetar.runtime.clock import Clock
 _log = logging.getLogger(__name__)
 
 Subscribe = Callable[..., Coroutine[Any, Any, Consumer]]
-"""`Client.subscribe`."""
+"""The type of `Client.subscribe`."""
 
 
 class Listeners:
@@ -44,10 +44,11 @@ class Listeners:
         options: dict[str, Any],
         expiry_clock: Clock | None = None,
     ) -> Listener:
-        """Bind a handler, which the next `start` starts. Raises InvalidArgument."""
+        """Bind a handler, which runs after the next `start`. Raises InvalidArgument if it is
+        invalid."""
         if not is_asynchronous(handler):
             raise InvalidArgument(
-                "a handler is an `async def`; plain functions are for magnetar.sync"
+                "a handler must be an `async def`; use magnetar.sync for plain functions"
             )
         if concurrency < 1 or stop_timeout_s < 0:
             raise InvalidArgument("concurrency must be at least 1, and stop_timeout_s at least 0")
@@ -88,8 +89,8 @@ class Listeners:
         """Start all new listeners. If one fails, or `stop` is called meanwhile, none is started."""
         if any(listener.stopping and listener.is_calling for listener in self._bound):
             raise InvalidArgument(
-                "a handler cannot start listeners while its own is stopping; start them after"
-                " run() has returned"
+                "a handler cannot start listeners while its own listener is stopping; start them"
+                " after run() has returned"
             )
         async with self._changing:
             starting = self._starting = asyncio.get_running_loop().create_task(
@@ -116,16 +117,17 @@ class Listeners:
         except BaseException:
             await _stop_all(begun)
             raise
-        # Not earlier: a filter would acknowledge the messages of a listener that is refused.
+        # Resume only now. Otherwise a filter could acknowledge messages that are meant for a
+        # listener whose subscribe call is then refused.
         for listener in begun:
             assert listener.consumer is not None
             listener.consumer.resume()
 
     async def run(self, stop: asyncio.Event) -> None:
-        """Start all listeners and wait until they have ended or `stop` is set; raises the first
-        error.
+        """Start all listeners, and wait until they have ended or `stop` is set.
 
-        Stops them all before it returns or raises, also when it is cancelled.
+        Raises the first error of a listener. All listeners are stopped at the end, even on an error
+        or cancellation.
         """
         if not self._bound:
             raise InvalidArgument("there is no handler; bind one with `@client.on(...)` first")
@@ -152,8 +154,10 @@ class Listeners:
             await _cancel_all(ends)
 
     async def stop(self) -> None:
-        """Stop all listeners, then raise the first error. In a handler this only begins the stop,
-        which waits for that handler."""
+        """Stop all listeners, then raise the first error.
+
+        Inside a handler this only begins the stop, because the stop waits for that handler.
+        """
         self._stop_calls += 1
         if self._starting is not None:
             self._starting.cancel()
@@ -177,13 +181,13 @@ async def _stop_all(listeners: list[Listener]) -> None:
     )
     errors = [result for result in results if isinstance(result, BaseException)]
     for error in errors[1:]:
-        _log.error("a listener did not stop well: %r", error)
+        _log.error("a listener failed to stop: %r", error)
     if errors:
         raise errors[0]
 
 
 def is_asynchronous(handler: object) -> bool:
-    """Whether calling it returns an awaitable."""
+    """Return whether the handler is a coroutine function, or an object with an async `__call__`."""
     return inspect.iscoroutinefunction(handler) or inspect.iscoroutinefunction(
         getattr(handler, "__call__", None)  # noqa: B004
     )

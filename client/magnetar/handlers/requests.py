@@ -1,4 +1,4 @@
-"""Requests that wait for a reply, and the replies to them, over ordinary topics."""
+"""Request and reply over ordinary topics."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from magnetar.topic import REPLY_PREFIX, TopicName
 from magnetar.wire.errors import RETRYABLE
 
 REQUESTS_IN_FLIGHT: Final = 10_000
-"""Maximum number of concurrent requests of a client; more requests wait for a free place."""
+"""The maximum number of concurrent requests of a client. Further requests wait."""
 MAX_PRODUCERS: Final = 500
 """Number of producers that a client keeps open for requests and replies."""
 SUBSCRIPTION: Final = "replies"
@@ -40,7 +40,12 @@ _log = logging.getLogger(__name__)
 
 
 class Reply(NamedTuple):
-    """What a handler of requests may return instead of bytes."""
+    """A reply with properties, which a `Client.reply` handler may return instead of bytes.
+
+    Args:
+        content: The reply's payload.
+        properties: The reply's properties.
+    """
 
     content: bytes = b""
     properties: Mapping[str, str] | None = None
@@ -51,7 +56,7 @@ Replier = Callable[[Message], Coroutine[Any, Any, ReplyValue]]
 
 
 class Requests:
-    """The requests of one client, with an inbox for each namespace it sends requests in."""
+    """Sends one client's requests and replies. It has an inbox for each namespace that it calls."""
 
     def __init__(
         self,
@@ -83,13 +88,15 @@ class Requests:
         properties: Mapping[str, str] | None,
         partition_key: str | None,
     ) -> Message:
-        """See Handling.request."""
+        """Send a request and wait for its reply; see `Client.request`."""
         timeout_s = delay_ms_of(timeout) / 1000
         if timeout_s <= 0:
             raise InvalidArgument("the timeout of a request must be above 0")
         for name in (REPLY_TO, CORRELATION_ID):
             if name in (properties or ()):
-                raise InvalidArgument(f"the property {name!r} is set by the request itself")
+                raise InvalidArgument(
+                    f"the property {name!r} is reserved for requests and must not be set"
+                )
         try:
             deadline_s = asyncio.get_running_loop().time() + timeout_s
             async with asyncio.timeout_at(deadline_s), self._semaphore:
@@ -133,7 +140,7 @@ class Requests:
         finally:
             inbox.forget(correlation_id)
             if not reply.cancel() and not reply.cancelled():
-                reply.exception()  # seen: whoever asked has it, or was cancelled
+                reply.exception()  # mark it as retrieved, so that asyncio does not log it
 
     async def _inbox(self, topic: TopicName) -> Inbox:
         namespace = f"{topic.tenant}/{topic.namespace}"
@@ -142,11 +149,11 @@ class Requests:
             if inbox is not None and not inbox.ended:
                 return inbox
             if self._closed:
-                raise AlreadyClosed("the client is closed; make a new one")
+                raise AlreadyClosed("the client is closed; create a new one")
             consumer = await self._subscribe_to_replies(namespace)
             if self._closed:
                 await consumer.close()
-                raise AlreadyClosed("the client is closed; make a new one")
+                raise AlreadyClosed("the client is closed; create a new one")
             made = Inbox(consumer)
             if inbox is not None:
                 self._late_before += inbox.late
@@ -156,20 +163,20 @@ class Requests:
     async def _subscribe_to_replies(self, namespace: str) -> Consumer:
         name = f"{REPLY_PREFIX}{self._random.getrandbits(128):032x}"
         try:
-            # From the earliest: where the topic moved, replies may be there before this consumer.
+            # Start at the earliest: after the topic moves, replies may arrive before this consumer.
             return await self._subscribe(
                 f"non-persistent://{namespace}/{name}",
                 SUBSCRIPTION,
                 initial_position=InitialPosition.Earliest,
             )
         except TopicNotFound as error:
-            error.args = (f"a request needs a topic for its reply: {error}",)
+            error.args = (f"cannot create the topic for replies: {error}",)
             raise
 
     def replier(self, handler: Replier) -> Handler:
-        """A handler of messages that answers them with what `handler` returns.
+        """Wrap `handler` in a message handler that sends its result as the reply.
 
-        An exception is the requester's to handle: it is told, and the request is done with.
+        If `handler` raises, the error is sent to the requester and the request is acknowledged.
         """
 
         async def handle(message: Message) -> None:
@@ -200,8 +207,10 @@ class Requests:
         return handle
 
     async def _send_reply(self, request: Message, reply: Reply) -> None:
-        """Send the reply, or else the reason why it cannot be sent. Raises, so that the request is
-        handled again, only if nothing can be sent now and that may change."""
+        """Send the reply, or else an error reply that says why it cannot be sent.
+
+        Raises only if both fail and the error is temporary, so that the request is handled again.
+        """
         try:
             await self.reply(request, reply.content, reply.properties)
             return
@@ -213,19 +222,23 @@ class Requests:
         except (*RETRYABLE, BacklogQuotaExceeded):
             raise
         except MagnetarError as error:
-            _log.warning("the requester of %s cannot be told: %s", request.message_id, error)
+            _log.warning(
+                "cannot send the error to the requester of %s: %s", request.message_id, error
+            )
 
     async def reply(
         self, request: Message, content: bytes, properties: Mapping[str, str] | None
     ) -> None:
-        """See Handling.reply_to."""
+        """Send a reply to a request; see `Client.reply_to`."""
         request_properties = request.properties
         reply_to, correlation_id = (
             request_properties.get(REPLY_TO),
             request_properties.get(CORRELATION_ID),
         )
         if reply_to is None or correlation_id is None:
-            raise InvalidArgument("the message asks for no reply: it has no property 'reply_to'")
+            raise InvalidArgument(
+                "the message is not a request: it lacks the property 'reply_to' or 'correlation_id'"
+            )
         self._check_tenant(request)
         await (
             await self._producers.send(
@@ -234,15 +247,18 @@ class Requests:
         )
 
     async def close(self) -> None:
-        """End the inboxes; whoever waits for a reply gets AlreadyClosed."""
+        """Close the inboxes. Requests that are waiting for a reply raise AlreadyClosed."""
         self._closed = True
         for inbox in self._inboxes.values():
             await inbox.close()
         await self._producers.close()
 
     def _check_tenant(self, request: Message) -> None:
-        """The requester names the reply topic, but the reply is sent with this client's
-        permissions, so it must stay in the request's tenant. Raises InvalidArgument."""
+        """Raise InvalidArgument if the reply topic is outside the request's tenant.
+
+        The requester chooses the reply topic, but the reply is sent with this client's permissions.
+        Clients without credentials skip the check.
+        """
         reply_to = request.properties.get(REPLY_TO)
         if reply_to is None or not self._authenticated:
             return

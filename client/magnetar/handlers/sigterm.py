@@ -9,13 +9,16 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
 _waiting: dict[asyncio.Event, asyncio.AbstractEventLoop] = {}
-"""Several clients may run in the main thread, but a process has one handler."""
+"""The events to set on SIGTERM, with their loops. All clients share the process's one handler."""
 
 
 @contextmanager
 def sigterm_event(loop: asyncio.AbstractEventLoop) -> Iterator[asyncio.Event]:
-    """Yield an event that SIGTERM sets in `loop`. It is never set if this is not the main thread,
-    or if the program handles or ignores SIGTERM itself."""
+    """Yield an event that SIGTERM sets in `loop`.
+
+    The event is never set if this is not the main thread, or if the program handles or ignores
+    SIGTERM itself.
+    """
     event = asyncio.Event()
     if not _install():
         yield event
@@ -46,7 +49,8 @@ def _install() -> bool:
 
 
 def _uninstall() -> None:
-    """Also in a forked child, which SIGTERM must be able to end."""
+    """Restore the default SIGTERM action. This also runs in a forked child, so SIGTERM can end
+    it."""
     _waiting.clear()
     if signal.getsignal(signal.SIGTERM) is _handle:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)

@@ -1,8 +1,23 @@
-"""The SDK for programs without an event loop: one thread runs the loop of all clients.
+"""The blocking SDK, for programs without an event loop.
 
-Every call blocks until it has its result. `Producer.send` waits until its message is durable, as
-such programs expect; `send_many` and `send_async` only wait for room, and the tickets that
-`send_many` gives back wait when they are asked. Start reading at `loop_thread`, then at `client`.
+It has the same methods and arguments as the asynchronous SDK, and may be used from any thread. One
+background thread runs the event loop of all clients, and each call blocks until it has its result.
+`Producer.send` waits until the message is durable; `send_many` and `send_async` wait only for queue
+space.
+
+Example::
+
+    with magnetar.sync.Client() as client, client.create_producer("greetings") as producer:
+        message_id = producer.send(b"hello")
+
+Modules:
+
+- `loop_thread`: the background thread, and how callers wait for it.
+- `client`: the blocking client.
+- `producer`, `ticket`: the blocking producer and its results.
+- `consumer`, `reader`, `pull`: the blocking consumer, reader and pull consumer.
+- `handlers`: runs message handlers in threads.
+- `closable`: support for `with`.
 """
 
 from __future__ import annotations

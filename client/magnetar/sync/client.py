@@ -1,4 +1,4 @@
-"""A client for any thread."""
+"""The blocking client."""
 
 from __future__ import annotations
 
@@ -51,7 +51,19 @@ Function = TypeVar("Function", bound=Callable[[Message], object])
 
 
 class Client(Closable):
-    """Speaks to a cluster; takes what the asynchronous `Client` takes."""
+    """A blocking client of a Magnetar cluster, which may be used from any thread.
+
+    It takes the same arguments as `magnetar.Client`, whose methods document the arguments and
+    exceptions in full. Callbacks and interceptors run in the SDK's background thread, and must not
+    call blocking methods. A forked child must create its own client.
+
+    Example::
+
+        with magnetar.sync.Client("magnetar://127.0.0.1:6650") as client:
+            consumer = client.subscribe("orders", "billing")
+            for message in consumer:
+                consumer.acknowledge(message)
+    """
 
     def __init__(
         self,
@@ -103,12 +115,12 @@ class Client(Closable):
 
     @property
     def _created_before_fork(self) -> bool:
-        """One that nothing was done with yet works in a forked child too."""
+        """Whether the client is unusable because of a fork. An unused client works in the child."""
         return super()._created_before_fork and self._client._connections.used
 
     @property
     def admin(self) -> Admin:
-        """See the asynchronous `admin`."""
+        """The blocking administration client. With several sites it always uses the first one."""
         if self._admin is None:
             from magnetar.admin.sync import Admin
 
@@ -117,11 +129,15 @@ class Client(Closable):
 
     @property
     def late_replies(self) -> int:
-        """Replies that came when nobody waited for them any more."""
+        """The number of replies that arrived after their requests had timed out, or as
+        duplicates."""
         return self._client.late_replies
 
     def partitions_of(self, topic: str) -> int:
-        """How many partitions the topic has; 0: it is not partitioned."""
+        """Return a topic's number of partitions, or 0 if it is not partitioned.
+
+        See `magnetar.Client.partitions_of` for the exceptions.
+        """
         return self._run(self._client.partitions_of(topic))
 
     def create_producer(
@@ -143,7 +159,10 @@ class Client(Closable):
         message_router: MessageRouter | None = None,
         interceptors: Sequence[Interceptor] = (),
     ) -> Producer:
-        """See the asynchronous `create_producer`."""
+        """Create a blocking `Producer` for a topic, which may be partitioned.
+
+        See `magnetar.Client.create_producer` for the arguments and exceptions.
+        """
         return Producer(
             self._run(
                 self._client.create_producer(
@@ -189,7 +208,11 @@ class Client(Closable):
         interceptors: Sequence[Interceptor] = (),
         replicate_subscription_state_enabled: bool = False,
     ) -> Consumer:
-        """See the asynchronous `subscribe`; `on_active_changed` runs in the SDK's thread."""
+        """Create a blocking `Consumer` of a durable subscription on one or more topics.
+
+        See `magnetar.Client.subscribe` for the arguments and exceptions. `on_active_changed` runs
+        in the SDK's thread.
+        """
         callback: OnActiveChanged | None = None
         if (user_callback := on_active_changed) is not None:
 
@@ -233,7 +256,10 @@ class Client(Closable):
         filter: str = "",
         tags: str = "*",
     ) -> Reader:
-        """See the asynchronous `create_reader`."""
+        """Create a blocking `Reader`, which reads a topic without a subscription.
+
+        See `magnetar.Client.create_reader` for the arguments and exceptions.
+        """
         return Reader(
             self._run(
                 self._client.create_reader(
@@ -264,7 +290,10 @@ class Client(Closable):
         filter: str = "",
         tags: str = "*",
     ) -> PullConsumer:
-        """See the asynchronous `create_puller`."""
+        """Create a blocking `PullConsumer`, which receives messages only when it calls `pull`.
+
+        See `magnetar.Client.create_puller` for the arguments and exceptions.
+        """
         return PullConsumer(
             self._run(
                 self._client.create_puller(
@@ -296,7 +325,11 @@ class Client(Closable):
         patience_millis: int = 30_000,
         on_progress: Callable[[RedriveReport], None] = ignore_progress,
     ) -> RedriveReport:
-        """See the asynchronous `redrive`; `on_progress` runs in the SDK's thread."""
+        """Move dead letters back to their original topics, and return a `RedriveReport`.
+
+        See `magnetar.Client.redrive` for the arguments and exceptions. `on_progress` runs in the
+        SDK's thread.
+        """
         return self._run(
             self._client.redrive(
                 dead_letter_topic,
@@ -320,10 +353,12 @@ class Client(Closable):
         stop_timeout_s: float = STOP_TIMEOUT_S,
         **options: Any,
     ) -> Callable[[Function], Function]:
-        """See the asynchronous `on`; a plain function runs in one of `concurrency` threads.
+        """Return a decorator that binds a function `handler(message)` to a subscription.
 
-        Such a function cannot be cancelled: one that goes on beyond `stop_timeout_s` ends by
-        itself, while its message is given to others. `sys.exit()` in a handler fails its message.
+        See `magnetar.Client.on` for the arguments and exceptions. A plain function runs in one of
+        `concurrency` threads, and an `async def` in the SDK's thread. A plain function cannot be
+        cancelled: if it outlasts `stop_timeout_s`, it keeps running while its message is
+        redelivered. `sys.exit()` in a handler only fails its message.
         """
 
         def bind(handler: Function) -> Function:
@@ -348,7 +383,10 @@ class Client(Closable):
         properties: Mapping[str, str] | None = None,
         partition_key: str | None = None,
     ) -> Message:
-        """See the asynchronous `request`."""
+        """Send a request, wait up to `timeout` seconds, and return the reply message.
+
+        See `magnetar.Client.request` for the arguments and exceptions.
+        """
         return self._run(
             self._client.request(
                 topic, content, timeout, properties=properties, partition_key=partition_key
@@ -363,7 +401,11 @@ class Client(Closable):
         concurrency: int = 1,
         **options: Any,
     ) -> Callable[[Function], Function]:
-        """See the asynchronous `reply`; a plain function runs in one of `concurrency` threads."""
+        """Return a decorator that binds a function `handler(message)` which replies to requests.
+
+        See `magnetar.Client.reply` for the arguments and exceptions. A plain function runs in one
+        of `concurrency` threads.
+        """
 
         def bind(handler: Function) -> Function:
             self._client.reply(topics, subscription, concurrency=concurrency, **options)(
@@ -376,12 +418,17 @@ class Client(Closable):
     def reply_to(
         self, request: Message, content: bytes, properties: Mapping[str, str] | None = None
     ) -> None:
-        """See the asynchronous `reply_to`."""
+        """Reply to a request that was received as an ordinary message, and wait until it is sent.
+
+        See `magnetar.Client.reply_to` for the arguments and exceptions.
+        """
         self._run(self._client.reply_to(request, content, properties))
 
     def run(self) -> None:
-        """Serve all handlers until `stop_listeners`, an interrupt or SIGTERM; see the asynchronous
-        `run`."""
+        """Run all handlers until `stop_listeners`, Ctrl-C, SIGTERM or the end of their topics.
+
+        See `magnetar.Client.run` for the exceptions.
+        """
 
         async def run(stop: asyncio.Event) -> None:
             await self._client._all_listeners().run(stop)
@@ -390,11 +437,12 @@ class Client(Closable):
             self._run(run(stop))
 
     def start_listeners(self) -> None:
-        """Serve the handlers bound so far in the background."""
+        """Start the handlers bound so far in the background; see
+        `magnetar.Client.start_listeners`."""
         self._run(self._client.start_listeners())
 
     def stop_listeners(self) -> None:
-        """Let handlers finish, and give back what was not begun; `run` returns."""
+        """Let running handlers finish, give back the other messages, and make `run` return."""
         self._run(self._client.stop_listeners())
 
     def _awaitable(
@@ -408,7 +456,10 @@ class Client(Closable):
         return in_thread(handler, self._threads[-1])
 
     def close(self) -> None:
-        """Stop all handlers, and close everything made by this client."""
+        """Stop all handlers, then close all producers, consumers, readers and connections.
+
+        See `magnetar.Client.close` for the exceptions.
+        """
         try:
             self._run_close(self._client.close())
         finally:

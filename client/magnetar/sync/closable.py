@@ -1,4 +1,4 @@
-"""What is closed by `with`."""
+"""The base class of blocking objects that support `with`."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from magnetar.sync.loop_thread import Blocking
 
 
 class Closable(Blocking, ABC):
-    """`with` gives the thing itself, and closes it at the end."""
+    """An object that `with` returns and closes at the end."""
 
     @abstractmethod
     def close(self) -> None:
-        """End it; closing twice is fine."""
+        """Close the object. It is safe to call this twice."""
 
     def __enter__(self) -> Self:
         return self

@@ -1,4 +1,4 @@
-"""Consuming from any thread."""
+"""The blocking consumer."""
 
 from __future__ import annotations
 
@@ -15,7 +15,11 @@ from magnetar.sync.closable import Closable
 
 
 class Consumer(Closable):
-    """Receives a subscription's messages."""
+    """Receives the messages of a subscription. Create it with `Client.subscribe`.
+
+    This is the blocking form of `magnetar.Consumer`, whose methods document the arguments and
+    exceptions in full. Iterating over it yields messages until the end of a terminated topic.
+    """
 
     def __init__(self, consumer: AsyncConsumer) -> None:
         super().__init__()
@@ -23,45 +27,49 @@ class Consumer(Closable):
 
     @property
     def topic(self) -> str:
-        """The topic's full name."""
+        """The topic's full name; for several topics, the names or the pattern."""
         return self._consumer.topic
 
     @property
     def subscription_name(self) -> str:
+        """The subscription's name."""
         return self._consumer.subscription_name
 
     @property
     def consumer_name(self) -> str:
-        """The name the broker knows it by."""
+        """The consumer's name; the broker assigns one if none was chosen."""
         return self._consumer.consumer_name
 
     @property
     def topics(self) -> list[str]:
-        """The plain topics and partitions that are consumed now, by full name."""
+        """The full names of the topics and partitions that are consumed now."""
         return self._consumer.topics
 
     @property
     def is_connected(self) -> bool:
-        """Whether every topic has its link."""
+        """Whether the consumer is connected to all of its topics and partitions."""
         return self._consumer.is_connected
 
     @property
     def is_active(self) -> bool:
-        """Whether messages come to this consumer now; of a failover subscription only to one."""
+        """Whether the consumer is connected and, in a failover subscription, the active one."""
         return self._consumer.is_active
 
     @property
     def closed(self) -> bool:
-        """Nothing will be received any more, but for what has arrived already."""
+        """Whether the consumer has ended. Messages that have arrived can still be received."""
         return self._consumer.closed
 
     @property
     def paused(self) -> bool:
-        """Between `pause` and `resume`."""
+        """Whether `pause` has stopped the prefetching of messages."""
         return self._consumer.paused
 
     def receive(self, timeout_millis: int | None = None) -> Message:
-        """The next message; raises OperationTimeout, EndOfTopic."""
+        """Wait for the next message and return it; see `magnetar.Consumer.receive`.
+
+        Raises `OperationTimeout` after `timeout_millis`. None means no limit.
+        """
         return self._run(self._consumer.receive(timeout_millis))
 
     def receive_many(
@@ -70,72 +78,99 @@ class Consumer(Closable):
         timeout_millis: int | None = None,
         max_bytes: int | None = None,
     ) -> list[Message]:
-        """What is there, at least one message; raises as `receive`."""
+        """Wait for at least one message, and return all that are available within the limits.
+
+        See `magnetar.Consumer.receive_many` for the arguments and exceptions.
+        """
         return self._run(self._consumer.receive_many(max_messages, timeout_millis, max_bytes))
 
     def batch_receive(self, policy: BatchReceivePolicy | None = None) -> list[Message]:
-        """Wait for as many messages as the policy says; may be none when its time passed."""
+        """Wait until a batch is full or its timeout has passed, and return its messages, if any.
+
+        See `magnetar.Consumer.batch_receive` for the arguments and exceptions.
+        """
         return self._run(self._consumer.batch_receive(policy))
 
     def pause(self) -> None:
-        """Ask the broker for no more; what it has sent already is still received."""
+        """Stop requesting messages. Messages that have arrived can still be received."""
         self._call(self._consumer.pause)
 
     def resume(self) -> None:
-        """After `pause`."""
+        """Request messages again after `pause`."""
         self._call(self._consumer.resume)
 
     def acknowledge(self, message: Message | MessageId) -> None:
-        """Never deliver the message again; returns when this is durable."""
+        """Acknowledge a message, and wait until this is durable.
+
+        See `magnetar.Consumer.acknowledge` for the arguments and exceptions.
+        """
         self._wait(lambda: self._consumer.acknowledge(message))
 
     def acknowledge_many(self, messages: Iterable[Message | MessageId]) -> None:
-        """As `acknowledge`, for many at the price of one."""
+        """Acknowledge several messages together, and wait until this is durable.
+
+        See `magnetar.Consumer.acknowledge_many` for the arguments and exceptions.
+        """
         self._wait(lambda: self._consumer.acknowledge_many(messages))
 
     def acknowledge_cumulative(self, message: Message | MessageId) -> None:
-        """Never deliver the message and all before it again; returns when this is durable."""
+        """Acknowledge a message and all earlier ones in its partition. Wait until this is durable.
+
+        See `magnetar.Consumer.acknowledge_cumulative` for the arguments and exceptions.
+        """
         self._wait(lambda: self._consumer.acknowledge_cumulative(message))
 
     def negative_acknowledge(
         self, message: Message | MessageId, delay: Delay | None = None, reason: str = ""
     ) -> None:
-        """The message failed: deliver it again after a delay; see the asynchronous one."""
+        """Report that processing a message failed, so that it is redelivered after a delay.
+
+        See `magnetar.Consumer.negative_acknowledge` for the arguments and exceptions.
+        """
         self._call(lambda: self._consumer.negative_acknowledge(message, delay, reason))
 
     def reconsume_later(self, message: Message | MessageId, delay: Delay) -> None:
-        """`negative_acknowledge` with a delay."""
+        """Redeliver a message after `delay` seconds. This is the same as `negative_acknowledge`."""
         self.negative_acknowledge(message, delay)
 
     def give_back(self, messages: Iterable[Message]) -> None:
-        """These were not tried: deliver them again in their old place, counting nothing."""
+        """Give back unprocessed messages without counting a failure.
+
+        See `magnetar.Consumer.give_back` for the arguments and exceptions.
+        """
         self._call(lambda: self._consumer.give_back(messages))
 
     def redeliver_unacknowledged_messages(self) -> None:
-        """Deliver again, without delay, everything received and not acknowledged."""
+        """Request the immediate redelivery of all received but unacknowledged messages."""
         self._call(self._consumer.redeliver_unacknowledged_messages)
 
     def seek(
         self, where: MessageId | int | InitialPosition, *, start_message_id_inclusive: bool = True
     ) -> None:
-        """Go on from a message, a publish time in ms since the epoch, or an end; see the
-        asynchronous `seek`."""
+        """Move the subscription to a message id, a publish time or an end of the topic.
+
+        See `magnetar.Consumer.seek` for the arguments and exceptions.
+        """
         self._run(self._consumer.seek(where, start_message_id_inclusive=start_message_id_inclusive))
 
     def last_message_id(self) -> MessageId | None:
-        """The topic's last message; None when it has none."""
+        """Return the id of the topic's last message, or None if the topic is empty.
+
+        See `magnetar.Consumer.last_message_id` for the exceptions.
+        """
         return self._run(self._consumer.last_message_id())
 
     def last_message_ids(self) -> dict[str, MessageId | None]:
-        """The last message of each topic and partition, by full name; None where there is none."""
+        """Return the last message id of each topic and partition by name, or None for an empty
+        one."""
         return self._run(self._consumer.last_message_ids())
 
     def unsubscribe(self) -> None:
-        """Delete the subscription, then close."""
+        """Delete the subscription and close the consumer; see `magnetar.Consumer.unsubscribe`."""
         self._run(self._consumer.unsubscribe())
 
     def close(self) -> None:
-        """Make acknowledgements durable and leave."""
+        """Give back prefetched messages and disconnect; see `magnetar.Consumer.close`."""
         self._run_close(self._consumer.close())
 
     def __iter__(self) -> Iterator[Message]:

@@ -71,7 +71,11 @@ def in_loop(handler: Asynchronous) -> Asynchronous:
 
 @contextmanager
 def _as_failure() -> Iterator[None]:
-    """asyncio stops its loop for the first two, and cannot put the third into a future."""
+    """Convert exceptions that asyncio cannot handle to HandlerInterrupted.
+
+    SystemExit and KeyboardInterrupt would stop the event loop, and StopIteration cannot be set on a
+    future.
+    """
     try:
         yield
     except (SystemExit, KeyboardInterrupt, StopIteration) as error:

@@ -1,4 +1,4 @@
-"""The one background loop, and how other threads wait for what runs in it."""
+"""The background event loop that all blocking clients share."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _log = logging.getLogger(__name__)
 
 
 class LoopThread:
-    """The one background loop, started by the first client."""
+    """The thread that runs the SDK's event loop. The first client starts it."""
 
     def __init__(self) -> None:
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -41,7 +41,7 @@ class LoopThread:
             os.register_at_fork(after_in_child=self._begin)
 
     def _begin(self) -> None:
-        """Also in a child, where only the thread that forked lives on."""
+        """Reset the state. This also runs in a forked child, where the loop's thread is gone."""
         if self._loop is not None:
             after_fork.keep(self._loop, self._thread)
         self._lock = threading.Lock()
@@ -49,6 +49,7 @@ class LoopThread:
         self.process = os.getpid()
 
     def loop(self) -> asyncio.AbstractEventLoop:
+        """Return the event loop, starting its thread if necessary."""
         with self._lock:
             if self._loop is None:
                 self._loop = _new_loop()
@@ -58,8 +59,10 @@ class LoopThread:
             return self._loop
 
     def _end(self) -> None:
-        """The program ends, perhaps without having closed its clients: what serves them is
-        cancelled as at the end of `asyncio.run`, and has the same last chance."""
+        """Cancel all tasks at program exit, as `asyncio.run` does.
+
+        Clients that were not closed get the same short time to send their pending data.
+        """
         if self._loop is None:
             return
         if under_gevent():
@@ -69,13 +72,16 @@ class LoopThread:
             asyncio.run_coroutine_threadsafe(_cancel_all(), self._loop).result(LAST_CHANCE_S + 1.0)
 
     def run(self, work: Coroutine[Any, Any, Result]) -> Result:
-        """Run in the loop and wait; an interrupt of the caller cancels the work."""
+        """Run a coroutine in the loop and wait for its result. An interrupt cancels it."""
         if self._loop is not None and _get_running_loop() is self._loop:
             work.close()
-            raise InvalidArgument("a callback may not block the thread that runs it")
+            raise InvalidArgument(
+                "a callback must not call a blocking method, because it runs in the SDK's own"
+                " thread"
+            )
         if sys.is_finalizing():
             work.close()
-            raise AlreadyClosed("the program has ended, and the SDK's thread with it")
+            raise AlreadyClosed("the SDK's thread has stopped, because the program is exiting")
         if under_gevent():
             return wait_in_greenlet(self.loop(), work)
         future = asyncio.run_coroutine_threadsafe(work, self.loop())
@@ -87,7 +93,8 @@ class LoopThread:
 
 
 def _serve(loop: asyncio.AbstractEventLoop) -> None:
-    """Run the loop also after a callback's `sys.exit()`, since all clients depend on it."""
+    """Run the loop, and keep it running after a callback's `sys.exit()`, since all clients need
+    it."""
     while True:
         try:
             loop.run_forever()
@@ -109,9 +116,9 @@ def _new_loop() -> asyncio.AbstractEventLoop:
     try:
         import uvloop
     except ImportError:
-        if under_gevent():  # whose selectors only greenlets can wait for
+        if under_gevent():  # only greenlets can wait for gevent's selectors
             raise NotSupported(
-                "where gevent has replaced the system's calls, uvloop is needed too: pip install"
+                "uvloop is required when gevent has patched the standard library; pip install"
                 " uvloop"
             ) from None
         return asyncio.new_event_loop()
@@ -119,10 +126,12 @@ def _new_loop() -> asyncio.AbstractEventLoop:
 
 
 THREAD = LoopThread()
+"""The background thread that all blocking clients share."""
 
 
 class Blocking:
-    """What any thread of one process may use."""
+    """The base class of objects that any thread may use, but only in the process that created
+    them."""
 
     __slots__ = ("_process",)
 
@@ -135,14 +144,14 @@ class Blocking:
         return self._process != THREAD.process
 
     def _run_close(self, closing: Coroutine[Any, Any, None]) -> None:
-        """As `_run`; nothing is left to close in a forked child, or when the program has ended."""
+        """Run a `close` coroutine. Skip it in a forked child, and while the interpreter exits."""
         if self._created_before_fork or sys.is_finalizing():
             closing.close()
         else:
             THREAD.run(closing)
 
     def _run(self, work: Coroutine[Any, Any, Result]) -> Result:
-        """See LoopThread; raises WrongEventLoop in a forked child."""
+        """Run a coroutine in the SDK's thread and wait. Raises WrongEventLoop in a forked child."""
         if self._created_before_fork:
             work.close()
             raise WrongEventLoop(made_before_fork(self._process))

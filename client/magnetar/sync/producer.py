@@ -1,4 +1,4 @@
-"""Publishing from any thread."""
+"""The blocking producer."""
 
 from __future__ import annotations
 
@@ -24,7 +24,12 @@ _CALLBACKS: set[asyncio.Task[None]] = set()
 
 
 class Producer(Closable):
-    """Publishes to one topic; safe to use from several threads."""
+    """Publishes messages to a topic. Create it with `Client.create_producer`.
+
+    This is the blocking form of `magnetar.Producer`, whose methods document the arguments and
+    exceptions in full. Several threads may use it at once. When the queue is full, the send methods
+    wait instead of raising `ProducerQueueFull`.
+    """
 
     def __init__(self, producer: AnyProducer) -> None:
         super().__init__()
@@ -37,52 +42,52 @@ class Producer(Closable):
 
     @property
     def producer_name(self) -> str:
-        """The name the broker knows it by."""
+        """The producer's name; the broker assigns one if none was chosen."""
         return self._producer.producer_name
 
     @property
     def topic_epoch(self) -> int:
-        """See the asynchronous `topic_epoch`."""
+        """The epoch of an exclusive producer, or 0; see `magnetar.Producer.topic_epoch`."""
         return self._producer.topic_epoch
 
     @property
     def last_sequence_id(self) -> int:
-        """The highest sequence id known to be durable; -1: none."""
+        """The highest sequence id known to be durable, or -1 if there is none."""
         return self._producer.last_sequence_id
 
     @property
     def acknowledged_messages(self) -> int:
-        """How many messages of this producer are durable."""
+        """The number of this producer's messages that are durable."""
         return self._producer.acknowledged_messages
 
     @property
     def pending_bytes(self) -> int:
-        """Size of all messages not yet acknowledged."""
+        """The size of all messages that are not acknowledged yet, in bytes."""
         return self._producer.pending_bytes
 
     @property
     def max_message_size_bytes(self) -> int:
-        """The largest batch the topic takes, as it said when the link was opened."""
+        """The size of the largest message or batch that the topic accepts, in bytes."""
         return self._producer.max_message_size_bytes
 
     @property
     def publish_rate(self) -> tuple[int, int]:
-        """The messages and bytes per second that a topic or partition accepts; 0: no limit."""
+        """The messages and bytes per second that each partition accepts, where 0 means no limit."""
         return self._producer.publish_rate
 
     @property
     def partitions(self) -> int:
-        """How many partitions it publishes to; 0: the topic is not partitioned."""
+        """The number of partitions, or 0 if the topic is not partitioned."""
         return self._producer.partitions
 
     @property
     def closed(self) -> bool:
-        """Nothing can be sent any more."""
+        """Whether the producer is closed or has ended with an error."""
         return self._producer.closed
 
     @property
     def is_connected(self) -> bool:
-        """Whether the topic, or every partition, has its link."""
+        """Whether the producer is connected to the topic, or to all its partitions."""
         return self._producer.is_connected
 
     def send(
@@ -99,7 +104,19 @@ class Producer(Closable):
         time_to_live: timedelta | float | None = None,
         replication_clusters: Sequence[str] | None = None,
     ) -> MessageId | ScheduledId:
-        """Publish and wait until the message is durable; see the asynchronous `send`."""
+        """Publish a message and wait until it is durable.
+
+        See `magnetar.Producer.send` for the arguments.
+
+        Returns:
+            The `MessageId`, or a `ScheduledId` for a delayed message.
+
+        Raises:
+            InvalidArgument: An argument is invalid, or the message is too large.
+            OperationTimeout: The message was not acknowledged within the send timeout. It may or
+                may not be stored.
+            MagnetarError: The broker refused the message, or the producer has ended.
+        """
         properties = with_clusters(properties, replication_clusters)
 
         async def work() -> MessageId | ScheduledId:
@@ -137,7 +154,16 @@ class Producer(Closable):
         time_to_live: timedelta | float | None = None,
         replication_clusters: Sequence[str] | None = None,
     ) -> None:
-        """Queue one message; `callback(error, message_id)` runs in the SDK's thread."""
+        """Queue a message, and call `callback(error, message_id)` when its outcome is known.
+
+        The callback gets `(None, message_id)` if the message is durable, and `(error, None)` if it
+        failed. It runs in the SDK's thread, and must not call blocking methods. See
+        `magnetar.Producer.send` for the other arguments.
+
+        Raises:
+            InvalidArgument: An argument is invalid, or the message is too large.
+            MagnetarError: The producer is closed, or has ended with this error.
+        """
         properties = with_clusters(properties, replication_clusters)
 
         async def finish(ticket: AsyncTicket) -> None:
@@ -183,8 +209,14 @@ class Producer(Closable):
         deliver_after: timedelta | float | None = None,
         replication_clusters: Sequence[str] | None = None,
     ) -> Tickets:
-        """Queue messages, waiting for room only; `flush` tells whether they are durable, and so
-        does the answer's `result`, with their ids."""
+        """Queue several messages, waiting only for queue space.
+
+        See `magnetar.Producer.send_many` for the arguments and exceptions.
+
+        Returns:
+            `Tickets`. Call their `result` method, or `flush`, to wait until the messages are
+            durable.
+        """
         properties = with_clusters(properties, replication_clusters)
         return Tickets(
             self._run(
@@ -203,11 +235,17 @@ class Producer(Closable):
         )
 
     def send_batch(self, batch: bytes) -> Tickets:
-        """Queue a batch encoded elsewhere, waiting for room only; see the asynchronous one."""
+        """Queue an encoded batch, waiting only for queue space, and return its `Tickets`.
+
+        See `magnetar.Producer.send_batch` for the arguments and exceptions.
+        """
         return Tickets(self._run(self._queued(lambda: self._producer.send_batch(batch))))
 
     def cancel(self, scheduled_id: ScheduledId) -> ScheduleOutcome:
-        """Do not deliver what was to be delivered later; see the asynchronous `cancel`."""
+        """Cancel a delayed message, and return the `ScheduleOutcome`.
+
+        See `magnetar.Producer.cancel` for the arguments and exceptions.
+        """
         return self._run(self._producer.cancel(scheduled_id))
 
     def reschedule(
@@ -217,7 +255,10 @@ class Producer(Closable):
         deliver_at: int | None = None,
         deliver_after: timedelta | float | None = None,
     ) -> ScheduleOutcome:
-        """Deliver it at another time; see the asynchronous `reschedule`."""
+        """Change the delivery time of a delayed message, and return the `ScheduleOutcome`.
+
+        See `magnetar.Producer.reschedule` for the arguments and exceptions.
+        """
         return self._run(
             self._producer.reschedule(
                 scheduled_id, deliver_at=deliver_at, deliver_after=deliver_after
@@ -225,11 +266,14 @@ class Producer(Closable):
         )
 
     def flush(self) -> None:
-        """Wait until everything sent is durable; raises the first error among it."""
+        """Wait until all messages sent so far are durable, and raise the first unreported error.
+
+        See `magnetar.Producer.flush`.
+        """
         self._run(self._producer.flush())
 
     def close(self) -> None:
-        """Flush and end."""
+        """Flush pending messages and close the producer; see `magnetar.Producer.close`."""
         self._run_close(self._producer.close())
 
     async def _queued(self, queue: Callable[[], AnyTicket]) -> AnyTicket:

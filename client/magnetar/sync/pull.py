@@ -1,4 +1,4 @@
-"""A puller for any thread."""
+"""The blocking pull consumer."""
 
 from __future__ import annotations
 
@@ -11,7 +11,11 @@ from magnetar.sync.closable import Closable
 
 
 class PullConsumer(Closable):
-    """Pulls from a subscription; see the asynchronous `PullConsumer`."""
+    """Pulls messages from a subscription on demand. Create it with `Client.create_puller`.
+
+    This is the blocking form of `magnetar.PullConsumer`, whose methods document the arguments and
+    exceptions in full.
+    """
 
     def __init__(self, puller: AsyncPullConsumer) -> None:
         super().__init__()
@@ -24,45 +28,65 @@ class PullConsumer(Closable):
 
     @property
     def subscription_name(self) -> str:
+        """The subscription's name."""
         return self._puller.subscription_name
 
     @property
     def consumer_name(self) -> str:
-        """What leases are held under."""
+        """The name that holds the leases; pullers with the same name share them."""
         return self._puller.consumer_name
 
     @property
     def closed(self) -> bool:
+        """Whether `close` has been called."""
         return self._puller.closed
 
     def pull(
         self, max_messages: int = 100, wait_millis: int = 0, max_bytes: int = 0
     ) -> list[Message]:
-        """What is there, at most so many; waits so long for the first, then is empty."""
+        """Lease and return the available messages, or an empty list after `wait_millis`.
+
+        See `magnetar.PullConsumer.pull` for the arguments and exceptions.
+        """
         return self._run(self._puller.pull(max_messages, wait_millis, max_bytes))
 
     def acknowledge(self, messages: Messages) -> None:
-        """Never deliver them again; returns when this is durable."""
+        """Acknowledge one or more messages, and wait until this is durable.
+
+        See `magnetar.PullConsumer.acknowledge` for the arguments and exceptions.
+        """
         self._run(self._puller.acknowledge(messages))
 
     def acknowledge_cumulative(self, message: Message | MessageId) -> None:
-        """Never deliver the message and all before it again; returns when this is durable."""
+        """Acknowledge a message and all earlier ones in its partition. Wait until this is durable.
+
+        See `magnetar.PullConsumer.acknowledge_cumulative` for the arguments and exceptions.
+        """
         self._run(self._puller.acknowledge_cumulative(message))
 
     def negative_acknowledge(
         self, messages: Messages, delay: Delay | None = None, reason: str = ""
     ) -> None:
-        """They failed: deliver them again after a delay."""
+        """Report that processing messages failed, so that they are redelivered after a delay.
+
+        See `magnetar.PullConsumer.negative_acknowledge` for the arguments and exceptions.
+        """
         self._run(self._puller.negative_acknowledge(messages, delay, reason))
 
     def give_back(self, messages: Messages) -> None:
-        """They were not tried: deliver them again in their old place, counting nothing."""
+        """Give back unprocessed messages without counting a failure.
+
+        See `magnetar.PullConsumer.give_back` for the arguments and exceptions.
+        """
         self._run(self._puller.give_back(messages))
 
     def extend_lease(self, messages: Messages, lease_millis: int | None = None) -> None:
-        """Begin their leases anew; raises InvalidArgument when one of them is over."""
+        """Renew the leases of these messages.
+
+        See `magnetar.PullConsumer.extend_lease` for the arguments and exceptions.
+        """
         self._run(self._puller.extend_lease(messages, lease_millis))
 
     def close(self) -> None:
-        """Give back, uncounted, what is not settled."""
+        """Cancel waiting pulls, and give back unsettled messages without counting a failure."""
         self._run_close(self._puller.close())

@@ -1,4 +1,4 @@
-"""Reading from any thread."""
+"""The blocking reader."""
 
 from __future__ import annotations
 
@@ -13,7 +13,11 @@ from magnetar.sync.closable import Closable
 
 
 class Reader(Closable):
-    """Reads a topic from a chosen place."""
+    """Reads a topic without a subscription. Create it with `Client.create_reader`.
+
+    This is the blocking form of `magnetar.Reader`, whose methods document the arguments and
+    exceptions in full. Iterating over it yields messages until the end of a terminated topic.
+    """
 
     def __init__(self, reader: AnyReader) -> None:
         super().__init__()
@@ -26,16 +30,19 @@ class Reader(Closable):
 
     @property
     def closed(self) -> bool:
-        """Nothing will be read any more."""
+        """Whether the reader is closed or has ended with an error."""
         return self._reader.closed
 
     @property
     def is_connected(self) -> bool:
-        """Whether the topic, or every partition, has its link."""
+        """Whether the reader is connected to the topic, or to all its partitions."""
         return self._reader.is_connected
 
     def read_next(self, timeout_millis: int | None = None) -> Message:
-        """The next message; raises OperationTimeout, EndOfTopic."""
+        """Wait for the next message and return it; see `magnetar.Reader.read_next`.
+
+        Raises `OperationTimeout` after `timeout_millis`. None means no limit.
+        """
         return self._run(self._reader.read_next(timeout_millis))
 
     def read_many(
@@ -44,30 +51,41 @@ class Reader(Closable):
         timeout_millis: int | None = None,
         max_bytes: int | None = None,
     ) -> list[Message]:
-        """What is there, at least one message; raises as `read_next`."""
+        """Wait for at least one message, and return all that are available within the limits.
+
+        See `magnetar.Reader.read_many` for the arguments and exceptions.
+        """
         return self._run(self._reader.read_many(max_messages, timeout_millis, max_bytes))
 
     def has_message_available(self) -> bool:
-        """Whether `read_next` would find a message without waiting for a new one."""
+        """Return whether the topic has messages that this reader has not read yet.
+
+        See `magnetar.Reader.has_message_available` for the exceptions.
+        """
         return self._run(self._reader.has_message_available())
 
     def last_message_id(self) -> MessageId | None:
-        """The topic's last message; None when it has none."""
+        """Return the id of the topic's last message, or None if the topic is empty.
+
+        See `magnetar.Reader.last_message_id` for the exceptions.
+        """
         return self._run(self._reader.last_message_id())
 
     def last_message_ids(self) -> dict[str, MessageId | None]:
-        """The last message of each partition, by full name; None where there is none."""
+        """Return the last message id of each partition by name, or None for an empty one."""
         return self._run(self._reader.last_message_ids())
 
     def seek(
         self, where: MessageId | int | InitialPosition, *, start_message_id_inclusive: bool = True
     ) -> None:
-        """Go on from a message, a publish time in ms since the epoch, or an end; see the
-        asynchronous `seek`."""
+        """Continue reading at a message id, a publish time or an end of the topic.
+
+        See `magnetar.Reader.seek` for the arguments and exceptions.
+        """
         self._run(self._reader.seek(where, start_message_id_inclusive=start_message_id_inclusive))
 
     def close(self) -> None:
-        """Stop reading."""
+        """Close the reader. It is safe to call this twice."""
         self._run_close(self._reader.close())
 
     def __iter__(self) -> Iterator[Message]:

@@ -1,4 +1,4 @@
-"""Claims on the ids of messages, for any thread."""
+"""The pending results of a blocking producer's messages."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from magnetar.sync.loop_thread import Blocking
 
 
 class Ticket(Blocking):
-    """The claim on one message's id, at no cost until it is asked."""
+    """The pending result of one message. Iterating over `Tickets` yields these."""
 
     __slots__ = ("_ticket",)
 
@@ -22,17 +22,24 @@ class Ticket(Blocking):
         self._ticket = ticket
 
     def done(self) -> bool:
-        """Whether `result` would not wait."""
+        """Return whether the message is durable or has failed, so that `result` does not wait."""
         return self._ticket.done()
 
     @property
     def error(self) -> MagnetarError | None:
-        """What went wrong, if it is done and something did. `flush` still raises it."""
+        """The error if the message failed, or None. Reading it does not stop `flush` from raising
+        it."""
         return self._ticket.error
 
     def result(self) -> MessageId | ScheduledId:
-        """Wait until the message is durable; its id, any number of times, or what went wrong. It
-        is a ScheduledId for a message that is to be delivered later."""
+        """Wait until the message is durable. This can be called any number of times.
+
+        Returns:
+            The `MessageId`, or a `ScheduledId` for a delayed message.
+
+        Raises:
+            MagnetarError: The message failed with this error.
+        """
 
         async def work() -> MessageId | ScheduledId:
             return await self._ticket
@@ -41,7 +48,10 @@ class Ticket(Blocking):
 
 
 class Tickets(Blocking):
-    """The claims on the ids of many messages, in their order; ask for all, or each by itself."""
+    """The pending results of `Producer.send_many` or `Producer.send_batch`.
+
+    Iterating over the object yields a `Ticket` for each message, in order.
+    """
 
     __slots__ = ("_tickets",)
 
@@ -50,16 +60,23 @@ class Tickets(Blocking):
         self._tickets = tickets
 
     def done(self) -> bool:
-        """Whether `result` would not wait."""
+        """Return whether every message is durable or has failed, so that `result` does not wait."""
         return self._tickets.done()
 
     @property
     def error(self) -> MagnetarError | None:
-        """The first error so far. `flush` still raises it."""
+        """The first error so far, or None. Reading it does not stop `flush` from raising it."""
         return self._tickets.error
 
     def result(self) -> list[MessageId | ScheduledId]:
-        """Wait until all are durable; raises the first error among them."""
+        """Wait until all messages are durable.
+
+        Returns:
+            The ids of the messages, in order.
+
+        Raises:
+            MagnetarError: The error of the first message that failed.
+        """
 
         async def work() -> list[MessageId | ScheduledId]:
             return await self._tickets
