@@ -1,13 +1,44 @@
-"""Magnetar's client SDK, CLI and the ground every server room shares.
+"""Magnetar's client SDK and command line, and the code that they share with the servers.
+
+Example::
 
     async with magnetar.Client("magnetar://127.0.0.1:6650") as client:
         async with await client.create_producer("greetings") as producer:
             message_id = await producer.send(b"hello")
 
-Start reading at `magnetar.client` for the SDK, at `magnetar.entry` for what a message looks
-like on the wire and on disk, and at `magnetar.runtime` for the seams (time, network, disk)
-through which all protocol code reaches the world. Names are imported when first used, so that
-`import magnetar` costs nothing; `magnetar.sync` is the same SDK without an event loop.
+`magnetar.sync` is the same SDK for programs without an event loop. Names are imported on first use,
+so `import magnetar` is fast.
+
+The SDK, in reading order:
+
+- `client`: the client, which creates producers, consumers and readers.
+- `message`, `outgoing_message`: received messages, and messages about to be sent.
+- `message_id`, `scheduled_id`, `topic`: message ids and topic names.
+- `enums`, `batch_receive_policy`, `dead_letter_policy`, `redelivery_backoff`: option types.
+- `errors`: all exceptions.
+- `sending`: producers.
+- `receiving`: consumers, readers and pull consumers of one topic.
+- `many_topics`: consumers and readers of several topics or partitions.
+- `handlers`: message handlers, and request and reply.
+- `interceptors`, `tracing`: hooks for each message, and OpenTelemetry spans.
+- `dead_letter`, `redrive`: the properties of dead letters, and moving dead letters back.
+- `authentication`: client credentials.
+- `admin`: the administration client.
+- `sync`: the blocking SDK.
+- `cli`: the `magnetar` command.
+- `links`: connections to brokers.
+- `concurrency`: asyncio, thread and fork helpers.
+
+Shared with the servers:
+
+- `entry`: the format of messages on the wire and on disk.
+- `wire`: the gRPC protocol.
+- `runtime`: the seams for time, network and disk.
+- `identity`, `tokens`, `users`: authentication providers, JSON Web Tokens and the users file.
+- `setting`, `quantity`: server settings, and the parsing of durations and sizes.
+- `ids`, `request_id`, `cluster_names`: identifiers.
+- `murmur3`: key hashes.
+- `abridge`, `argument_range`: helpers for error messages and argument checks.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""The `magnetar` command, as `python -m magnetar` too.
+"""The entry point of the `magnetar` command and of `python -m magnetar`.
 
-The kernel ignores signals to process 1 of a container that have no handler yet, so this takes one
-before it loads anything else: stopping such a container in its first moments would take until it
-is killed.
+The kernel ignores signals to a container's process 1 unless it has a handler for them. This module
+therefore installs one before it imports anything else, so that a container can be stopped while it
+is still starting.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ def main() -> None:
     """Run the command."""
     if os.getpid() == 1:
         signal.signal(signal.SIGTERM, _end)
-    gc.disable()  # what imports create lives as long as the process
+    gc.disable()  # imported objects live as long as the process
     from magnetar.cli.app import main as run
 
     gc.freeze()
@@ -25,7 +25,7 @@ def main() -> None:
 
 
 def _end(signal_number: int, _frame: object) -> None:
-    """As any other process ends by that signal."""
+    """Exit with the status of a process that the signal killed."""
     os.write(2, f"magnetar: ended by {signal.Signals(signal_number).name}\n".encode())
     os._exit(128 + signal_number)
 

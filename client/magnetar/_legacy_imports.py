@@ -1,4 +1,4 @@
-"""Modules that had no room of their own in 0.1 are still found under their old names."""
+"""Keeps modules that were moved or renamed importable under their old paths."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ _NEW_PATHS: Final = _RENAMED | {
 
 
 class _AliasLoader(Loader):
-    """Gives the module that is meant, so that its classes exist once."""
+    """Loads an old path as the existing module, so that its classes are not duplicated."""
 
     def __init__(self, new_path: str) -> None:
         self._module = import_module(new_path)
@@ -87,7 +87,7 @@ class _AliasLoader(Loader):
         return self._module
 
     def exec_module(self, module: ModuleType) -> None:
-        module.__spec__ = self._spec  # the import system put that of the old name there
+        module.__spec__ = self._spec  # the import system replaced it with the alias's spec
 
 
 class _LegacyFinder(MetaPathFinder):
@@ -99,5 +99,5 @@ class _LegacyFinder(MetaPathFinder):
 
 
 def install_legacy_imports() -> None:
-    """Asked after all other finders, so it costs nothing where the new names are used."""
+    """Register the finder for old paths. It runs last, so it does not slow down other imports."""
     sys.meta_path.append(_LegacyFinder())

@@ -1,4 +1,4 @@
-"""Keeps errors from repeating oversized input whole."""
+"""Shortens oversized input in error messages."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ from typing import Final
 
 MAX_VALUE_CHARACTERS: Final = 600
 MAX_ERROR_CHARACTERS: Final = 10_000
-"""Above the longest error text that is meant to be read whole."""
+"""Longer than any error message that is meant to be read in full."""
 KEPT_CHARACTERS: Final = 250
-"""At each end: the problem is usually at the beginning, and the remedy at the end."""
+"""Characters kept at each end. The problem is usually at the start, and the remedy at the end."""
 
 
 def abridged(text: str, max_characters: int = MAX_ERROR_CHARACTERS) -> str:
@@ -20,5 +20,5 @@ def abridged(text: str, max_characters: int = MAX_ERROR_CHARACTERS) -> str:
 
 
 def quoted(value: object) -> str:
-    """Return the `repr` of a value for an error text."""
+    """Return the `repr` of a value, shortened for an error message."""
     return abridged(repr(value), MAX_VALUE_CHARACTERS)

@@ -1,4 +1,4 @@
-"""How much `batch_receive` waits for."""
+"""The limits of `Consumer.batch_receive`."""
 
 from __future__ import annotations
 
@@ -9,8 +9,16 @@ from magnetar.errors import InvalidArgument
 
 @dataclass(frozen=True, slots=True)
 class BatchReceivePolicy:
-    """A batch is complete with so many messages or bytes, or when `timeout_ms` have passed
-    (0: never); 0 messages or bytes: no such limit. Raises InvalidArgument."""
+    """The limits of a batch. `Consumer.batch_receive` returns when the first one is reached.
+
+    Args:
+        max_num_message: The maximum number of messages. 0 means no limit.
+        max_num_bytes: The maximum total size of the messages, in bytes. 0 means no limit.
+        timeout_ms: How long to wait for a full batch, in milliseconds. 0 means no limit.
+
+    Raises:
+        InvalidArgument: A limit is negative, or all three are 0.
+    """
 
     max_num_message: int = 100
     max_num_bytes: int = 10 << 20
@@ -18,6 +26,8 @@ class BatchReceivePolicy:
 
     def __post_init__(self) -> None:
         if min(self.max_num_message, self.max_num_bytes, self.timeout_ms) < 0:
-            raise InvalidArgument("the limits of a batch are 0 or more")
+            raise InvalidArgument("the limits of a batch must not be negative")
         if not (self.max_num_message or self.max_num_bytes or self.timeout_ms):
-            raise InvalidArgument("a batch needs a limit")
+            raise InvalidArgument(
+                "a batch needs a limit; set max_num_message, max_num_bytes or timeout_ms"
+            )

@@ -94,31 +94,56 @@ Resource = TypeVar(
 
 
 class Client(Handling, Closable):
-    """A client of a cluster. Create and use it inside one event loop.
+    """A client of a Magnetar cluster. Create and use it inside one event loop.
 
-    `service_url` names one or more brokers of the cluster. The default is MAGNETAR_SERVICE_URL, or
-    else this machine. The client connects when the first producer, consumer or reader is created.
+    The client connects when it first needs a broker, and reconnects automatically. Close it with
+    `close` or `async with`.
 
-    With `magnetar://a1,a2;b1,b2` each namespace uses one of two sites. It leaves a site that is on
-    standby or has failed for `site_switch_seconds`, but at most once in that time. To choose for
-    yourself, give a `site_provider`: it gets a tenant/namespace every second, must not block, and
-    returns the site's position in the URL, from 0. `admin` always uses the first site.
+    In addition to the exceptions that a method lists, any call that needs a broker can raise
+    `ConnectionFailed` or `OperationTimeout` after `operation_timeout_seconds`, and `Unauthorized`.
+    A closed client raises `AlreadyClosed`, and use in another event loop raises `WrongEventLoop`.
 
-    `magnetar+tls://` connections trust the certificate authorities in `tls_trust_certs_file_path`.
-    The default is the file named by MAGNETAR_TLS_TRUST_CERTS, or else the system's authorities.
-    For mutual TLS, give `tls_certificate_file_path` and `tls_private_key_file_path`. Host names are
-    always checked; `tls_server_name` replaces those of the URL in this check, as for a tunnel.
+    Example::
 
-    `listener_name` selects the addresses that brokers were given with `--listener`, for a client
-    outside their network. The default is MAGNETAR_LISTENER_NAME.
+        async with magnetar.Client("magnetar://127.0.0.1:6650") as client:
+            consumer = await client.subscribe("orders", "billing")
+            async for message in consumer:
+                await consumer.acknowledge(message)
 
-    `authentication` says who the client is. The default comes from MAGNETAR_TOKEN_FILE,
-    MAGNETAR_TOKEN, MAGNETAR_OAUTH2_FILE, or MAGNETAR_USERNAME with MAGNETAR_PASSWORD.
+    Args:
+        service_url: One or more brokers, as in `magnetar://host1:6650,host2:6650`. Use
+            `magnetar+tls://` for TLS. A semicolon separates sites, as in `magnetar://a1,a2;b1,b2`;
+            each namespace then uses one site at a time. The default is `MAGNETAR_SERVICE_URL`, or
+            else `magnetar://127.0.0.1:6650`.
+        operation_timeout_seconds: The time limit of an operation, including its retries.
+        connection_timeout_ms: The time limit of one attempt at one broker.
+        keep_alive_interval_seconds: How often both sides send on an idle connection, so that
+            proxies do not close it. At least 0.05. The client reconnects if a broker is silent for
+            three intervals and then does not respond.
+        initial_backoff_interval_ms: The pause after the first failed attempt. It doubles after each
+            failure, and jitter shortens it by up to half.
+        max_backoff_interval_ms: The longest pause between attempts.
+        tls_trust_certs_file_path: A file with the certificate authorities to trust. The default is
+            the file named by `MAGNETAR_TLS_TRUST_CERTS`, or else the system's authorities.
+        tls_certificate_file_path: The client's certificate, for mutual TLS.
+        tls_private_key_file_path: The private key of that certificate.
+        tls_server_name: The host name to expect in the brokers' certificates, for example behind a
+            tunnel. By default it is the name in the URL. Host names are always verified.
+        listener_name: Selects the addresses that brokers advertise with `--listener`, for a client
+            outside their network. The default is `MAGNETAR_LISTENER_NAME`.
+        authentication: The client's credentials. The default comes from `MAGNETAR_TOKEN_FILE`,
+            `MAGNETAR_TOKEN`, `MAGNETAR_OAUTH2_FILE`, or `MAGNETAR_USERNAME` with
+            `MAGNETAR_PASSWORD`.
+        site_switch_seconds: With several sites, a namespace leaves a site that is on standby or has
+            failed for this long. It switches at most once in this time.
+        site_provider: A function that chooses the site instead. It is called every second with
+            `tenant/namespace`, returns the site's index in the URL (from 0), and must not block.
+        interceptors: Interceptors for all producers and consumers of this client.
+        clock: Replaces the system clock, for tests.
+        random: Replaces the random number generator, for tests.
 
-    Both sides of a connection send something every `keep_alive_interval_seconds`, so that proxies
-    do not close it as idle. If a broker is silent for three intervals and then does not respond,
-    the client reconnects. The pause between failed attempts doubles from
-    `initial_backoff_interval_ms` up to `max_backoff_interval_ms`, less a random part of up to half.
+    Raises:
+        InvalidArgument: The URL or another argument is invalid.
     """
 
     def __init__(
@@ -144,11 +169,13 @@ class Client(Handling, Closable):
     ) -> None:
         url = ServiceUrl.parse(service_url) if service_url else ServiceUrl.default()
         if operation_timeout_seconds <= 0 or connection_timeout_ms <= 0:
-            raise InvalidArgument("timeouts must be above 0")
+            raise InvalidArgument(
+                "operation_timeout_seconds and connection_timeout_ms must be above 0"
+            )
         if site_switch_seconds < 0:
-            raise InvalidArgument("site_switch_seconds is 0 or more")
+            raise InvalidArgument("site_switch_seconds must not be negative")
         if keep_alive_interval_seconds < 0.05:
-            raise InvalidArgument("keep_alive_interval_seconds is 0.05 or more")
+            raise InvalidArgument("keep_alive_interval_seconds must be at least 0.05")
         check_range("initial_backoff_interval_ms", initial_backoff_interval_ms, 1, MAX_BACKOFF_MS)
         check_range("max_backoff_interval_ms", max_backoff_interval_ms, 1, MAX_BACKOFF_MS)
         if isinstance(authentication, AuthenticationTLS) and not url.tls:
@@ -200,28 +227,50 @@ class Client(Handling, Closable):
         message_router: MessageRouter | None = None,
         interceptors: Sequence[Interceptor] = (),
     ) -> AnyProducer:
-        """Create a producer. A missing topic is created if the namespace's policy allows it.
+        """Create a producer. Await the result, or use it in `async with`.
 
-        With a `producer_name`, sequence ids continue from the last one stored under that name. With
-        `initial_sequence_id` they continue from that number instead, so that messages sent again
-        are recognised as duplicates. A message that is not durable within `send_timeout_millis` (0:
-        no limit) fails with OperationTimeout; the timeout does not run while the topic's publish
-        rate holds the producer back. Messages are batched while earlier batches are in flight,
-        up to `batching_max_messages` and `batching_max_allowed_size_in_bytes`.
+        A missing topic is created if the namespace's policy allows it. The producer sends a message
+        at once if nothing is in flight, and otherwise collects messages into a batch.
 
-        `access_mode` says who else may publish to the topic; raises ProducerBusy if that is not
-        possible now. WaitForExclusive waits for its turn without a time limit; cancel it to give
-        up.
+        Args:
+            topic: The topic's name, such as `orders`, `tenant/namespace/orders` or
+                `persistent://tenant/namespace/orders`.
+            producer_name: The name under which the broker detects duplicates. Sequence ids continue
+                from the last one stored under this name. By default the broker assigns a name.
+            initial_sequence_id: Makes sequence ids continue after this number (-1 or more) instead.
+                Messages that a program sends again then go to the same partitions, and are
+                recognised as duplicates.
+            send_timeout_millis: A message that is not durable within this time fails with
+                `OperationTimeout`. 0 means no limit. The timeout does not run while the topic's
+                publish rate throttles the producer.
+            compression_type: How batches are compressed.
+            batching_enabled: If False, each message is a batch of its own.
+            batching_max_messages: The maximum number of messages in a batch.
+            batching_max_allowed_size_in_bytes: The maximum size of a batch. A larger message is
+                sent alone.
+            max_pending_bytes: The maximum size of all unacknowledged messages, over all partitions.
+                Beyond it, `Producer.send` raises `ProducerQueueFull`.
+            properties: Properties that describe the producer. They are not added to messages.
+            access_mode: Whether other producers may publish to the topic. `WaitForExclusive` waits
+                without a time limit; cancel the call to give up.
+            message_routing_mode: How messages without a key are spread over partitions.
+            hashing_scheme: The hash that maps a partition key to a partition.
+            message_router: A function that chooses the partition of every message instead. It takes
+                an `OutgoingMessage` and the number of partitions, and returns the partition's
+                index.
+            interceptors: Interceptors for this producer. They run after those of the client.
 
-        On a partitioned topic, the hash of a message's key decides its partition, and
-        `message_routing_mode` decides for messages without a key. A `message_router` decides for
-        all messages. With `initial_sequence_id`, messages sent again go to the same partitions.
+        Returns:
+            A `Producer`, or a `PartitionedProducer` if the topic is partitioned.
 
-        Interceptors see each message and may change it; those of the client come first.
+        Raises:
+            InvalidArgument: The topic name or another argument is invalid.
+            TopicNotFound: The topic does not exist and is not created automatically.
+            ProducerBusy: Other producers prevent the requested `access_mode`.
         """
         name = self._topic(topic)
         if initial_sequence_id is not None and initial_sequence_id < -1:
-            raise InvalidArgument("initial_sequence_id is -1 or more")
+            raise InvalidArgument("initial_sequence_id must be at least -1")
         check_choice("compression_type", compression_type, CompressionType)
         check_choice("access_mode", access_mode, ProducerAccessMode)
         check_choice("message_routing_mode", message_routing_mode, PartitionsRoutingMode)
@@ -301,40 +350,58 @@ class Client(Handling, Closable):
         interceptors: Sequence[Interceptor] = (),
         replicate_subscription_state_enabled: bool = False,
     ) -> Consumer:
-        """Create a consumer of a durable subscription. A new subscription starts at
-        `initial_position`.
+        """Create a consumer of a durable subscription. Await the result, or use it in `async with`.
 
-        `topic` is a topic, partitioned or not, or a list of topics. A `pattern` (or a compiled one
-        as `topic`) subscribes to all matching topics of a namespace, including later ones:
-        `persistent://tenant/namespace/orders-.*`, in RE2 syntax. Each topic has its own
-        subscription of this name, which covers all its partitions.
+        A missing subscription is created. With several topics, each has its own subscription of
+        this name, which covers all its partitions.
 
-        `receiver_queue_size` limits the number of prefetched messages. The default depends on their
-        size, or is 1000 if several consumers share the messages. Raises ConsumerBusy if an
-        exclusive subscription already has a consumer. Each broadcast consumer needs its own
-        `consumer_name`.
+        Args:
+            topic: A topic name, a list of names, or a compiled pattern. Give either this or
+                `pattern`.
+            subscription_name: The subscription's name. It is required.
+            pattern: Subscribes to all matching topics of one namespace, including topics created
+                later. The syntax is RE2, as in `persistent://tenant/namespace/orders-.*`.
+            consumer_type: How the consumers of the subscription share its messages.
+            initial_position: Where a new subscription starts. An existing one keeps its position.
+            consumer_name: By default the broker assigns a name. Each broadcast consumer needs a
+                name of its own.
+            receiver_queue_size: The maximum number of prefetched messages. The default is 1000 for
+                shared and key-shared subscriptions, and otherwise as many as fit into about 8 MiB.
+            negative_ack_redelivery_delay_ms: The delay before a failed message is redelivered,
+                unless `redelivery_backoff` is given.
+            redelivery_backoff: Delays that depend on the number of failures. Give a
+                `RedeliveryBackoff`, or a list of seconds or timedeltas whose last item repeats,
+                such as `[1, 5, 30]`.
+            unacked_messages_timeout_ms: A received message that is not acknowledged within this
+                time counts as failed. 0 means no limit.
+            ack_grouping_time_ms: Acknowledgements that are not awaited are sent together after at
+                most this time. 0 sends them at once.
+            hold_failed_keys: Whether later messages with the same key wait for a failed message. By
+                default they wait only in a key-shared subscription.
+            dead_letter_policy: Moves a message to a dead-letter topic after too many failed
+                deliveries. All connected consumers must give the same policy or none.
+            batch_receive_policy: The default limits of `Consumer.batch_receive`.
+            on_active_changed: For failover subscriptions, a function `(consumer, active)` that is
+                called when this consumer becomes active or inactive.
+            filter: An SQL condition on message properties, such as
+                `price > 100 AND region IN ('eu', 'us')`. The broker treats messages that do not
+                match as acknowledged. The default selects all messages.
+            tags: Selects messages by tag in the same way, such as `A || B`. The default selects all
+                messages.
+            interceptors: Interceptors for this consumer. They run after those of the client.
+            replicate_subscription_state_enabled: Whether the subscription's position is replicated
+                to the other clusters.
 
-        A failed message is delivered again after `redelivery_backoff`, which is a RedeliveryBackoff
-        or a list of delays (`[1, 5, 30]` seconds; the last one repeats). The default is
-        `negative_ack_redelivery_delay_ms`. A message that is not acknowledged within
-        `unacked_messages_timeout_ms` (0: no limit) counts as failed. With `hold_failed_keys`, later
-        messages with the same key wait for the failed one; None: only if the subscription is
-        key-shared. A `dead_letter_policy` says when to give up.
+        Returns:
+            A connected `Consumer`.
 
-        Acknowledgements that are not awaited are sent in groups, after at most
-        `ack_grouping_time_ms` (0: at once).
-
-        `on_active_changed(consumer, active)` is called when a failover consumer becomes active or
-        inactive.
-
-        `filter` (`"price > 100 AND region IN ('eu', 'us')"`) and `tags` (`"A || B"`) select
-        messages. The broker does not send the others, and treats them as acknowledged. All
-        consumers of a subscription must use the same selection, or ConsumerBusy is raised.
-        InvalidArgument shows the position of a syntax error.
-
-        `replicate_subscription_state_enabled` shares the subscription with the other clusters.
-
-        Interceptors see each message and its outcome; those of the client come first.
+        Raises:
+            InvalidArgument: An argument is invalid. For a filter, the message shows the position of
+                the syntax error.
+            TopicNotFound: A topic does not exist and is not created automatically.
+            ConsumerBusy: An exclusive subscription already has a consumer, or the other consumers
+                use another type, filter, tags or failure policy.
+            NotSupported: A list of several topics contains a non-persistent one.
         """
         chain = select_interceptors(ConsumerInterceptor, self._interceptors, interceptors)
         paused = NEXT_IS_PAUSED.get()
@@ -372,8 +439,8 @@ class Client(Handling, Closable):
         else:
             if len(choice) > 1 and not all(name.persistent for name in choice):
                 raise NotSupported(
-                    "a consumer of several topics takes persistent ones only; subscribe to those"
-                    " that are not one by one"
+                    "a consumer of several topics supports only persistent topics; subscribe to"
+                    " each non-persistent topic separately"
                 )
             if len(choice) == 1 and not await self._partitions(choice[0]):
                 return await self._open(topic_consumer(self._connections, choice[0], options))
@@ -393,14 +460,32 @@ class Client(Handling, Closable):
         filter: str = "",
         tags: str = "*",
     ) -> AnyReader:
-        """Create a reader that starts after a message, or at either end of the topic. With
-        `start_message_id_inclusive` it starts at the message itself.
+        """Create a reader, which reads a topic without a subscription.
 
-        It reads all partitions of a partitioned topic. There, the start is an end of the topic or a
-        list of message ids, at most one for each partition; other partitions are read from their
-        first message.
+        Await the result, or use it in `async with`. The reader of a partitioned topic reads all
+        partitions.
 
-        `filter` and `tags` are those of `subscribe`.
+        Args:
+            topic: The name of a topic or of one partition.
+            start_message_id: An end of the topic, or the id of the message after which to start.
+                For a partitioned topic, give an end or a list with at most one id per partition;
+                partitions without an id are read from their first message.
+            start_message_id_inclusive: If True, the start message itself is read too.
+            reader_name: The name under which the broker lists this reader.
+            receiver_queue_size: The maximum number of prefetched messages. The default is as many
+                as fit into about 8 MiB.
+            filter: An SQL condition on message properties, as for `subscribe`.
+            tags: The tags to select, as for `subscribe`.
+
+        Returns:
+            A `Reader`, or for a partitioned topic an object with the same reading methods.
+
+        Raises:
+            InvalidArgument: An argument is invalid, or the start does not fit the topic's
+                partitions.
+            TopicNotFound: The topic does not exist and is not created automatically.
+            SiteChanged: The start id comes from another cluster than the one that serves the topic
+                now.
         """
         name = self._topic(topic)
 
@@ -439,11 +524,37 @@ class Client(Handling, Closable):
         filter: str = "",
         tags: str = "*",
     ) -> PullConsumer:
-        """Create a consumer that receives messages only when it calls `pull`.
+        """Create a consumer that receives messages only when it calls `PullConsumer.pull`.
 
-        Pulled messages are leased: those not settled within `lease_millis` are delivered again. The
-        leases belong to the `consumer_name`, which is generated by default. The other arguments are
-        those of `subscribe`.
+        Await the result, or use it in `async with`. A missing subscription is created now, so it
+        keeps messages that are published before the first pull.
+
+        Args:
+            topic: The topic's name.
+            subscription_name: The subscription's name.
+            consumer_type: How the consumers of the subscription share its messages.
+            initial_position: Where a new subscription starts.
+            consumer_name: The name that holds the leases. By default a random name is generated. A
+                broadcast consumer must give one.
+            lease_millis: A pulled message that is not settled within this time counts as failed and
+                is redelivered. At most 12 hours.
+            negative_ack_redelivery_delay_ms: The delay before a failed message is redelivered,
+                unless `redelivery_backoff` is given.
+            redelivery_backoff: Delays that depend on the number of failures, as for `subscribe`.
+            hold_failed_keys: Whether later messages with the same key wait for a failed message. By
+                default they wait only in a key-shared subscription.
+            dead_letter_policy: Moves a message to a dead-letter topic after too many failed
+                deliveries.
+            filter: An SQL condition on message properties, as for `subscribe`.
+            tags: The tags to select, as for `subscribe`.
+
+        Returns:
+            A `PullConsumer`.
+
+        Raises:
+            InvalidArgument: An argument is invalid. Errors that only the broker detects, such as an
+                invalid filter, are raised by the first pull.
+            TopicNotFound: The topic does not exist and is not created automatically.
         """
         name = self._topic(topic)
         check_lease(lease_millis)
@@ -469,7 +580,7 @@ class Client(Handling, Closable):
 
     @property
     def admin(self) -> Admin:
-        """Administration of tenants, policies, topics and subscriptions, as in `magnetar admin`."""
+        """The administration client. With several sites it always uses the first one."""
         if self._admin is None:
             from magnetar.admin.admin import Admin
             from magnetar.admin.any_broker import AnyBroker
@@ -489,16 +600,33 @@ class Client(Handling, Closable):
         patience_millis: int = 30_000,
         on_progress: Callable[[RedriveReport], None] = ignore_progress,
     ) -> RedriveReport:
-        """Move dead letters back to their original topics, or to the topic `to`. Each is written
-        once, and then acknowledged in `subscription` of the dead-letter topic.
+        """Move dead letters back to their original topics, or to another topic.
 
-        This moves at most `max_messages` of the messages that are there now. `filter` and `tags`
-        select them as in `subscribe` (`"dead_letter.reason LIKE '%timeout%'"`); the others stay. It
-        can be repeated at any time, also after an interruption. Raises TopicNotFound, ConsumerBusy
-        while another redrive runs, and ConnectionFailed if nothing was moved for `patience_millis`.
+        The call covers the messages that exist when it starts. Each is written exactly once and
+        then acknowledged in the dead-letter topic, so it is safe to repeat an interrupted call.
+        Dead letters stay at the site where they failed, so the call visits every site of the
+        service URL.
 
-        Dead letters stay at the site where they failed, so this covers every site of the service
-        URL. If one cannot be reached, it raises after the others are done.
+        Args:
+            dead_letter_topic: The topic that holds the dead letters.
+            subscription: The subscription of that topic in which moved messages are acknowledged.
+            to: The target topic. By default each message returns to the topic where it failed.
+            max_messages: The maximum number of messages to move. None or 0 means all.
+            filter: Selects the messages to move, as in `dead_letter.reason LIKE '%timeout%'`. The
+                others stay.
+            tags: Selects the messages to move by tag, as for `subscribe`.
+            patience_millis: The call fails if no message is moved for this long.
+            on_progress: Called with the totals so far whenever the broker reports progress.
+
+        Returns:
+            A `RedriveReport` with the number of messages that were moved and left.
+
+        Raises:
+            InvalidArgument: An argument is invalid, or `to` is the dead-letter topic itself.
+            TopicNotFound: The dead-letter topic does not exist.
+            ConsumerBusy: Another redrive of the topic is running.
+            ConnectionFailed: Nothing was moved for `patience_millis`, the connection was lost, or a
+                site is unreachable.
         """
         name = self._topic(dead_letter_topic)
         options = RedriveOptions(
@@ -507,16 +635,32 @@ class Client(Handling, Closable):
         return await redrive(self._connections, name, options, on_progress)
 
     async def partitions_of(self, topic: str) -> int:
-        """The topic's number of partitions; 0 if it is not partitioned."""
+        """Return the number of partitions of a topic.
+
+        A missing topic is created if the namespace's policy allows it.
+
+        Args:
+            topic: The topic's name.
+
+        Returns:
+            The number of partitions, or 0 if the topic is not partitioned.
+
+        Raises:
+            InvalidTopicName: The name is invalid.
+            TopicNotFound: The topic does not exist and is not created automatically.
+        """
         return await self._partitions(self._topic(topic))
 
     @in_own_loop
     async def close(self) -> None:
-        """Stop all handlers, then close all producers, consumers, readers and connections. Raises
-        what a producer's `close` raises, also of one that has ended. Closing twice is fine.
+        """Stop all handlers, then close all producers, consumers, readers and connections.
 
-        In a handler this returns at once, and the client is closed after that handler; the next
-        `close` outside a handler waits for that.
+        It is safe to call this twice. Inside a handler it returns at once, and the client closes
+        when the handler has finished; the next `close` outside a handler waits for that.
+
+        Raises:
+            MagnetarError: A message failed and its error was not raised before, even if its
+                producer has already ended. See `Producer.flush`.
         """
         first, self._closing = not self._closing, True
         if self._in_handler:
@@ -552,11 +696,13 @@ class Client(Handling, Closable):
 
     def _refuse_if_closed(self) -> None:
         if self._closed:
-            raise AlreadyClosed("the client is closed; make a new one")
+            raise AlreadyClosed("the client is closed; create a new one")
 
     async def _partitions(self, name: TopicName, *, must_exist: bool = False) -> int:
-        """The topic's number of partitions; 0 if it is not partitioned. Creates a missing topic;
-        raises TopicNotFound instead if it `must_exist`."""
+        """Return the topic's number of partitions, or 0 if it is not partitioned.
+
+        A missing topic is created, unless `must_exist` is set; then TopicNotFound is raised.
+        """
         if name.partition >= 0 or not name.persistent:
             return 0
         deadline_s = self._clock.monotonic_s() + self._settings.operation_timeout_s
@@ -592,6 +738,8 @@ def _producer_limits(
     batching: bool, batch_messages: int, batch_bytes: int, queue_bytes: int
 ) -> ProducerLimits:
     if batch_bytes < 1 or queue_bytes < 1:
-        raise InvalidArgument("limits in bytes must be above 0")
+        raise InvalidArgument(
+            "batching_max_allowed_size_in_bytes and max_pending_bytes must be above 0"
+        )
     check_range("batching_max_messages", batch_messages, 1, MAX_MESSAGES_A_BATCH)
     return ProducerLimits(batch_bytes, batch_messages, queue_bytes=queue_bytes, batching=batching)

@@ -1,4 +1,4 @@
-"""Lists of cluster names, as a policy or a message gives them for replication."""
+"""Lists of the clusters to replicate to, as given in a policy or a message."""
 
 from __future__ import annotations
 
@@ -11,22 +11,24 @@ from magnetar.errors import InvalidArgument
 DEFAULT_CLUSTER: Final = "standalone"
 """A cluster's name until it is renamed, as in a standalone Pulsar."""
 CLUSTERS_PROPERTY: Final = "magnetar.replication_clusters"
-"""The property of a message that goes only to some clusters."""
+"""The message property that restricts replication to the listed clusters."""
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
 
 
 def cluster_names(given: object) -> tuple[str, ...]:
-    """The distinct names in a list, or in a text with commas, in their order. Raises
-    InvalidArgument."""
+    """Return the distinct cluster names in a list or a comma-separated string, in order.
+
+    Raises InvalidArgument if a name is invalid.
+    """
     if isinstance(given, str):
         given = given.replace(",", " ").split()
     if not isinstance(given, Iterable):
-        raise InvalidArgument(f"name clusters as in east,west, not as {given!r}")
+        raise InvalidArgument(f"invalid list of clusters {given!r}; write names such as east,west")
     names = list(given)
     for name in names:
         if not isinstance(name, str) or not _NAME.fullmatch(name):
             raise InvalidArgument(
-                f"{name!r} is not a cluster name; use up to 63 letters, digits, '-', '_' and '.'"
+                f"invalid cluster name {name!r}; use up to 63 letters, digits, '-', '_' and '.'"
             )
     return tuple(dict.fromkeys(names))
 
@@ -34,7 +36,10 @@ def cluster_names(given: object) -> tuple[str, ...]:
 def with_clusters(
     properties: Mapping[str, str] | None, clusters: Iterable[str] | None
 ) -> Mapping[str, str] | None:
-    """The properties of a message for these clusters; None means all. Raises InvalidArgument."""
+    """Return the properties with the replication clusters added. None means all clusters.
+
+    Raises InvalidArgument if a name is invalid.
+    """
     if clusters is None:
         return properties
     return {**(properties or {}), CLUSTERS_PROPERTY: ",".join(cluster_names(clusters))}

@@ -1,8 +1,8 @@
-"""What a dead letter says of itself: properties beside those its producer gave.
+"""The properties that describe a dead letter, in addition to those its producer set.
 
-They are set by whoever gave the message up, the broker or a consumer of the SDK, and taken away
-again when the message is redriven to where it came from. A dead letter that fails as one keeps what
-it said before, with `before.` in each name, once for each time since.
+They are added when a message is dead-lettered, and removed when it is redriven to its original
+topic. If a dead letter is dead-lettered again, its earlier properties are kept with one more
+`before.` in their names. Each such set of properties is called a level.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ PRODUCER: Final = "dead_letter.producer"
 SEQUENCE_ID: Final = "dead_letter.sequence_id"
 BEFORE: Final = "before."
 MAX_LEVELS: Final = 8
-"""A message keeps what it said when it was given up first, and the last times, so that one that
-goes around in a circle does not grow for ever."""
+"""The maximum number of levels in a message. The first and the latest levels are kept, so that a
+message in a dead-letter loop does not grow without limit."""
 REDRIVEN_COUNT: Final = "redriven.count"
 REDRIVEN_FROM: Final = "redriven.from"
 
 REDRIVE: Final = "redrive"
-"""The subscription that keeps dead letters until they are redriven. It is made with the first
-dead letter, and not again when somebody deletes it."""
+"""The subscription that keeps dead letters until they are redriven. It is created with the first
+dead letter, and is not created again if it is deleted."""
 
 MAX_REASON_BYTES: Final = 1024
 """Longer failure reasons are truncated."""
@@ -43,23 +43,23 @@ DEAD_SUFFIX: Final = "-dead"
 
 @dataclass(frozen=True, slots=True)
 class DeadLetter:
-    """Where a dead letter comes from and why. Texts that are not there are empty, numbers 0."""
+    """The origin of a dead letter and the reason why it failed. Missing values are empty or 0."""
 
     topic: str
     subscription: str
     message_id: str
-    """As `str(MessageId)`, in `topic`."""
+    """The message's id in `topic`, formatted as by `str(MessageId)`."""
     attempts: int
-    """How often it was delivered."""
+    """The number of times the message was delivered."""
     reason: str
     failed_at_ms: int
     published_at_ms: int
-    """When its producer first sent it."""
+    """The time when the original producer sent the message."""
     producer_name: str
     sequence_id: int
 
     def properties(self) -> dict[str, str]:
-        """As they are put on the message."""
+        """Return these fields as message properties."""
         return {
             TOPIC: self.topic,
             SUBSCRIPTION: self.subscription,
@@ -74,7 +74,7 @@ class DeadLetter:
 
     @classmethod
     def of(cls, properties: Mapping[str, str]) -> DeadLetter | None:
-        """From a message's properties; None when it is no dead letter."""
+        """Parse a message's properties. Return None if the message is not a dead letter."""
         topic = properties.get(TOPIC)
         if not topic:
             return None
@@ -92,7 +92,7 @@ class DeadLetter:
 
 
 def with_dead_letter(properties: Mapping[str, str], letter: DeadLetter) -> dict[str, str]:
-    """The properties of a message that is given up now, perhaps not for the first time."""
+    """Return a message's properties with `letter` added as the latest level."""
     own, levels = _levels(properties)
     if len(levels) >= MAX_LEVELS:
         del levels[MAX_LEVELS - 2 : -1]
@@ -100,8 +100,11 @@ def with_dead_letter(properties: Mapping[str, str], letter: DeadLetter) -> dict[
 
 
 def without_dead_letter(properties: Mapping[str, str], topic: str) -> dict[str, str]:
-    """The properties of a message that goes to `topic`: as they were there, or as its producer gave
-    them when it was never given up there."""
+    """Return the properties for a dead letter that is redriven to `topic`.
+
+    These are the properties that it had in that topic, or only its producer's if it never failed
+    there.
+    """
     own, levels = _levels(properties)
     base = TopicName.parse(topic).base
     for number, level in enumerate(levels, start=1):
@@ -114,7 +117,7 @@ def without_dead_letter(properties: Mapping[str, str], topic: str) -> dict[str, 
 
 
 def _levels(properties: Mapping[str, str]) -> tuple[dict[str, str], list[dict[str, str]]]:
-    """The producer's properties, and those of each time it was given up, the last one first."""
+    """Split properties into the producer's own and the dead-letter levels, latest level first."""
     own: dict[str, str] = {}
     levels: list[dict[str, str]] = [{} for _ in range(MAX_LEVELS)]
     for key, value in properties.items():
@@ -130,7 +133,7 @@ def _levels(properties: Mapping[str, str]) -> tuple[dict[str, str], list[dict[st
 
 
 def _level_properties(levels: Sequence[Mapping[str, str]], first: int) -> dict[str, str]:
-    """The properties of these levels, where so many come before them."""
+    """Flatten levels into properties, giving the first level `first` `before.` prefixes."""
     return {
         PREFIX + BEFORE * number + key[len(PREFIX) :]: value
         for number, level in enumerate(levels, start=first)
@@ -139,7 +142,7 @@ def _level_properties(levels: Sequence[Mapping[str, str]], first: int) -> dict[s
 
 
 def short_reason(reason: str) -> str:
-    """All of it up to MAX_REASON_BYTES, else its beginning with an ellipsis."""
+    """Truncate a failure reason to MAX_REASON_BYTES, marking the cut with an ellipsis."""
     encoded = reason.encode(errors="replace")
     if len(encoded) <= MAX_REASON_BYTES:
         return encoded.decode()
@@ -147,11 +150,11 @@ def short_reason(reason: str) -> str:
 
 
 def default_dead_letter_topic(topic: str, subscription: str) -> str:
-    """TOPIC-SUBSCRIPTION-dead in the topic's namespace; one for all partitions of a topic.
+    """Return the name TOPIC-SUBSCRIPTION-dead in the topic's namespace.
 
-    Characters that no topic may have become `_`, and a name that would be too long is cut, both
-    with a digest behind them that keeps names apart. Non-persistent topics' dead letters are
-    kept as well.
+    All partitions share it, and it is persistent even if the topic is not. Invalid characters
+    become `_` and an overlong name is truncated; in both cases a digest is appended to keep names
+    distinct.
     """
     base = TopicName.parse(topic).base
     wanted = f"{base.local}-{subscription}"

@@ -1,4 +1,4 @@
-"""When a message counts as undeliverable, and where it goes then."""
+"""The policy that moves repeatedly failing messages to a dead-letter topic."""
 
 from __future__ import annotations
 
@@ -10,14 +10,24 @@ from magnetar.topic import TopicName
 
 @dataclass(frozen=True, slots=True)
 class DeadLetterPolicy:
-    """After `max_deliveries` failed deliveries the broker moves the message to
-    `dead_letter_topic`; by itself `TOPIC-SUBSCRIPTION-dead`. Raises InvalidArgument."""
+    """Makes the broker move a message to a dead-letter topic after too many failed deliveries.
+
+    Args:
+        max_deliveries: The number of failed deliveries after which a message is moved. At least 1.
+        dead_letter_topic: The persistent topic to move it to. The default is
+            `TOPIC-SUBSCRIPTION-dead` in the original topic's namespace.
+
+    Raises:
+        InvalidArgument: `max_deliveries` is out of range, or the topic name is invalid.
+    """
 
     max_deliveries: int
     dead_letter_topic: str | None = None
 
     def __post_init__(self) -> None:
         if not 1 <= self.max_deliveries < 1 << 31:
-            raise InvalidArgument("max_deliveries is 1 or more")
+            raise InvalidArgument(
+                f"max_deliveries must be from 1 to {(1 << 31) - 1:,}, not {self.max_deliveries}"
+            )
         if self.dead_letter_topic is not None:
             TopicName.parse(self.dead_letter_topic)

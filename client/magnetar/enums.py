@@ -1,4 +1,4 @@
-"""The choices of users who open producers and consumers, and of those who run servers."""
+"""Enumerations for the options of producers, consumers and servers."""
 
 from __future__ import annotations
 
@@ -8,69 +8,76 @@ from magnetar.errors import InvalidArgument
 
 
 class ConsumerType(Enum):
-    """Who else may consume from the subscription."""
+    """The way in which the consumers of a subscription share its messages."""
 
     Exclusive = "exclusive"
-    """One consumer, which gets everything in order."""
+    """A single consumer receives all messages in order."""
     Shared = "shared"
-    """Any number of consumers, each message goes to one of them, without order."""
+    """Each message goes to one of any number of consumers, in no particular order."""
     Failover = "failover"
-    """One consumer at a time, which gets everything in order; the others stand by."""
+    """One active consumer receives all messages in order, and the others stand by."""
     KeyShared = "key_shared"
-    """Any number of consumers; a key goes to one of them at a time, in order."""
+    """The messages of a key go to one of any number of consumers at a time, in order."""
     Broadcast = "broadcast"
-    """Every member gets everything, and keeps a position of its own under its name."""
+    """Every consumer receives all messages, and has its own position under its name."""
 
 
 class ProducerAccessMode(Enum):
-    """Who else may publish to the topic."""
+    """Controls whether other producers may publish to the same topic."""
 
     Shared = "shared"
-    """Any number of producers."""
+    """Any number of producers may publish."""
     Exclusive = "exclusive"
-    """Nobody: refused with ProducerBusy while others are connected."""
+    """Only this producer may publish. Creating it raises `ProducerBusy` if others are connected."""
     WaitForExclusive = "wait_for_exclusive"
-    """Nobody: the opening waits until the others have left, in the order of coming."""
+    """Only this producer may publish. Creating it waits until the others have left."""
     ExclusiveWithFencing = "exclusive_with_fencing"
-    """Nobody: the others are ended with ProducerFenced."""
+    """Only this producer may publish. The others end with `ProducerFenced`."""
 
 
 class InitialPosition(Enum):
-    """Where a new subscription begins."""
+    """An end of a topic, at which a new subscription, a reader or a seek starts."""
 
     Latest = "latest"
+    """After the last message."""
     Earliest = "earliest"
+    """At the oldest stored message."""
 
 
 class CompressionType(Enum):
-    """How a batch's payloads are compressed."""
+    """The compression of the payloads in a batch."""
 
     NONE = 0
+    """No compression."""
     LZ4 = 1
+    """LZ4 compression."""
     ZSTD = 2
+    """Zstandard compression."""
 
 
 class PartitionsRoutingMode(Enum):
-    """Where the messages of a partitioned topic go that have no key."""
+    """The way in which messages without a key are spread over partitions."""
 
     RoundRobinDistribution = "round_robin"
-    """To all partitions in turn, a run of messages each."""
+    """The partitions take turns, and each receives a run of consecutive messages."""
     UseSinglePartition = "single_partition"
-    """All of one producer's to one partition, drawn when it opens."""
+    """The producer uses one partition, chosen by its name, or at random if it has none."""
 
 
 class HashingScheme(Enum):
-    """How a key is hashed to choose its partition; all producers of a topic use one."""
+    """The hash that maps a key to a partition. All producers of a topic must use the same one."""
 
     Murmur3_32Hash = "murmur3"
+    """The 32-bit MurmurHash3 of the key in UTF-8, as in Pulsar."""
     JavaStringHash = "java_string"
+    """Java's `String.hashCode`, which is Pulsar's older scheme."""
 
 
 def check_choice(name: str, given: object, kind: type[Enum]) -> None:
-    """Raises InvalidArgument for what is no member, such as a member's text."""
+    """Raise InvalidArgument unless the argument is a member of the enum `kind`."""
     if not isinstance(given, kind):
         choices = ", ".join(map(str, kind))
-        raise InvalidArgument(f"{name} takes one of {choices}; not {given!r}")
+        raise InvalidArgument(f"{name} must be one of {choices}, not {given!r}")
 
 
 class TlsMode(StrEnum):
@@ -81,7 +88,7 @@ class TlsMode(StrEnum):
 
 
 class AccessControlMode(StrEnum):
-    """What happens to clients who may not do what they ask for."""
+    """Controls whether unauthorized requests are allowed, logged or refused."""
 
     OFF = "off"
     LOG = "log"

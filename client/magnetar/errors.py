@@ -1,44 +1,48 @@
-"""All errors of Magnetar, in one tree. Each says what happened and what to do.
+"""All exceptions of Magnetar.
 
-MagnetarError
-├── InvalidArgument            the call can never succeed as written
-│   ├── InvalidTopicName
-│   ├── MessageTooLarge
-│   └── InvalidFrame           bytes that do not follow the protocol or the stored format
-├── NotSupported               not available in this version
-├── RequestFailed              the handler of a request failed
-├── OperationTimeout           no answer in time: the outcome is unknown
-├── ConnectionFailed           no server was reached, or the connection was lost
-├── AlreadyClosed              the object was closed
-├── WrongEventLoop             used in another event loop or process than its own
-├── ProducerQueueFull          too many unsent bytes: await `ready()` or use `send_many`
-├── ProducerFenced             another producer took the name or the topic
-├── ProducerBusy               the topic has an exclusive producer, or other producers
-├── BacklogQuotaExceeded       consumers are too far behind for the topic to take more
-├── TopicTerminated            the topic permanently takes no more messages
-│   └── EndOfTopic             all messages of a terminated topic were received
-├── SequenceOverlap            part of the batch is already stored
-├── ConsumerBusy               an exclusive subscription already has a consumer
-├── TopicNotFound / SubscriptionNotFound / MessageNotFound
-├── ResourceExists / ResourceNotFound / ResourceInUse      administration
-├── NotOwner                   another broker owns the topic
-│   └── TopicMoved             it was just handed over to that broker
-├── Unauthorized               the client or server did not prove its identity
-├── MetadataError
-│   ├── NotFound / AlreadyExists / BadVersion / NotEmpty
-│   ├── ConnectionLoss         the outcome of the operation is unknown
-│   └── SessionExpired
-└── LedgerError
-    ├── LedgerFenced           another owner recovers it; pending adds may be stored or not
-    ├── LedgerClosed
-    ├── LedgerNotFound
-    ├── EntryNotFound          certain: no such entry
-    ├── EntryUnknown           no certain answer: retry later, never treat it as absent
-    ├── NotEnoughBookies       fewer writable bookies than the ack quorum
-    ├── RecoveryAborted        too few bookies answered to find the end of the ledger
-    └── StorageError
-        ├── CorruptRecord
-        └── DiskFailure        fatal: the process must end
+The hierarchy is::
+
+    MagnetarError
+    ├── InvalidArgument            the call can never succeed as written
+    │   ├── InvalidTopicName
+    │   ├── MessageTooLarge
+    │   └── InvalidFrame           data violates the protocol or the stored format
+    ├── NotSupported               not available in this version or configuration
+    ├── RequestFailed              the handler of a request failed
+    ├── OperationTimeout           no response in time; the outcome is unknown
+    ├── ConnectionFailed           no server was reached, or the connection was lost
+    ├── AlreadyClosed              the object is closed
+    ├── WrongEventLoop             the object belongs to another event loop or process
+    ├── ProducerQueueFull          too many pending bytes; await ready() or use send_many()
+    ├── ProducerFenced             another producer took over the name or the topic
+    ├── ProducerBusy               other producers prevent the requested access mode
+    ├── BacklogQuotaExceeded       the topic's consumers are too far behind
+    ├── TopicTerminated            the topic permanently accepts no more messages
+    │   └── EndOfTopic             all messages of a terminated topic were received
+    ├── SequenceOverlap            part of the batch is already stored
+    ├── ConsumerBusy               the subscription has a conflicting consumer
+    ├── TopicNotFound / SubscriptionNotFound / MessageNotFound
+    ├── ResourceExists / ResourceNotFound / ResourceInUse      administration errors
+    ├── NotOwner                   another broker owns the topic
+    │   └── TopicMoved             the topic was just handed over to that broker
+    ├── SiteChanged                the client has switched to another cluster
+    ├── Unauthorized               authentication failed, or a permission is missing
+    ├── MetadataError
+    │   ├── NotFound / AlreadyExists / BadVersion / NotEmpty
+    │   ├── ConnectionLoss         the outcome of the operation is unknown
+    │   └── SessionExpired
+    └── LedgerError
+        ├── LedgerFenced           another owner is recovering the ledger
+        ├── LedgerClosed
+        ├── LedgerNotFound
+        ├── EntryNotFound          the entry certainly does not exist
+        ├── EntryUnknown           the entry may exist; retry later
+        │   └── EntryDamaged       every copy is damaged
+        ├── NotEnoughBookies       fewer writable bookies than the ack quorum
+        ├── RecoveryAborted        too few bookies responded to find the end of the ledger
+        └── StorageError
+            ├── CorruptRecord
+            └── DiskFailure        fatal; the process must exit
 """
 
 from __future__ import annotations
@@ -47,41 +51,41 @@ from magnetar.abridge import abridged
 
 
 class MagnetarError(Exception):
-    """Base class of all errors of Magnetar."""
+    """The base class of all Magnetar exceptions. Very long messages are shortened."""
 
     from_broker = False
-    """Whether a broker answered with this error."""
+    """Whether a broker returned this error."""
 
     def __init__(self, *args: object) -> None:
         super().__init__(*[abridged(one) if isinstance(one, str) else one for one in args])
 
 
 class InvalidArgument(MagnetarError):
-    """The call can never succeed as written; change the argument named in the text."""
+    """The call can never succeed as written; change the argument that the message names."""
 
 
 class InvalidTopicName(InvalidArgument):
-    """The topic is not `{persistent|non-persistent}://tenant/namespace/topic` or a short form."""
+    """The name is neither of the form `persistent://tenant/namespace/topic` nor a valid variant."""
 
 
 class MessageTooLarge(InvalidArgument):
-    """The message is above the limit; send less, or raise `max_message_size_bytes`."""
+    """The message exceeds the topic's size limit; send less, or raise `max_message_size_bytes`."""
 
 
 class InvalidFrame(InvalidArgument):
-    """Bytes that do not follow the protocol or the stored format."""
+    """The data violates the protocol or the stored format."""
 
 
 class NotSupported(MagnetarError):
-    """Not available in this version."""
+    """The operation is not available in this version or configuration."""
 
 
 class RequestFailed(MagnetarError):
-    """The handler of the request raised an error, which the text contains."""
+    """The handler of a request raised an exception, whose text is this error's message."""
 
 
 class OperationTimeout(MagnetarError):
-    """No answer in time. It is unknown whether the operation took effect."""
+    """The operation did not finish in time. It may or may not have taken effect."""
 
 
 class ConnectionFailed(MagnetarError):
@@ -98,33 +102,42 @@ class WrongEventLoop(MagnetarError):
 
 
 def made_before_fork(process: int) -> str:
-    """The text of a WrongEventLoop in a forked child."""
+    """Return the message for a `WrongEventLoop` in a child forked from `process`.
+
+    :meta private:
+    """
     return (
-        f"this was created in process {process}, before the fork, and connections cannot be shared:"
-        " create a client in this process, after the fork"
+        f"cannot use an object that process {process} created before the fork; create a client in"
+        " this process"
     )
 
 
 class ProducerQueueFull(MagnetarError):
-    """Unsent messages have reached `max_pending_bytes`; `await producer.ready()` and send again."""
+    """Pending messages have reached `max_pending_bytes`; `await producer.ready()` and retry."""
 
 
 class ProducerFenced(MagnetarError):
-    """A newer producer took this name or the topic; stop, or choose another name."""
+    """A newer producer took over this name or the topic; stop, or choose another name."""
 
 
 class ProducerBusy(MagnetarError):
-    """The topic has an exclusive producer, or this one wants to be exclusive and there are others.
-    Wait (`WaitForExclusive`) or take the topic (`ExclusiveWithFencing`)."""
+    """The topic has an exclusive producer, or other producers prevent exclusive access.
+
+    Use `ProducerAccessMode.WaitForExclusive` to wait for the topic, or
+    `ProducerAccessMode.ExclusiveWithFencing` to take it over.
+    """
 
 
 class BacklogQuotaExceeded(MagnetarError):
-    """The topic's consumers are too far behind: consume, raise `backlog_quota_bytes`, or delete
-    the subscription that holds the backlog."""
+    """The topic's consumers are too far behind.
+
+    Consume the backlog, raise `backlog_quota_bytes`, or delete the subscription that holds the
+    backlog.
+    """
 
 
 class TopicTerminated(MagnetarError):
-    """The topic was terminated and permanently takes no more messages."""
+    """The topic was terminated and permanently accepts no more messages."""
 
 
 class EndOfTopic(TopicTerminated):
@@ -132,7 +145,11 @@ class EndOfTopic(TopicTerminated):
 
 
 class SequenceOverlap(MagnetarError):
-    """Part of the batch is already stored: everything up to `last_sequence_id`."""
+    """Part of a batch is already stored.
+
+    Attributes:
+        last_sequence_id: The highest sequence id that is stored.
+    """
 
     def __init__(self, last_sequence_id: int) -> None:
         super().__init__(f"messages up to sequence id {last_sequence_id} are already stored")
@@ -140,7 +157,7 @@ class SequenceOverlap(MagnetarError):
 
 
 class ConsumerBusy(MagnetarError):
-    """The subscription has a consumer that excludes this one; close it, or use the same options."""
+    """The subscription has a conflicting consumer; close that one, or use the same options."""
 
 
 class TopicNotFound(MagnetarError):
@@ -152,19 +169,19 @@ class SubscriptionNotFound(MagnetarError):
 
 
 class MessageNotFound(MagnetarError):
-    """The topic does not have this message, or has deleted it."""
+    """The message does not exist in the topic, or was deleted."""
 
 
 class ResourceExists(MagnetarError):
-    """The name is already in use."""
+    """A resource with this name already exists."""
 
 
 class ResourceNotFound(MagnetarError):
-    """There is nothing with this name."""
+    """No resource with this name exists."""
 
 
 class ResourceInUse(MagnetarError):
-    """It is in use or not empty; remove its users or contents first, or use `force`."""
+    """The resource is in use or not empty; remove its users or contents first, or use `force`."""
 
 
 class NotOwner(MagnetarError):
@@ -172,11 +189,15 @@ class NotOwner(MagnetarError):
 
 
 class SiteChanged(MagnetarError):
-    """The client has moved to another cluster, where messages have other ids."""
+    """The client has switched to another cluster, where messages have different ids."""
 
 
 class TopicMoved(NotOwner):
-    """The topic was handed over to the broker at `owner_address`; connect there."""
+    """The topic was handed over to another broker.
+
+    Attributes:
+        owner_address: The address of the new owner, or an empty string if it is unknown.
+    """
 
     def __init__(self, message: str, owner_address: str = "") -> None:
         super().__init__(message)
@@ -184,7 +205,7 @@ class TopicMoved(NotOwner):
 
 
 class Unauthorized(MagnetarError):
-    """The client or server did not prove that it may do this."""
+    """Authentication failed, or the caller lacks the required permission."""
 
 
 class MetadataError(MagnetarError):
@@ -192,19 +213,19 @@ class MetadataError(MagnetarError):
 
 
 class NotFound(MetadataError):
-    """The node certainly does not exist."""
+    """The metadata node certainly does not exist."""
 
 
 class AlreadyExists(MetadataError):
-    """The node already exists."""
+    """The metadata node already exists."""
 
 
 class BadVersion(MetadataError):
-    """The node changed since it was read; read it again, then decide."""
+    """The metadata node has changed since it was read; read it again before retrying."""
 
 
 class NotEmpty(MetadataError):
-    """The node has children."""
+    """The metadata node has children."""
 
 
 class ConnectionLoss(MetadataError):
@@ -212,7 +233,8 @@ class ConnectionLoss(MetadataError):
 
 
 class SessionExpired(MetadataError):
-    """The session ended with its ephemeral nodes; its owner must release everything."""
+    """The metadata session and its ephemeral nodes are gone; release everything that they
+    guarded."""
 
 
 class LedgerError(MagnetarError):
@@ -220,11 +242,11 @@ class LedgerError(MagnetarError):
 
 
 class LedgerFenced(LedgerError):
-    """Another owner recovers this ledger; the outcome of pending adds is unknown."""
+    """Another owner is recovering this ledger; the outcome of pending adds is unknown."""
 
 
 class LedgerClosed(LedgerError):
-    """The ledger is closed and takes no more entries."""
+    """The ledger is closed and accepts no more entries."""
 
 
 class LedgerNotFound(LedgerError):
@@ -236,7 +258,8 @@ class EntryNotFound(LedgerError):
 
 
 class EntryUnknown(LedgerError):
-    """No copy gave a certain answer; retry later, and never treat the entry as absent."""
+    """The bookies could not confirm whether the entry exists; retry, and never treat it as
+    absent."""
 
 
 class EntryDamaged(EntryUnknown):
@@ -248,7 +271,7 @@ class NotEnoughBookies(LedgerError):
 
 
 class RecoveryAborted(LedgerError):
-    """Too few bookies answered to find the end of the ledger; retry when more are running."""
+    """Too few bookies responded to find the end of the ledger; retry when more are running."""
 
 
 class StorageError(LedgerError):
@@ -260,4 +283,4 @@ class CorruptRecord(StorageError):
 
 
 class DiskFailure(StorageError):
-    """A write or sync failed. It is unknown what reached the disk, so the process must end."""
+    """A write or sync failed. The state of the disk is unknown, so the process must exit."""

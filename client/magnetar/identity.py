@@ -1,7 +1,7 @@
 """The interface between a broker and its authentication providers, including your own.
 
-A distribution offers a provider by an entry point in the group `magnetar.authentication`, and
-`--authentication-provider NAME=ARGUMENT` has the broker call it with the argument.
+A Python distribution registers a provider as an entry point in the group `magnetar.authentication`.
+With `--authentication-provider NAME=ARGUMENT`, the broker calls that entry point with the argument.
 """
 
 from __future__ import annotations
@@ -18,52 +18,69 @@ MAX_TOKEN_CHARACTERS: Final = 32_768
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Credentials:
-    """What a client presents: a bearer token, or a user name and password, or a certificate."""
+    """The credentials of a client: a bearer token, a user name and password, or a certificate."""
 
     token: str = ""
     username: str = ""
     password: str = ""
     certificate: bytes = b""
-    """In DER. The TLS handshake has verified it."""
+    """The client's certificate in DER, already verified by the TLS handshake."""
 
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """Who a client is."""
+    """The identity of an authenticated client."""
 
     role: str
     ends_s: float | None = None
-    """When the credentials expire, in seconds since 1970."""
+    """The time when the credentials expire, in seconds since the epoch. None means never."""
     groups: tuple[str, ...] = ()
-    """More roles, whose permissions the client has too."""
+    """Additional roles whose permissions the client also has."""
 
 
 @runtime_checkable
 class Provider(Protocol):
-    """The broker caches identities, and limits the number and duration of calls."""
+    """An authentication provider.
+
+    The broker caches the identities that it returns, and limits the number and duration of calls.
+    """
 
     def accepts(self, credentials: Credentials) -> bool:
-        """Whether they are of this provider's kind. Others never wait for this provider."""
+        """Return whether this provider handles this kind of credentials.
+
+        Credentials that it does not accept never wait for this provider.
+        """
 
     async def identify(self, credentials: Credentials) -> Identity | None:
-        """Return None to leave the credentials to the next provider, or raise Unauthorized to
-        refuse them. After any other exception the client is told to try again. This runs in the
-        broker's event loop and must not block."""
+        """Verify credentials. This runs in the broker's event loop and must not block.
+
+        After any exception other than `Unauthorized`, the client gets an error that makes it retry.
+
+        Args:
+            credentials: Credentials for which `accepts` returned True.
+
+        Returns:
+            The client's identity, or None to pass the credentials to the next provider.
+
+        Raises:
+            Unauthorized: The credentials are refused.
+        """
 
 
 def check_token_size(token: str) -> None:
     """Raise Unauthorized for a token that is too large for brokers."""
     if len(token) > MAX_TOKEN_CHARACTERS:
         raise Unauthorized(
-            f"the token has {len(token)} characters, above {MAX_TOKEN_CHARACTERS}; get one with"
-            " fewer groups or other claims"
+            f"the token is too long: {len(token)} characters, but the limit is"
+            f" {MAX_TOKEN_CHARACTERS}; get one with fewer groups or other claims"
         )
 
 
 def token_id(token: str) -> str:
-    """Names a token in logs and revocations without revealing it.
+    """Return an id that identifies a token in logs and revocations without revealing it.
 
-    The signature of a JWT is left out: its holder can rewrite it so that it is still valid.
+    The id ignores the signature of a JWT, because the holder can alter a signature without
+    invalidating it.
     """
     signed = token.rpartition(".")[0] if token.count(".") == 2 else token
     return hashlib.sha256(signed.encode()).hexdigest()[:TOKEN_ID_CHARACTERS]

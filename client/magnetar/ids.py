@@ -1,4 +1,4 @@
-"""Identifiers as types, so that a ledger id is never passed where an entry id is meant."""
+"""Distinct types for identifiers, so that the type checker catches mix-ups."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ EntryId = NewType("EntryId", int)
 """Position of an entry within its ledger, from 0; -1 stands for "before the first"."""
 
 BookieId = NewType("BookieId", str)
-"""Stable name of a storage node; outlives its address and its restarts."""
+"""Stable name of a storage node, which survives restarts and address changes."""
 
 BrokerId = NewType("BrokerId", str)
-"""Stable name of a broker; its incarnation tells one life from the next."""
+"""Stable name of a broker. Its incarnation distinguishes one run from the next."""
 
 NO_ENTRY_ID: Final = EntryId(-1)

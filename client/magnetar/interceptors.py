@@ -1,6 +1,6 @@
-"""What users may look at, and change, on a message's way out of and into their program.
+"""Hooks that inspect or change each message that a program sends or receives.
 
-An interceptor that raises is logged and passed over: the message goes on as it was.
+If an interceptor raises an exception, it is logged and the message continues unchanged.
 """
 
 from __future__ import annotations
@@ -22,10 +22,22 @@ _log = logging.getLogger(__name__)
 
 
 class ProducerInterceptor:
-    """Override what you need; called in the client's loop, so it must not block."""
+    """The base class of hooks for sent messages. Override the methods that you need.
+
+    The methods run in the client's event loop, so they must not block. An exception is logged, and
+    the message continues unchanged.
+    """
 
     def before_send(self, topic: str, message: OutgoingMessage) -> OutgoingMessage:
-        """The message to send instead: `message._replace(properties=...)`, or itself."""
+        """Inspect or change a message before it is queued.
+
+        Args:
+            topic: The topic's full name.
+            message: The message, as returned by the previous interceptor.
+
+        Returns:
+            The message to send. Use `message._replace(properties=...)` to make a changed copy.
+        """
         return message
 
     def on_acknowledged(
@@ -35,39 +47,71 @@ class ProducerInterceptor:
         message_id: MessageId | ScheduledId | None,
         error: Exception | None,
     ) -> None:
-        """The message is durable under this id, or it failed, perhaps after it was stored."""
+        """Handle the outcome of a message, once it is durable or has failed.
+
+        Args:
+            topic: The topic's full name.
+            message: The message that was sent.
+            message_id: Its id, or None if it failed.
+            error: The error, or None if it is durable. After some errors, such as a timeout, the
+                message may still have been stored.
+        """
 
 
 class ConsumerInterceptor:
-    """Override what you need; called in the client's loop, so it must not block."""
+    """The base class of hooks for received messages. Override the methods that you need.
+
+    The methods run in the client's event loop, so they must not block. An exception is logged, and
+    the message continues unchanged.
+    """
 
     def before_receive(self, consumer: Consumer, message: Message) -> Message:
-        """The message to hand out instead, of a class of yours, or itself."""
+        """Inspect or replace a message before the application receives it.
+
+        Args:
+            consumer: The consumer of the message's topic or partition.
+            message: The message, as returned by the previous interceptor.
+
+        Returns:
+            The same message, or an instance of your own subclass of `Message` that was created from
+            `message.entry` and `message.index`.
+        """
         return message
 
     def on_acknowledge(
         self, consumer: Consumer, message: Message | MessageId, cumulative: bool
     ) -> None:
-        """The user acknowledges it, or with `cumulative` everything up to it."""
+        """Observe an acknowledgement. It may not be durable yet.
+
+        Args:
+            consumer: The consumer of the message's topic or partition.
+            message: The message or id that the application acknowledged.
+            cumulative: Whether all earlier messages are acknowledged too.
+        """
 
     def on_negative_acknowledge(
         self, consumer: Consumer, message: Message | MessageId, reason: str
     ) -> None:
-        """Called when a message failed, or was not acknowledged in time."""
+        """Observe a negative acknowledgement or an acknowledgement timeout.
+
+        Args:
+            consumer: The consumer of the message's topic or partition.
+            message: The message or id that failed.
+            reason: The reason for the failure, which may be empty.
+        """
 
 
 Interceptor = ProducerInterceptor | ConsumerInterceptor
-"""One object may be both."""
+"""An interceptor of either kind. One object may be both."""
 
 
 class ProducerInterceptors:
-    """Several, one after the other."""
+    """Calls a chain of producer interceptors in order, and logs their exceptions."""
 
     def __init__(self, chain: Iterable[ProducerInterceptor]) -> None:
         self._chain = tuple(chain)
 
     def before_send(self, topic: str, message: OutgoingMessage) -> OutgoingMessage:
-        """See ProducerInterceptor."""
         for one in self._chain:
             try:
                 changed = one.before_send(topic, message)
@@ -77,7 +121,7 @@ class ProducerInterceptors:
             if isinstance(changed, OutgoingMessage):
                 message = changed
             else:
-                _log.error("%r.before_send gave %r, not an OutgoingMessage", one, changed)
+                _log.error("%r.before_send returned %r, not an OutgoingMessage", one, changed)
         return message
 
     def on_acknowledged(
@@ -87,7 +131,6 @@ class ProducerInterceptors:
         message_id: MessageId | ScheduledId | None,
         error: Exception | None,
     ) -> None:
-        """See ProducerInterceptor."""
         for one in self._chain:
             try:
                 one.on_acknowledged(topic, message, message_id, error)
@@ -96,13 +139,12 @@ class ProducerInterceptors:
 
 
 class ConsumerInterceptors:
-    """Several, one after the other."""
+    """Calls a chain of consumer interceptors in order, and logs their exceptions."""
 
     def __init__(self, chain: Iterable[ConsumerInterceptor]) -> None:
         self._chain = tuple(chain)
 
     def before_receive(self, consumer: Consumer, message: Message) -> Message:
-        """See ConsumerInterceptor."""
         for one in self._chain:
             try:
                 changed = one.before_receive(consumer, message)
@@ -112,13 +154,12 @@ class ConsumerInterceptors:
             if isinstance(changed, Message):
                 message = changed
             else:
-                _log.error("%r.before_receive gave %r, not a Message", one, changed)
+                _log.error("%r.before_receive returned %r, not a Message", one, changed)
         return message
 
     def on_acknowledge(
         self, consumer: Consumer, message: Message | MessageId, cumulative: bool
     ) -> None:
-        """See ConsumerInterceptor."""
         for one in self._chain:
             try:
                 one.on_acknowledge(consumer, message, cumulative)
@@ -128,7 +169,6 @@ class ConsumerInterceptors:
     def on_negative_acknowledge(
         self, consumer: Consumer, message: Message | MessageId, reason: str
     ) -> None:
-        """See ConsumerInterceptor."""
         for one in self._chain:
             try:
                 one.on_negative_acknowledge(consumer, message, reason)
@@ -142,22 +182,25 @@ Kind = TypeVar("Kind", ProducerInterceptor, ConsumerInterceptor)
 def select_interceptors(
     kind: type[Kind], general: Iterable[Interceptor], own: Iterable[Interceptor]
 ) -> tuple[Kind, ...]:
-    """Those of the client and those given, as far as they are of the kind; raises
-    InvalidArgument."""
+    """Return the interceptors of one kind: first the client's (`general`), then `own`.
+
+    Raises InvalidArgument if an item of `own` is not an interceptor.
+    """
     return tuple(one for one in (*general, *check_interceptors(own)) if isinstance(one, kind))
 
 
 def check_interceptors(interceptors: Iterable[Interceptor]) -> tuple[Interceptor, ...]:
-    """Raises InvalidArgument for what is no interceptor."""
+    """Return the interceptors as a tuple. Raises InvalidArgument if an item is not an
+    interceptor."""
     chain = tuple(interceptors)
     for one in chain:
         if not isinstance(one, ProducerInterceptor | ConsumerInterceptor):
             raise InvalidArgument(
-                f"{one!r} is no interceptor: derive from ProducerInterceptor or"
-                " ConsumerInterceptor, and give an object"
+                f"{one!r} is not an interceptor; pass an instance of a subclass of"
+                " ProducerInterceptor or ConsumerInterceptor"
             )
     return chain
 
 
 def _log_failure(interceptor: object, method: str) -> None:
-    _log.exception("%r.%s failed; the message goes on without it", interceptor, method)
+    _log.exception("%r.%s failed and is skipped for this message", interceptor, method)

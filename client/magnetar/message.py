@@ -1,4 +1,4 @@
-"""A received message: a view on its entry, nothing copied before it is asked for."""
+"""Received messages. A message is a view of its entry, and copies data only on access."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from magnetar.scheduled_id import ScheduledId
 
 
 class ReceivedEntry:
-    """A delivered entry and which of its messages wait to be handed out."""
+    """A delivered entry, and the messages in it that the application has yet to receive."""
 
     __slots__ = (
         "appended_ms",
@@ -43,24 +43,24 @@ class ReceivedEntry:
         cluster: int = 0,
     ) -> None:
         self.cluster = cluster
-        """See `Sites.cluster_of`."""
+        """The cluster that delivered the entry; see `Sites.cluster_of`."""
         self.topic_name = topic_name
         self.partition = partition
         self.ledger_id = ledger_id
         self.entry_id = entry_id
         self.view = view
         self.indexes = indexes
-        """Batch indexes to hand out, growing."""
+        """The batch indexes of the messages for this consumer, ascending."""
         self.next_index = 0
-        """Into `meant`: those before it were handed out."""
+        """The position in `indexes` of the next message to hand out."""
         self.redelivery_count = redelivery_count
         self.epoch = epoch
         self.suspects = suspects
-        """Bits over batch indexes: one of these may have ended a worker."""
+        """A bitmap of the batch indexes of messages that may have crashed a worker."""
         self.last_chance = last_chance
-        """They are given up if that happens once more."""
+        """Whether one more crash sends the suspects to the dead-letter topic."""
         self.appended_ms = self.received_ms = 0
-        """When it was stored, by the broker's clock, and when it arrived, by the client's."""
+        """The times when the entry was stored (broker's clock) and received (client's clock)."""
 
     @property
     def position(self) -> tuple[int, int]:
@@ -68,7 +68,13 @@ class ReceivedEntry:
 
 
 class Message:
-    """One message as its producer published it."""
+    """A message that a consumer or reader has received.
+
+    Attributes:
+        entry: The batch that contains the message. It is needed only to create a subclass instance
+            in a `ConsumerInterceptor`.
+        index: The message's index in that batch.
+    """
 
     __slots__ = ("entry", "index")
 
@@ -78,28 +84,32 @@ class Message:
 
     @property
     def data(self) -> bytes:
-        """The content."""
+        """The payload."""
         return self.entry.view.payload(self.index)
 
     @property
     def properties(self) -> dict[str, str]:
+        """The message's properties, as a new dict."""
         return self.entry.view.properties(self.index)
 
     @property
     def partition_key(self) -> str | None:
+        """The key that selects the partition, or None."""
         return self.entry.view.partition_key(self.index)
 
     @property
     def ordering_key(self) -> str | None:
+        """The key that replaces `partition_key` for ordering in a subscription, or None."""
         return self.entry.view.ordering_key(self.index)
 
     @property
     def tag(self) -> str | None:
-        """What consumers that ask for tags choose by."""
+        """The tag by which consumers can select the message, or None."""
         return self.entry.view.tag(self.index)
 
     @property
     def message_id(self) -> MessageId:
+        """The message's id."""
         entry = self.entry
         found = MessageId(entry.partition, entry.ledger_id, entry.entry_id, self.index)
         if entry.cluster:
@@ -109,37 +119,39 @@ class Message:
 
     @property
     def publish_timestamp(self) -> int:
-        """When its producer sent it, in milliseconds since the epoch."""
+        """The time when the producer sent the message, in milliseconds since the epoch."""
         return self.entry.view.origin(self.index).publish_time_ms
 
     @property
     def event_timestamp(self) -> int:
-        """What its producer gave, in milliseconds since the epoch; 0 for nothing."""
+        """The event time that the producer set, in milliseconds since the epoch, or 0."""
         return self.entry.view.event_time_ms(self.index)
 
     @property
     def topic_name(self) -> str:
-        """The topic's full name."""
+        """The full name of the topic or partition that the message came from."""
         return self.entry.topic_name
 
     @property
     def producer_name(self) -> str:
+        """The name of the producer that sent the message."""
         return self.entry.view.origin(self.index).producer_name
 
     @property
     def sequence_id(self) -> int:
-        """Its number in its producer's sequence."""
+        """The sequence id that the producer gave the message."""
         return self.entry.view.origin(self.index).sequence_id
 
     @property
     def scheduled_id(self) -> ScheduledId | None:
-        """What `send` answered with, for a message that was to be delivered later."""
+        """The id that `Producer.send` returned for a delayed message, or None for other
+        messages."""
         place = self.entry.view.origin(self.index).scheduled
         return None if place is None else ScheduledId(self.entry.partition, *place)
 
     @property
     def redelivery_count(self) -> int:
-        """How often it was delivered before; 0 the first time."""
+        """The number of earlier deliveries that failed, which is 0 on the first delivery."""
         return self.entry.redelivery_count
 
     def __repr__(self) -> str:
@@ -147,19 +159,20 @@ class Message:
 
 
 def cluster_of(message: Message | MessageId) -> int:
-    """Where it was received. An id from anywhere else counts as one of the first cluster."""
+    """Return the cluster from which a message was received, or 0 for an id from another source."""
     return (
         message.entry.cluster if isinstance(message, Message) else getattr(message, "_cluster", 0)
     )
 
 
 def epoch_of(message_id: MessageId) -> int | None:
-    """The number of seeks before its delivery; None if the id is not that of a received message."""
+    """Return the seek epoch in which a message was delivered, or None if the id was not
+    received."""
     return getattr(message_id, "_epoch", None)
 
 
 def check_topic(message: Message | MessageId, topic: str) -> None:
-    """Raises InvalidArgument for a message of another topic or partition."""
+    """Raise InvalidArgument if the message is from another topic or partition."""
     if isinstance(message, Message) and message.entry.topic_name != topic:
         raise wrong_topic_error(message, topic)
 
@@ -172,5 +185,5 @@ def wrong_topic_error(message: Message, topic: str) -> InvalidArgument:
 
 
 def id_of(message: Message | MessageId) -> MessageId:
-    """Raises InvalidArgument for what is neither, or the id of no stored message."""
+    """Return the id of a message, or the given id. Raises InvalidArgument as `stored_id` does."""
     return message.message_id if isinstance(message, Message) else stored_id(message)

@@ -1,4 +1,4 @@
-"""Where a message is: partition, ledger, entry, index in its batch."""
+"""Message ids: partition, ledger, entry and batch index."""
 
 from __future__ import annotations
 
@@ -21,10 +21,16 @@ class _FromCluster:
 
 @dataclass(frozen=True, order=True, slots=True)
 class MessageId(_FromCluster):
-    """Totally ordered within a partition. -1 as partition: the topic has none.
+    """The position of a message in a topic. Ids of the same partition are totally ordered.
 
-    An `entry_id` of -1 with a ledger id of 0 or more is the id of a message that was recognised
-    as already stored, at a place the broker no longer remembers.
+    If a producer sends a duplicate and the broker no longer remembers where it stored the original,
+    the id has an `entry_id` of -1.
+
+    Attributes:
+        partition: The partition's index, or -1 if the topic is not partitioned.
+        ledger_id: The ledger that stores the message.
+        entry_id: The entry (batch) in that ledger.
+        batch_index: The message's index in that batch, or -1 for the whole batch.
     """
 
     partition: int
@@ -33,21 +39,31 @@ class MessageId(_FromCluster):
     batch_index: int
 
     earliest: ClassVar[MessageId]
-    """Before the first message of any topic."""
+    """The position before the first message of any topic."""
     latest: ClassVar[MessageId]
-    """Behind the last message of any topic."""
+    """The position after the last message of any topic."""
 
     def serialize(self) -> bytes:
-        """Bytes to keep; they stay readable by every later version."""
+        """Return the id as bytes, which every later version can read with `deserialize`."""
         return _FORMAT.pack(
             _VERSION, self.partition, self.ledger_id, self.entry_id, self.batch_index
         )
 
     @classmethod
     def deserialize(cls, data: bytes) -> MessageId:
-        """From `serialize()`; raises InvalidArgument."""
+        """Restore an id from bytes.
+
+        Args:
+            data: The result of `serialize`.
+
+        Returns:
+            The message id.
+
+        Raises:
+            InvalidArgument: The data is not a serialized message id.
+        """
         if len(data) != _FORMAT.size or data[0] != _VERSION:
-            raise InvalidArgument("not a serialized message id")
+            raise InvalidArgument("the data is not a serialized message id")
         return cls(*_FORMAT.unpack(data)[1:])
 
     def __str__(self) -> str:
@@ -61,14 +77,16 @@ MessageId.latest = MessageId(_MAX_I32, _MAX_I64, _MAX_I64, _MAX_I32)
 
 
 def stored_id(value: object) -> MessageId:
-    """The id of messages at a place of the log: one, or with a batch index of -1 a whole entry.
-    Raises InvalidArgument for anything else, such as an end of the topic."""
+    """Return `value` if it is the id of a stored message, or of a whole entry (batch index -1).
+
+    Raises InvalidArgument for anything else, such as `MessageId.earliest`.
+    """
     if not isinstance(value, MessageId):
-        raise InvalidArgument(f"a Message or MessageId, not {value!r}")
+        raise InvalidArgument(f"expected a Message or MessageId, not {value!r}")
     if not (
         0 <= value.ledger_id <= _MAX_I64
         and 0 <= value.entry_id <= _MAX_I64
         and -1 <= value.batch_index < MAX_MESSAGES_A_BATCH
     ):
-        raise InvalidArgument(f"{value} is the id of no stored message")
+        raise InvalidArgument(f"{value} is not the id of a stored message")
     return value

@@ -1,4 +1,4 @@
-"""Hashes of keys, as other clients of Pulsar-style topics compute them: 31 bits, never negative."""
+"""Key hashes that match those of Pulsar's clients. They have 31 bits and are never negative."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ REMEMBERED_KEYS: Final = 10_000
 
 
 def murmur3_32(key: str) -> int:
-    """MurmurHash3 (x86, 32 bits, seed 0) over the key in UTF-8; raises InvalidArgument."""
+    """Return the MurmurHash3 (x86, 32 bits, seed 0) of the key in UTF-8.
+
+    Raises InvalidArgument if the key is not valid Unicode.
+    """
     try:
         return mmh3.hash(key.encode(), 0, False) & POSITIVE
     except UnicodeEncodeError as error:
@@ -23,7 +26,10 @@ def murmur3_32(key: str) -> int:
 
 @lru_cache(REMEMBERED_KEYS)
 def java_string_hash(key: str) -> int:
-    """What Java's String.hashCode gives, over UTF-16 code units; raises InvalidArgument."""
+    """Return Java's `String.hashCode` of the key, computed over its UTF-16 code units.
+
+    Raises InvalidArgument if the key is not valid Unicode.
+    """
     try:
         units = memoryview(key.encode("utf-16-le")).cast("H")
     except UnicodeEncodeError as error:

@@ -1,4 +1,4 @@
-"""What `send` was given, for those who look at messages on their way out."""
+"""A message that is about to be sent, as interceptors and message routers see it."""
 
 from __future__ import annotations
 
@@ -8,7 +8,22 @@ from typing import NamedTuple
 
 
 class OutgoingMessage(NamedTuple):
-    """What `send` was given, as far as a router is told, and all of it for interceptors."""
+    """The arguments of `Producer.send`, as interceptors and message routers see them.
+
+    A message router gets None for the last four fields.
+
+    Args:
+        content: The payload.
+        properties: The message's properties.
+        partition_key: The key that selects the partition.
+        ordering_key: The key that replaces `partition_key` for ordering in a subscription.
+        sequence_id: The sequence id, if the application chose one.
+        tag: The tag by which consumers can select the message.
+        event_timestamp: The event time, in milliseconds since the epoch.
+        deliver_at: The delivery time, in milliseconds since the epoch.
+        deliver_after: The delivery delay, in seconds or as a timedelta.
+        time_to_live: The time until the message expires, in seconds or as a timedelta.
+    """
 
     content: bytes
     properties: Mapping[str, str] | None = None

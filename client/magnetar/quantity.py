@@ -1,8 +1,8 @@
-"""How people write spans of time and sizes: `90 s`, `1.5h`, `1h30m`, `10MB`.
+"""Parses durations and sizes such as `90 s`, `1.5h`, `1h30m` and `10MB`.
 
-The one place that reads them, for the command line, settings files and policies. Letter case does
-not count, and blanks may stand before units. K, M, G and T are powers of 1024, as for Pulsar,
-Docker and systemd, whether they are followed by `B`, `iB` or nothing.
+The command line, settings files and policies all use this module. Case is ignored, and spaces may
+precede a unit. K, M, G and T are powers of 1024, as in Pulsar, Docker and systemd, whether they are
+followed by `B`, `iB` or nothing.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ _SIZES: Final = {"b": 1, "byte": 1, "bytes": 1} | {
 
 @dataclass(frozen=True, slots=True)
 class Unit:
-    """What a plain number counts: `factor` milliseconds, or bytes."""
+    """The unit of a plain number, which is `factor` milliseconds or `factor` bytes."""
 
     words: Mapping[str, int]
     factor: int
@@ -61,12 +61,12 @@ _UNITS: Final = {
 
 
 def unit_of(name: str) -> Unit | None:
-    """The unit that a name such as `retention_minutes` ends with; None: it counts something."""
+    """Return the unit at the end of a name such as `retention_minutes`, or None if it has none."""
     return _UNITS.get(name.rpartition("_")[2])
 
 
 def plain_number(text: str) -> int | float | None:
-    """A number without a unit; None: it is something else."""
+    """Parse a number without a unit. Return None if the text is anything else."""
     text = text.strip()
     found = _NUMBER.fullmatch(text) if len(text) <= MAX_CHARACTERS else None
     if found is None:
@@ -75,13 +75,15 @@ def plain_number(text: str) -> int | float | None:
 
 
 def span_or_none_ms(text: str) -> int | None:
-    """Milliseconds; None for what is no span with its units. Raises InvalidArgument for one that
-    may mean two things."""
+    """Parse a duration with units into milliseconds. Return None if the text is anything else.
+
+    Raises InvalidArgument if the duration is ambiguous, such as `1M`.
+    """
     return _sum(text, _SPANS)
 
 
 def span_ms(text: str) -> int:
-    """Milliseconds; raises InvalidArgument, also for a number without a unit."""
+    """Parse a duration into milliseconds. Raises InvalidArgument, also if the unit is missing."""
     found = _sum(text, _SPANS)
     if found is not None:
         return found
@@ -92,23 +94,27 @@ def span_ms(text: str) -> int:
         raise InvalidArgument(
             f"{number} has no unit: write {number}s, {number}m, {number}h or {number}d"
         )
-    raise InvalidArgument(f"write a span of time as {SPAN_EXAMPLES}, not {text!r}")
+    raise InvalidArgument(f"invalid duration {text!r}; write one such as {SPAN_EXAMPLES}")
 
 
 def count_of(text: str, unit: Unit) -> int | float:
-    """How many of `unit`: what a plain number says, and what others come to. Raises
-    InvalidArgument."""
+    """Parse a quantity and convert it to `unit`. A plain number is already in that unit.
+
+    Raises InvalidArgument if the text is not a quantity.
+    """
     total = _sum(text, unit.words)
     if total is not None:
         return total / unit.factor if total % unit.factor else total // unit.factor
     number = plain_number(text)
     if number is None:
-        raise InvalidArgument(f"write a number of {unit.plural}, or {unit.examples}, not {text!r}")
+        raise InvalidArgument(
+            f"invalid quantity {text!r}; write a number of {unit.plural}, or {unit.examples}"
+        )
     return number
 
 
 def _sum(text: str, words: Mapping[str, int]) -> int | None:
-    """Add up parts such as `1h 30m`; None if the text has another form."""
+    """Add up parts such as `1h 30m`. Return None if the text has another form."""
     text = text.strip()
     if len(text) > MAX_CHARACTERS:
         return None
@@ -127,11 +133,14 @@ def _sum(text: str, words: Mapping[str, int]) -> int | None:
 
 
 def _times(number: str, factor: int) -> int:
-    """Rounded, but never to nothing, which often means something else."""
+    """Multiply a decimal number by `factor` and round the result.
+
+    Raises InvalidArgument instead of rounding down to 0, since 0 often has a special meaning.
+    """
     whole, _, decimals = number.partition(".")
     scale = int("1" + "0" * len(decimals))
     exact = int(whole + decimals) * factor
     found = (2 * exact + scale) // (2 * scale)
     if exact and not found:
-        raise InvalidArgument(f"{number} is too little to count")
+        raise InvalidArgument(f"{number} is too small: it would be rounded to 0")
     return found

@@ -1,4 +1,4 @@
-"""How long a failed message waits before it is delivered again."""
+"""The delays before a failed message is redelivered."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from datetime import timedelta
 from magnetar.errors import InvalidArgument
 
 MAX_DELAY_MS = (1 << 32) - 1
-"""What the protocol can say; 49 days."""
+"""The longest delay that the protocol can express, about 49 days."""
 
 Delay = timedelta | float
 """A timedelta, or seconds."""
@@ -17,8 +17,16 @@ Delay = timedelta | float
 
 @dataclass(frozen=True, slots=True)
 class RedeliveryBackoff:
-    """`first_delay_s` after the first failure, each further one times `multiplier`, at most
-    `most_delay_s`. Raises InvalidArgument."""
+    """Exponentially growing delays for the redelivery of a failed message.
+
+    Args:
+        first_delay_s: The delay after the first failure, in seconds.
+        most_delay_s: The maximum delay, in seconds. At most 49 days.
+        multiplier: The factor by which the delay grows after each further failure. At least 1.
+
+    Raises:
+        InvalidArgument: An argument is out of range, or `first_delay_s` exceeds `most_delay_s`.
+    """
 
     first_delay_s: float = 1.0
     most_delay_s: float = 60.0
@@ -27,12 +35,20 @@ class RedeliveryBackoff:
     def __post_init__(self) -> None:
         if not 0 <= self.first_delay_s <= self.most_delay_s or self.multiplier < 1:
             raise InvalidArgument(
-                "a back-off has 0 <= first_delay_s <= most_delay_s and a multiplier of 1 or more"
+                "invalid backoff: first_delay_s must be from 0 to most_delay_s, and multiplier at"
+                " least 1"
             )
         delay_ms_of(self.most_delay_s)
 
     def delay_ms(self, redelivery_count: int) -> int:
-        """After a delivery that had been preceded by so many others."""
+        """Return the delay after a failed delivery.
+
+        Args:
+            redelivery_count: The `Message.redelivery_count` of the delivery that failed.
+
+        Returns:
+            The delay in milliseconds.
+        """
         delay_s, left = self.first_delay_s, redelivery_count
         while left > 0 and delay_s < self.most_delay_s and self.multiplier > 1:
             delay_s, left = delay_s * self.multiplier, left - 1
@@ -41,12 +57,12 @@ class RedeliveryBackoff:
 
 @dataclass(frozen=True, slots=True)
 class ListedDelays:
-    """One after the other, then the last again and again."""
+    """Redelivery delays from a list, whose last item repeats."""
 
     delays_ms: tuple[int, ...]
 
     def delay_ms(self, redelivery_count: int) -> int:
-        """See RedeliveryBackoff."""
+        """Return the delay after the failure of a delivery with this redelivery count."""
         return self.delays_ms[min(redelivery_count, len(self.delays_ms) - 1)]
 
 
@@ -54,21 +70,26 @@ Backoffs = RedeliveryBackoff | ListedDelays
 
 
 def backoff_of(given: RedeliveryBackoff | Sequence[Delay] | None, flat_ms: int) -> Backoffs:
-    """From what a user gave; None is `flat_ms` every time. Raises InvalidArgument."""
+    """Convert a `redelivery_backoff` argument. None means a constant delay of `flat_ms`.
+
+    Raises InvalidArgument if the argument or one of its delays is invalid.
+    """
     if isinstance(given, RedeliveryBackoff):
         return given
     if given is None:
         return ListedDelays((delay_ms_of(flat_ms / 1000),))
     if isinstance(given, str) or not isinstance(given, Sequence) or not given:
-        raise InvalidArgument("redelivery_backoff is a RedeliveryBackoff or a list of delays")
+        raise InvalidArgument(
+            "redelivery_backoff must be a RedeliveryBackoff or a non-empty list of delays"
+        )
     return ListedDelays(tuple(map(delay_ms_of, given)))
 
 
 def delay_ms_of(delay: Delay) -> int:
-    """In milliseconds; raises InvalidArgument outside of what the protocol can say."""
+    """Convert a delay to milliseconds. Raises InvalidArgument unless it is from 0 to 49 days."""
     seconds = delay.total_seconds() if isinstance(delay, timedelta) else delay
     if isinstance(seconds, bool) or not isinstance(seconds, int | float):
-        raise InvalidArgument(f"a delay is a timedelta or seconds, not {delay!r}")
+        raise InvalidArgument(f"a delay must be a timedelta or seconds, not {delay!r}")
     if not 0 <= seconds * 1000 <= MAX_DELAY_MS:
-        raise InvalidArgument(f"a delay is between 0 and 49 days, not {delay!r}")
+        raise InvalidArgument(f"a delay must be between 0 and 49 days, not {delay!r}")
     return round(seconds * 1000)

@@ -1,7 +1,8 @@
-"""Dead letters back to where they came from.
+"""Moves dead letters back to their original topics.
 
-The owner of the dead-letter topic does the work, so that each message is written once and only
-then acknowledged there, whatever crashes in between; this asks for it and tells how far it is.
+The broker that owns the dead-letter topic does the work. It writes each message exactly once and
+only then acknowledges it, even across crashes. This module requests the redrive and reports its
+progress.
 """
 
 from __future__ import annotations
@@ -21,19 +22,25 @@ from magnetar.wire.errors import RETRYABLE, to_exception
 
 @dataclass(frozen=True, slots=True)
 class RedriveReport:
-    """What a redrive did. Numbers are of messages."""
+    """The result of `Client.redrive`. Messages that were not moved stay in the dead-letter topic.
+
+    Attributes:
+        moved: The number of messages that are durable in their target topics, and acknowledged in
+            the dead-letter topic.
+        unwanted: The number of messages that did not match `filter` and `tags`.
+        without_target: The number of messages that have no target, because they are not dead
+            letters and `to` was not given.
+        refused: The number of messages that their target topics refused.
+        problem: The reason for the latest refusal or failed attempt, or an empty string.
+        targets: The number of moved messages for each target topic.
+    """
 
     moved: int = 0
-    """Durable at their targets, and acknowledged in the dead-letter topic."""
     unwanted: int = 0
-    """Not wanted by `filter` and `tags`; they stay."""
     without_target: int = 0
-    """No dead letters, and no `to` was given; they stay."""
     refused: int = 0
-    """Could not go where they were to go, as `problem` says; they stay."""
     problem: str = ""
     targets: dict[str, int] = field(default_factory=dict)
-    """Messages moved, by topic."""
 
     def __add__(self, other: RedriveReport) -> RedriveReport:
         targets = dict(self.targets)
@@ -53,12 +60,12 @@ OnProgress = Callable[[RedriveReport], None]
 
 
 def ignore_progress(_report: RedriveReport) -> None:
-    """The default of `on_progress`."""
+    """Do nothing. This is the default of `on_progress`."""
 
 
 @dataclass(frozen=True, slots=True)
 class RedriveOptions:
-    """As `Client.redrive` takes them."""
+    """The options of `Client.redrive`."""
 
     subscription: str = REDRIVE
     to: str = ""
@@ -68,7 +75,7 @@ class RedriveOptions:
     timeout_ms: int = 30_000
 
     def request(self, topic: str, max_messages: int, relay: bool) -> bytes:
-        """As the wire has it."""
+        """Return the serialized request for one topic or partition."""
         return pb.RedriveRequest(
             topic=topic,
             subscription=self.subscription,
@@ -84,11 +91,15 @@ class RedriveOptions:
 async def redrive(
     connections: Connections, topic: TopicName, options: RedriveOptions, on_progress: OnProgress
 ) -> RedriveReport:
-    """See `Client.redrive`."""
+    """Redrive a dead-letter topic at every site; see `Client.redrive`."""
     if options.to and TopicName.parse(options.to).base == topic.base:
-        raise InvalidArgument(f"{options.to} is where the dead letters are; name another topic")
+        raise InvalidArgument(
+            f"the target {options.to} is the dead-letter topic itself; name another topic"
+        )
     if options.max_messages < 0 or options.timeout_ms < 1:
-        raise InvalidArgument("max_messages is 0 or more, patience_ms above 0")
+        raise InvalidArgument(
+            "max_messages must not be negative, and patience_millis must be above 0"
+        )
     if not connections.sites.several:
         return await _redrive_site(connections, topic, options, RedriveReport(), on_progress)
     total = None
@@ -107,8 +118,11 @@ async def _redrive_other_sites(
     total: RedriveReport | None,
     on_progress: OnProgress,
 ) -> RedriveReport | None:
-    """`total` is None as long as no site had the topic. Other messages than dead letters are
-    replicated, so they are moved only at the site that serves the namespace."""
+    """Redrive at the sites that were not visited yet, and add their reports to `total`.
+
+    `total` is None as long as no site has the topic. Only dead letters are moved here: other
+    messages are replicated, so they are moved only at the site that serves the namespace.
+    """
     if options.to:
         chosen = f" AND ({options.filter})" if options.filter.strip() else ""
         options = replace(options, filter=f"{TOPIC} IS NOT NULL{chosen}")
@@ -146,7 +160,7 @@ async def _redrive_site(
     total: RedriveReport,
     on_progress: OnProgress,
 ) -> RedriveReport:
-    """The topic, or its partitions one after the other."""
+    """Redrive the topic at one site, partition by partition."""
     partitions = 0
     if topic.partition < 0 and topic.persistent:
         deadline_s = connections.clock.monotonic_s() + connections.settings.operation_timeout_s
@@ -167,7 +181,7 @@ async def _redrive_topic(
     before: RedriveReport,
     on_progress: OnProgress,
 ) -> RedriveReport:
-    """Tries again as long as no broker has begun."""
+    """Redrive one topic or partition, retrying until a broker has reported progress."""
     calls = OwnerCalls(connections, topic)
     attempts = connections.attempts_for()
     while True:
@@ -177,14 +191,14 @@ async def _redrive_topic(
         except RETRYABLE as error:
             if attempt.so_far is not before:
                 raise ConnectionFailed(
-                    f"{error}; at least {attempt.so_far.moved} messages were moved, redrive again"
-                    " to go on"
+                    f"{error}; at least {attempt.so_far.moved} messages were moved; redrive again"
+                    " to continue"
                 ) from error
             await attempts.failed(error)
 
 
 class _Attempt:
-    """One attempt at one topic; `so_far` is its report together with those before."""
+    """One attempt to redrive one topic. `so_far` includes the totals of earlier topics."""
 
     def __init__(self, before: RedriveReport) -> None:
         self._before = before
@@ -193,7 +207,10 @@ class _Attempt:
     async def follow(
         self, calls: OwnerCalls, options: RedriveOptions, max_messages: int, on_progress: OnProgress
     ) -> RedriveReport:
-        """Until it is done; raises what the broker says, ConnectionFailed when it says nothing."""
+        """Request the redrive and report its progress until it is done.
+
+        Raises the broker's error, or ConnectionFailed if the stream ends early.
+        """
 
         def request(relay: bool) -> bytes:
             return options.request(calls.topic, max_messages, relay)
@@ -214,4 +231,6 @@ class _Attempt:
                 on_progress(self.so_far)
                 if reply.done:
                     return self.so_far
-        raise ConnectionFailed(f"{calls.topic}: the broker ended the redrive")
+        raise ConnectionFailed(
+            f"{calls.topic}: the broker ended the redrive before it was complete"
+        )

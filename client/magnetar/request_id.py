@@ -1,7 +1,7 @@
-"""Ids that tie together the log records of one request in the SDK, brokers and bookies.
+"""Ids that correlate the log records of one request in the SDK, brokers and bookies.
 
-A call carries its id in the header `x-request-id`. A batch needs no header: its id is made from
-its own bytes, which are the same at every hop.
+A call carries its id in the header `x-request-id`. A batch needs no header, because its id is
+derived from its bytes, which are the same at every hop.
 """
 
 from __future__ import annotations
@@ -24,7 +24,8 @@ _VALID: Final = re.compile(r"[!-~]{1,128}")
 
 @dataclass(slots=True)
 class _Scope:
-    """Mutable, so that tasks which outlive the request lose its id."""
+    """Holds the current request id. It is mutable, so that tasks which outlive the request lose
+    it."""
 
     request_id: str
 
@@ -34,10 +35,11 @@ _scope: ContextVar[_Scope | None] = ContextVar("request_id", default=None)
 
 @contextmanager
 def using(request_id: str) -> Iterator[None]:
-    """Calls made inside this block carry this id. Raises InvalidArgument."""
+    """Attach this id to all calls made inside the block. Raises InvalidArgument if it is
+    invalid."""
     if not _VALID.fullmatch(request_id):
         raise InvalidArgument(
-            f"a request id has 1 to 128 ASCII characters and no spaces, unlike {request_id!r}"
+            f"invalid request id {request_id!r}; use 1 to 128 ASCII characters without spaces"
         )
     scope = _Scope(request_id)
     token = _scope.set(scope)
@@ -49,29 +51,33 @@ def using(request_id: str) -> Iterator[None]:
 
 
 def end() -> None:
-    """End the current request before its block does, as a stream does once it is open."""
+    """Clear the current request id before its block ends, for example once a stream is open."""
     if (scope := _scope.get()) is not None:
         scope.request_id = ""
 
 
 def current() -> str:
-    """The id of the request in progress; empty if there is none."""
+    """Return the id of the request in progress, or an empty string if there is none."""
     scope = _scope.get()
     return "" if scope is None else scope.request_id
 
 
 def given_or_new(given: str, random: Random) -> str:
-    """The given id if it is safe to log, otherwise a new one."""
+    """Return the given id if it is safe to log, and otherwise a new one."""
     return given if _VALID.fullmatch(given) else f"{random.getrandbits(64):016x}"
 
 
 def of_batch(batch: Buffer) -> str:
-    """The batch's checksum and first sequence id. Raises InvalidFrame."""
+    """Return a batch's request id, made of its checksum and first sequence id.
+
+    Raises InvalidFrame if the batch header is invalid.
+    """
     return f"{batch[:4].hex()}-{parse_header(batch).first_sequence_id}"
 
 
 def of_entry(body: Buffer) -> str:
-    """The id of the batch in a stored entry; empty if the entry holds something else."""
+    """Return the request id of the batch in a stored entry, or an empty string if it has no
+    batch."""
     try:
         return of_batch(parse_prefix(body)[1])
     except InvalidFrame:

@@ -1,4 +1,4 @@
-"""Which message of a topic's schedule: what `send` answers for one to be delivered later."""
+"""The ids of delayed messages."""
 
 from __future__ import annotations
 
@@ -14,12 +14,17 @@ _PREFIX = "scheduled:"
 
 @dataclass(frozen=True, order=True, slots=True)
 class ScheduledId:
-    """Names the message from the receipt on, through delays and moves, and for good.
+    """The permanent id of a delayed message, for `Producer.cancel` and `Producer.reschedule`.
 
-    It is no place in the topic's log: the message gets a MessageId when it is delivered, and has
-    this one as `scheduled_id`. An `entry_id` of -1 is the id of a message that was recognised as
-    already scheduled, at a place the broker no longer remembers. -1 as partition: the topic has
-    none.
+    It is not a position in the topic. When the message is delivered it gets a `MessageId`, and
+    keeps this id as `Message.scheduled_id`. If a producer sends a duplicate and the broker no
+    longer remembers where it stored the original, the id has an `entry_id` of -1.
+
+    Attributes:
+        partition: The partition's index, or -1 if the topic is not partitioned.
+        ledger_id: The ledger in which the message was first stored.
+        entry_id: The entry (batch) in that ledger.
+        batch_index: The message's index in that batch.
     """
 
     partition: int
@@ -28,16 +33,26 @@ class ScheduledId:
     batch_index: int
 
     def serialize(self) -> bytes:
-        """Bytes to keep; they stay readable by every later version."""
+        """Return the id as bytes, which every later version can read with `deserialize`."""
         return _FORMAT.pack(
             _VERSION, self.partition, self.ledger_id, self.entry_id, self.batch_index
         )
 
     @classmethod
     def deserialize(cls, data: bytes) -> ScheduledId:
-        """From `serialize()`; raises InvalidArgument."""
+        """Restore an id from bytes.
+
+        Args:
+            data: The result of `serialize`.
+
+        Returns:
+            The scheduled id.
+
+        Raises:
+            InvalidArgument: The data is not a serialized scheduled id.
+        """
         if len(data) != _FORMAT.size or data[0] != _VERSION:
-            raise InvalidArgument("not a serialized scheduled id")
+            raise InvalidArgument("the data is not a serialized scheduled id")
         return cls(*_FORMAT.unpack(data)[1:])
 
     def __str__(self) -> str:
@@ -45,7 +60,17 @@ class ScheduledId:
 
     @classmethod
     def parse(cls, text: str) -> ScheduledId:
-        """From `str()`; raises InvalidArgument."""
+        """Restore an id from its string form.
+
+        Args:
+            text: The result of `str(scheduled_id)`.
+
+        Returns:
+            The scheduled id.
+
+        Raises:
+            InvalidArgument: The text is not of the form `scheduled:LEDGER:ENTRY:PARTITION:INDEX`.
+        """
         parts = text.removeprefix(_PREFIX).split(":")
         try:
             ledger_id, entry_id, partition, index = map(int, parts)
@@ -53,6 +78,6 @@ class ScheduledId:
             found.serialize()
         except (ValueError, struct.error):
             raise InvalidArgument(
-                f"{text!r} is no scheduled id; one reads {_PREFIX}LEDGER:ENTRY:PARTITION:INDEX"
+                f"invalid scheduled id {text!r}; expected {_PREFIX}LEDGER:ENTRY:PARTITION:INDEX"
             ) from None
         return found

@@ -1,13 +1,17 @@
-"""What an operator can set on a server: each setting is a field of a frozen dataclass, with
-its default, bounds and meaning. Reading, listing and documentation are derived from the fields.
+"""Declares server settings as fields of frozen dataclasses.
+
+Each field has a default, bounds and a description. Parsing, listing and documentation are derived
+from the fields.
+
+Example::
 
     @dataclass(frozen=True, slots=True)
     class Limits:
         topics: int = setting(100_000, 1, 10_000_000, "Topics loaded at a time.")
         ledger: LedgerLimits = group(LedgerLimits, "ledger")
 
-The unit is the end of the name: `_bytes`, `_ms` or `_s`. Bounds hold for what people set; tests and
-the simulator construct the classes with any values.
+A name ends with its unit: `_bytes`, `_ms` or `_s`. The bounds apply only to values that operators
+set; tests and the simulator construct the classes with any values.
 """
 
 from __future__ import annotations
@@ -37,8 +41,11 @@ _SIZES: Final = ((1 << 40, "TiB"), (1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10,
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """One line of the table. Bounds are inclusive. `at_least` names a setting that may not be above
-    this one; `section` is a heading of the documentation that begins here."""
+    """The declaration of one setting. Its bounds are inclusive.
+
+    `at_least` names another setting that must not exceed this one. `section` is the heading of a
+    documentation section that begins with this setting.
+    """
 
     key: str
     default: Number
@@ -49,7 +56,10 @@ class Setting:
     section: str = ""
 
     def read(self, value: object) -> Number:
-        """The number that a text or a file's value says. Raises InvalidArgument."""
+        """Parse a value from a string or a settings file, and check its bounds.
+
+        Raises InvalidArgument if the value is invalid or out of bounds.
+        """
         number = self._number(value)
         if not self.minimum <= number <= self.maximum:
             raise InvalidArgument(f"{self.key} must be {self.bounds}, not {self.shown(number)}")
@@ -66,7 +76,7 @@ class Setting:
             except InvalidArgument as error:
                 raise InvalidArgument(f"{self.key}: {error}") from None
             except ValueError:
-                raise InvalidArgument(f"{self.key}: write a number, not {value!r}") from None
+                raise InvalidArgument(f"{self.key} must be a number, not {value!r}") from None
         if isinstance(value, bool) or not isinstance(value, int | float):
             raise InvalidArgument(f"{self.key} must be a number, not {value!r}")
         if isinstance(self.default, float):
@@ -77,11 +87,11 @@ class Setting:
 
     @property
     def bounds(self) -> str:
-        """As people read them."""
+        """The bounds in words, such as "from 1 s to 5 min"."""
         return f"from {self.shown(self.minimum)} to {self.shown(self.maximum)}"
 
     def shown(self, number: Number) -> str:
-        """The number with the largest unit that keeps it whole; it can be read again."""
+        """Format a value with the largest unit that keeps it whole. `read` can parse the result."""
         unit = unit_of(self.key)
         if unit is None:
             return f"{number:,}" if isinstance(number, int) else f"{number:,g}"
@@ -99,7 +109,7 @@ class Setting:
 
 @dataclass(frozen=True, slots=True)
 class RawSetting:
-    """What somebody wrote for a key, and where."""
+    """An unparsed setting value and its source."""
 
     key: str
     value: object
@@ -115,18 +125,18 @@ def setting(
     at_least: str = "",
     section: str = "",
 ) -> Any:
-    """A field that an operator can set; `at_least` names a field beside it."""
+    """Declare a dataclass field as a setting. `at_least` names a field of the same class."""
     line = (minimum, maximum, meaning, at_least, section)
     return dataclasses.field(default=default, metadata={_SETTING: line})
 
 
 def group(kind: type[Any], name: str = "") -> Any:
-    """A field that holds settings of its own; their keys begin with `name.`, if there is one."""
+    """Declare a field that holds nested settings. With a `name`, their keys begin with `name.`."""
     return dataclasses.field(default_factory=kind, metadata={_GROUP: (kind, name)})
 
 
 def settings_of(kind: type[Any], prefix: str = "") -> Iterator[Setting]:
-    """All settings of a class and its groups, in order."""
+    """Yield all settings of a class and its groups, in order."""
     for field in dataclasses.fields(kind):
         if _SETTING in field.metadata:
             default: Any = field.default
@@ -146,7 +156,7 @@ def settings_of(kind: type[Any], prefix: str = "") -> Iterator[Setting]:
 
 
 def values_of(one: object, prefix: str = "") -> Iterator[tuple[str, Number]]:
-    """Key and value of every setting of an instance, in order."""
+    """Yield the key and value of every setting of an instance, in order."""
     for field in dataclasses.fields(one):  # type: ignore[arg-type]
         if _SETTING in field.metadata:
             yield prefix + field.name, getattr(one, field.name)
@@ -157,7 +167,7 @@ def values_of(one: object, prefix: str = "") -> Iterator[tuple[str, Number]]:
 
 
 def with_settings(one: Settings, values: Mapping[str, Number], prefix: str = "") -> Settings:
-    """A copy in which the settings named in `values` have these; other keys are passed over."""
+    """Return a copy of the settings with `values` applied. Unknown keys are ignored."""
     changes: dict[str, Any] = {}
     for field in dataclasses.fields(one):  # type: ignore[arg-type]
         if _SETTING in field.metadata and prefix + field.name in values:

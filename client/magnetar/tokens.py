@@ -1,8 +1,7 @@
-"""JSON Web Tokens: the keys they are signed with, making them, and checking them.
+"""Signs and verifies JSON Web Tokens.
 
-The key decides which algorithm counts, never the token: a text is for HS256, an RSA key for RS256,
-one on the curve P-256 for ES256, and an Ed25519 key for EdDSA. This module needs the libraries of
-the servers.
+The key determines the algorithm, never the token. By default a secret uses HS256, an RSA key RS256,
+a P-256 key ES256, and an Ed25519 key EdDSA. This module needs the server dependencies.
 """
 
 from __future__ import annotations
@@ -36,10 +35,10 @@ CURVES: Final = {"secp256r1": "ES256", "secp384r1": "ES384", "secp521r1": "ES512
 EDWARDS: Final = "EdDSA"
 ALGORITHMS: Final = (*SECRET_ALGORITHMS, *RSA_ALGORITHMS, *CURVES.values(), EDWARDS)
 _CLOCK_SKEW_S: Final = 30
-"""How far the issuer's clock may be ahead. Expiry has no such allowance."""
+"""The time by which the issuer's clock may be ahead. Expiry has no such allowance."""
 
 _SCOPE_CLAIMS: Final = ("scope", "scp")
-"""Their names are separated by spaces."""
+"""Claims whose value is a space-separated list of names."""
 
 _KEY_MARKERS: Final = re.compile(rb'BEGIN |"kty"|^(ssh-|ecdsa-sha2-|data:)')
 _LOADERS: Final[tuple[Callable[[bytes], Any], ...]] = (
@@ -56,7 +55,7 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class Key:
-    """One that signs and checks; a public one only checks."""
+    """A key for signing and verifying tokens. A public key can only verify."""
 
     algorithm: str
     material: Any = field(repr=False)
@@ -64,28 +63,33 @@ class Key:
 
     @classmethod
     def read(cls, where: str, algorithm: str = "") -> Key:
-        """From a file, or with `env:NAME` from a variable. `algorithm` chooses among those that the
-        key is for. Raises InvalidArgument, never with the key."""
+        """Load a key from a file, or from an environment variable if `where` is `env:NAME`.
+
+        `algorithm` selects one of the algorithms that the key supports. Raises InvalidArgument,
+        whose message never contains the key.
+        """
         content = _content(where)
         if (material := _asymmetric_key(content, where)) is not None:
             algorithm = _choose_algorithm(algorithm, *_algorithms_of(material, where))
             return cls(algorithm, material, hasattr(material, "sign"))
         if len(content) < LEAST_SECRET_BYTES:
             raise InvalidArgument(
-                f"{where} has {len(content)} bytes, too few for a secret: {LEAST_SECRET_BYTES}"
-                " or more; `magnetar token create-key FILE` makes one"
+                f"the secret in {where} is too short: {len(content)} bytes, but at least"
+                f" {LEAST_SECRET_BYTES} are required; create one with `magnetar token create-key"
+                " FILE`"
             )
         if content.isascii() and content != content.strip():
             _log.warning(
                 "the secret in %s begins or ends with white space, which is part of the key; a"
-                " copy without it, or in env:NAME, is another key",
+                " copy without it, or in env:NAME, is a different key",
                 where,
             )
         return cls(_choose_algorithm(algorithm, SECRET_ALGORITHMS, f"{where} is a secret"), content)
 
     @classmethod
     def from_jwk(cls, fields: object) -> Key | None:
-        """None unless it is a public key for signatures, of a kind that `read` takes too."""
+        """Convert a JSON Web Key. Return None unless it is a public signature key of a known
+        type."""
         if not isinstance(fields, dict) or fields.get("use", "sig") != "sig" or "d" in fields:
             return None
         try:
@@ -98,16 +102,14 @@ class Key:
         return cls(algorithm, found.key, private=False)
 
     def sign(self, claims: dict[str, Any]) -> str:
-        """Raises InvalidArgument for a public key."""
+        """Return a signed token with these claims. Raises InvalidArgument for a public key."""
         if not self.private:
-            raise InvalidArgument(
-                "this is a public key, which only checks tokens; name the private one"
-            )
+            raise InvalidArgument("cannot sign tokens with a public key; give the private key")
         return jwt.encode(claims, self.material, self.algorithm)
 
     @property
     def checking(self) -> Any:
-        """What checks its signatures."""
+        """The key material that verifies signatures: the public key, or the secret itself."""
         if self.private and self.algorithm not in SECRET_ALGORITHMS:
             return self.material.public_key()
         return self.material
@@ -119,7 +121,7 @@ class WrongKey(Unauthorized):
 
 @dataclass(frozen=True, slots=True)
 class Verifier:
-    """Checks tokens. `audience` and `issuer` must be in them, if they are given."""
+    """Verifies tokens. If `audience` or `issuer` is set, a token must contain that value."""
 
     audience: str = ""
     issuer: str = ""
@@ -128,7 +130,10 @@ class Verifier:
     must_expire: bool = False
 
     def identity(self, token: str, keys: Sequence[Key]) -> Identity:
-        """Raises Unauthorized with what to do, never with the token."""
+        """Verify a token and return its identity.
+
+        Raises Unauthorized, whose message names a remedy and never contains the token.
+        """
         check_token_size(token)
         try:
             claims = self._claims(token, keys)
@@ -136,7 +141,7 @@ class Verifier:
             raise Unauthorized(self._problem(error, token)) from None
         if not (roles := _names(claims, self.role_claim)):
             raise Unauthorized(
-                f"the token names no role: it has no claim `{self.role_claim}`, or an empty one"
+                f"the token names no role: its claim `{self.role_claim}` is missing or empty"
             )
         groups = _names(claims, self.groups_claim) if self.groups_claim else []
         if self.groups_claim in _SCOPE_CLAIMS:
@@ -165,11 +170,16 @@ class Verifier:
                     raise jwt.ExpiredSignatureError
                 return claims
         raise WrongKey(
-            "the token was changed, or signed with another key than this cluster accepts; get a"
-            " new one"
+            "the token's signature is invalid: it was changed, or signed with a key that this"
+            " cluster does not accept; get a new one"
         )
 
     def _problem(self, error: jwt.InvalidTokenError, token: str) -> str:
+        """Return the error message for an invalid token.
+
+        Clients match "the token has expired" and "the token is not valid yet" to decide whether to
+        retry, so those words must not change.
+        """
         match error:
             case jwt.ExpiredSignatureError():
                 return "the token has expired; get a new one"
@@ -180,22 +190,25 @@ class Verifier:
             case jwt.InvalidAudienceError():
                 if not self.audience:
                     return (
-                        "the token is for a certain audience, and this cluster has none; set"
-                        " --token-audience at its brokers, or get one without"
+                        "the token has an audience, but this cluster has none; set"
+                        " --token-audience on the brokers, or get a token without an audience"
                     )
                 found = jwt.decode(token, options={"verify_signature": False}).get("aud")
                 return (
-                    f"the token is not for the audience {self.audience!r} but for"
-                    f" {found!r:.200}; get one that is"
+                    f"the token has the wrong audience: expected {self.audience!r}, got"
+                    f" {found!r:.200}; get a token for this cluster"
                 )
             case jwt.MissingRequiredClaimError():
-                return f"the token has no claim `{error.claim}`; get one that has"
-        return "this is no JSON Web Token; `magnetar token create` makes one"
+                return f"the token has no claim `{error.claim}`; get one that includes it"
+        return "the token is not a valid JSON Web Token; create one with `magnetar token create`"
 
 
 def _names(claims: dict[str, Any], path: str) -> list[str]:
-    """A claim that is a name or a list of names. Dots lead into nested objects, whose own names
-    may have dots too: the longest name counts."""
+    """Return the names in a claim, which holds a string or a list of strings.
+
+    Dots in `path` select nested objects. Keys may contain dots too, so the longest matching key
+    wins.
+    """
     found = _claim(claims, path)
     names = found if isinstance(found, list) else [found]
     return [name for name in names if name and isinstance(name, str)]
@@ -217,7 +230,7 @@ def _content(where: str) -> bytes:
     name = where.removeprefix("env:")
     if name != where:
         if not (text := os.environ.get(name)):
-            raise InvalidArgument(f"the variable {name} is not set, and should have a key")
+            raise InvalidArgument(f"the variable {name} is not set; it must contain a key")
         return text.strip().encode()
     path = Path(where.removeprefix("file://"))
     try:
@@ -230,16 +243,18 @@ def _content(where: str) -> bytes:
 
 
 def _asymmetric_key(content: bytes, where: str) -> Any:
-    """The private or public key in PEM, DER (as Pulsar writes it) or Base64; None for a secret.
+    """Load a private or public key from PEM, DER (as Pulsar writes it) or Base64.
 
-    A public key must never pass for a secret, or everybody who has it could sign tokens."""
+    Returns None if the content is a secret. A public key must never be mistaken for a secret,
+    because anyone who has it could then sign tokens.
+    """
     for load in _LOADERS:
         for unpack in (bytes, b64decode, as_ascii):
             with suppress(ValueError, TypeError, UnsupportedAlgorithm):
                 return load(unpack(content))
     if _KEY_MARKERS.search(as_ascii(content)):
         raise InvalidArgument(
-            f"{where} is no key that can be read: it must be in PEM or DER, without a password"
+            f"cannot read the key in {where}: it must be in PEM or DER, without a password"
         )
     return None
 
@@ -247,7 +262,10 @@ def _asymmetric_key(content: bytes, where: str) -> Any:
 def _algorithms_of(material: Any, where: str) -> tuple[tuple[str, ...], str]:
     if isinstance(material, rsa.RSAPrivateKey | rsa.RSAPublicKey):
         if material.key_size < 2048:
-            raise InvalidArgument(f"{where} has {material.key_size} bits; RSA needs 2048 or more")
+            raise InvalidArgument(
+                f"the RSA key in {where} is too short: {material.key_size} bits, but at least 2048"
+                " are required"
+            )
         return RSA_ALGORITHMS, f"{where} is an RSA key"
     if isinstance(material, ed25519.Ed25519PrivateKey | ed25519.Ed25519PublicKey):
         return (EDWARDS,), f"{where} is an Ed25519 key"
@@ -255,7 +273,7 @@ def _algorithms_of(material: Any, where: str) -> tuple[tuple[str, ...], str]:
     if isinstance(curve, ec.EllipticCurve) and curve.name in CURVES:
         return (CURVES[curve.name],), f"{where} is a key on the curve {curve.name}"
     raise InvalidArgument(
-        f"{where} is of a kind that signs no tokens here; take RSA, P-256, P-384, P-521 or Ed25519"
+        f"unsupported key type in {where}; use RSA, P-256, P-384, P-521 or Ed25519"
     )
 
 
@@ -263,4 +281,6 @@ def _choose_algorithm(wanted: str, possible: tuple[str, ...], what: str) -> str:
     for one in possible:
         if one.lower() == (wanted or possible[0]).lower():
             return one
-    raise InvalidArgument(f"{what}, which is for {' or '.join(possible)}, not {wanted}")
+    raise InvalidArgument(
+        f"cannot use the algorithm {wanted}: {what}, which supports {' or '.join(possible)}"
+    )

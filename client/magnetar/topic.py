@@ -1,4 +1,4 @@
-"""Topic names: the full form, and the short forms people type."""
+"""Topic names in their full and short forms."""
 
 from __future__ import annotations
 
@@ -19,7 +19,14 @@ _FORM = "{persistent|non-persistent}://tenant/namespace/topic, tenant/namespace/
 
 @dataclass(frozen=True, order=True, slots=True)
 class TopicName:
-    """A topic's full name in its parts; `local` still has the partition suffix, if any."""
+    """A parsed topic name.
+
+    Attributes:
+        persistent: Whether the topic is persistent.
+        tenant: The tenant's name.
+        namespace: The namespace's name, without the tenant.
+        local: The topic's name in its namespace, including the partition suffix, if any.
+    """
 
     persistent: bool
     tenant: str
@@ -28,7 +35,19 @@ class TopicName:
 
     @classmethod
     def parse(cls, text: str) -> TopicName:
-        """From the full or a short form; raises InvalidTopicName with what is wrong."""
+        """Parse a topic name.
+
+        Args:
+            text: A full name such as `persistent://tenant/namespace/topic` or
+                `non-persistent://tenant/namespace/topic`. The short form `tenant/namespace/topic`
+                is persistent, and `topic` alone is also in `public/default`.
+
+        Returns:
+            The parsed name.
+
+        Raises:
+            InvalidTopicName: The name is invalid.
+        """
         scheme, separator, rest = text.partition("://")
         if not separator:
             scheme, rest = "persistent", text
@@ -40,7 +59,7 @@ class TopicName:
         if len(parts) == 1 and not separator:
             parts = [DEFAULT_TENANT, DEFAULT_NAMESPACE, rest]
         if len(parts) != 3:
-            raise InvalidTopicName(f"{quoted(text)}: write {_FORM}")
+            raise InvalidTopicName(f"invalid topic name {quoted(text)}; write {_FORM}")
         tenant, namespace, local = parts
         check_name(tenant, "tenant")
         check_name(namespace, "namespace")
@@ -49,23 +68,34 @@ class TopicName:
 
     @property
     def full(self) -> str:
+        """The full name, with domain, tenant and namespace."""
         domain = "persistent" if self.persistent else "non-persistent"
         return f"{domain}://{self.tenant}/{self.namespace}/{self.local}"
 
     @property
     def partition(self) -> int:
-        """The number in the partition suffix; -1 without one."""
+        """The index in the partition suffix, or -1 if there is no suffix."""
         match = _PARTITION.fullmatch(self.local)
         return -1 if match is None else int(match[2])
 
     @property
     def base(self) -> TopicName:
-        """The topic this is a partition of; itself when it is none."""
+        """This name without its partition suffix."""
         match = _PARTITION.fullmatch(self.local)
         return self if match is None else self._with_local(match[1])
 
     def with_partition(self, number: int) -> TopicName:
-        """The name of this topic's partition `number`."""
+        """Return the name of one of this topic's partitions.
+
+        Args:
+            number: The partition's index, from 0.
+
+        Returns:
+            This name with the suffix `-partition-NUMBER`.
+
+        Raises:
+            InvalidTopicName: The index is negative, or this name is already that of a partition.
+        """
         if number < 0 or self.partition >= 0:
             raise InvalidTopicName(f"{self.full} has no partition {number}")
         return self._with_local(f"{self.local}-partition-{number}")
@@ -81,8 +111,8 @@ def check_name(name: str, what: str) -> None:
     """Raise InvalidTopicName unless `name` can name a tenant or namespace."""
     if not _PART.fullmatch(name) or name in (".", "..") or len(name) > MAX_NAME_BYTES:
         raise InvalidTopicName(
-            f"{quoted(name)} is no {what} name: letters, digits and any of -_=:. up to "
-            f"{MAX_NAME_BYTES} characters"
+            f"invalid {what} name {quoted(name)}; use up to {MAX_NAME_BYTES} letters, digits and"
+            " any of -_=:."
         )
 
 
@@ -94,11 +124,12 @@ def _check_local(local: str, text: str) -> None:
     printable = local.isprintable() and not any(map(str.isspace, local))
     if not local or not printable or local in (".", "..") or size > MAX_NAME_BYTES:
         raise InvalidTopicName(
-            f"{quoted(text)}: a topic has 1 to {MAX_NAME_BYTES} bytes without spaces or slashes"
+            f"invalid topic name {quoted(text)}; use 1 to {MAX_NAME_BYTES} bytes without spaces or"
+            " slashes"
         )
 
 
 def is_reply_topic(name: TopicName) -> bool:
-    """Whether the name has the form that clients generate for the replies to their requests."""
+    """Return whether the name has the form that clients generate for their reply topics."""
     generated = re.fullmatch(f"{REPLY_PREFIX}[0-9a-f]{{32}}", name.local)
     return not name.persistent and generated is not None

@@ -1,7 +1,7 @@
-"""OpenTelemetry spans for messages, with the context carried in their properties.
+"""OpenTelemetry spans for messages, with the trace context carried in message properties.
 
-It needs the extra `magnetar[tracing]`. Names and attributes follow OpenTelemetry's semantic
-conventions for messaging.
+This module needs the extra `magnetar[tracing]`. Names and attributes follow OpenTelemetry's
+semantic conventions for messaging.
 """
 
 from __future__ import annotations
@@ -32,16 +32,25 @@ spans of messages that `send` refused, which are never acknowledged."""
 
 
 class Tracing(ProducerInterceptor, ConsumerInterceptor):
-    """An interceptor for a client, a producer or a consumer. It uses the global propagator, and
-    the global tracer provider unless it is given one."""
+    """An interceptor that records spans, for a client, a producer or a consumer.
+
+    It uses OpenTelemetry's global propagator.
+
+    Args:
+        tracer_provider: The provider of the tracer. The default is the global one.
+    """
 
     def __init__(self, tracer_provider: trace.TracerProvider | None = None) -> None:
         self._tracer = trace.get_tracer("magnetar", __version__, tracer_provider)
         self._sending: OrderedDict[int, trace.Span] = OrderedDict()
-        """By span id, which the properties still hold after later interceptors copied them."""
+        """Open `send` spans by span id, which survives when later interceptors copy the
+        properties."""
 
     def before_send(self, topic: str, message: OutgoingMessage) -> OutgoingMessage:
-        """Start a span `send`. Outside any span, it continues the trace in the properties."""
+        """Start a `send` span, and add its context to the message's properties.
+
+        If no span is current, the new span continues the trace that the properties already name.
+        """
         properties = dict(message.properties or {})
         in_span = trace.get_current_span().get_span_context().is_valid
         parent = None if in_span or not _span_id(properties) else propagate.extract(properties)
@@ -62,7 +71,7 @@ class Tracing(ProducerInterceptor, ConsumerInterceptor):
         message_id: MessageId | ScheduledId | None,
         error: Exception | None,
     ) -> None:
-        """End the span `send`."""
+        """End the message's `send` span."""
         span = self._sending.pop(_span_id(message.properties or {}), None)
         if span is None:
             return
@@ -74,7 +83,7 @@ class Tracing(ProducerInterceptor, ConsumerInterceptor):
         span.end()
 
     def before_receive(self, consumer: Consumer, message: Message) -> Message:
-        """Record a span `receive` in the sender's trace."""
+        """Record a `receive` span in the sender's trace."""
         with self._span("receive", message) as span:
             span.set_attribute(
                 "messaging.destination.subscription.name", consumer.subscription_name
@@ -82,8 +91,14 @@ class Tracing(ProducerInterceptor, ConsumerInterceptor):
         return message
 
     def process(self, message: Message) -> AbstractContextManager[trace.Span]:
-        """A span `process` in the sender's trace, current inside the `with` block. It also works
-        for the messages of readers and pullers."""
+        """Record a `process` span in the sender's trace.
+
+        Args:
+            message: A message from a consumer, reader or pull consumer.
+
+        Returns:
+            A context manager that yields the span and makes it current inside the `with` block.
+        """
         return self._span("process", message)
 
     @contextmanager
@@ -104,7 +119,7 @@ class Tracing(ProducerInterceptor, ConsumerInterceptor):
 
 
 def _span_id(properties: Mapping[str, str]) -> int:
-    """The id of the span that the properties name; 0 if there is none."""
+    """Return the id of the span that the properties name, or 0 if there is none."""
     found = propagate.extract(properties, context.Context())
     return trace.get_current_span(found).get_span_context().span_id
 

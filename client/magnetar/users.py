@@ -1,5 +1,7 @@
-"""The users file of brokers: a line `NAME:HASH` for each user, with an Argon2 hash of the password.
-This module needs the libraries of the servers."""
+"""The brokers' users file, which has a line `NAME:HASH` for each user.
+
+The hash is an Argon2 hash of the password. This module needs the server dependencies.
+"""
 
 from __future__ import annotations
 
@@ -14,17 +16,18 @@ from magnetar.runtime.small_files import text_of
 
 
 def normalized(text: str) -> str:
-    """Systems encode accented letters differently; RFC 7617 asks for NFC."""
+    """Return the text in Unicode NFC, as RFC 7617 requires, since systems encode accents
+    differently."""
     return unicodedata.normalize("NFC", text)
 
 
 def name_in(line: str) -> str:
-    """The user of a line; empty for a comment or a blank line."""
+    """Return the user name in a line, or an empty string for a comment or a blank line."""
     return "" if line.lstrip().startswith("#") else normalized(line.partition(":")[0].strip())
 
 
 def read_users(path: Path) -> dict[str, str]:
-    """Hashes by user name. Raises InvalidArgument."""
+    """Return the password hashes by user name. Raises InvalidArgument if the file is invalid."""
     users: dict[str, str] = {}
     for number, line in enumerate(text_of(path).splitlines(), 1):
         if not (name := name_in(line)):
@@ -43,12 +46,12 @@ def read_users(path: Path) -> dict[str, str]:
 
 
 def hash_of(password: str) -> str:
-    """Argon2id with the parameters that RFC 9106 recommends for 64 MiB."""
+    """Hash a password with Argon2id, using the parameters that RFC 9106 recommends for 64 MiB."""
     return PasswordHasher().hash(normalized(password))
 
 
 def matches(hashed: str, password: str) -> bool:
-    """Slow by design."""
+    """Return whether the password matches the hash. This is slow by design."""
     try:
         return PasswordHasher().verify(hashed, normalized(password))
     except VerifyMismatchError:

@@ -12,7 +12,7 @@ from tests.client.partitioned import place
 
 
 def _choices(name: str, given: dict[str, Any]) -> str:
-    return rf"{name} takes one of \w+\.\w+, .*; not '{given[name]}'"
+    return rf"{name} must be one of \w+\.\w+, .*, not '{given[name]}'"
 
 
 @pytest.mark.parametrize(
@@ -45,9 +45,9 @@ async def test_where_a_reader_or_consumer_goes_on(partitions: int, where: Any) -
         reader = await here.client.create_reader("t")
         consumer = await here.client.subscribe("t", "s")
 
-        with pytest.raises(InvalidArgument, match="begins at an InitialPosition"):
+        with pytest.raises(InvalidArgument, match="start must be an InitialPosition"):
             await here.client.create_reader("t", where)
         for one in (reader, consumer):
-            with pytest.raises(InvalidArgument, match="seek to a MessageId"):
+            with pytest.raises(InvalidArgument, match=r"cannot seek to .*; give a MessageId"):
                 await one.seek(where)
         await consumer.seek(InitialPosition.Earliest)

@@ -39,14 +39,14 @@ def test_spans_are_read_as_people_write_them(text: str, meant_ms: int) -> None:
     ("text", "told"),
     [
         ("60", "write 60s, 60m, 60h or 60d"),
-        ("1x", "write a span"),
-        ("h", "write a span"),
-        ("-1s", "write a span"),
-        ("1,5h", "write a span"),
-        ("", "write a span"),
+        ("1x", "invalid duration"),
+        ("h", "invalid duration"),
+        ("-1s", "invalid duration"),
+        ("1,5h", "invalid duration"),
+        ("", "invalid duration"),
         ("3M", "minutes or months"),
-        ("0.1ms", "too little"),
-        ("9" * 100 + "d", "write a span"),
+        ("0.1ms", "too small"),
+        ("9" * 100 + "d", "invalid duration"),
     ],
 )
 def test_what_is_no_span_or_lacks_its_unit_is_refused(text: str, told: str) -> None:

@@ -54,7 +54,7 @@ def key() -> Key:
     [
         ({"sub": "a", "exp": 1}, "expired; get a new one"),
         ({"sub": "a", "nbf": time.time() + 900}, "not valid yet"),
-        ({"sub": "a", "aud": "other", "iss": "us"}, "not for the audience 'here' but for 'other'"),
+        ({"sub": "a", "aud": "other", "iss": "us"}, "audience: expected 'here', got 'other'"),
         ({"sub": "a", "iss": "us"}, "no claim `aud`"),
         ({"sub": "a", "aud": "here", "iss": "them"}, "not from the issuer 'us'"),
         ({"aud": "here", "iss": "us"}, "no claim `sub`"),
@@ -79,12 +79,12 @@ def test_signatures_that_do_not_count(key: Key, tmp_path: Path) -> None:
     head, _, signature = good.split(".")
     other_claims = key.sign({"sub": "admin"}).split(".")[1]
     for token, says in (
-        (Key("HS256", b"x" * 32).sign({"sub": "app"}), "another key"),
+        (Key("HS256", b"x" * 32).sign({"sub": "app"}), "signed with a key that"),
         (f"{head}.{other_claims}.{signature}", "was changed"),
         (unsigned({"sub": "app"}), "not signed with HS256"),
         (Key("HS512", b"k" * 64).sign({"sub": "app"}), "not signed with HS256"),
-        ("a.b.c", "no JSON Web Token"),
-        (good * 400, "above 32768"),
+        ("a.b.c", "not a valid JSON Web Token"),
+        (good * 400, "the limit is 32768"),
     ):
         with pytest.raises(Unauthorized, match=says) as refused:
             Verifier().identity(token, [key])
@@ -107,14 +107,14 @@ def test_a_public_key_is_no_secret(tmp_path: Path) -> None:
     forged = signed_by_hand(Path(checks).read_bytes())
     with pytest.raises(Unauthorized, match="not signed with RS256"):
         Verifier().identity(forged, [Key.read(checks)])
-    with pytest.raises(InvalidArgument, match="RSA key, which is for RS256"):
+    with pytest.raises(InvalidArgument, match="RSA key, which supports RS256"):
         Key.read(checks, "HS256")
 
 
 def test_keys_that_cannot_be_used(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     short = tmp_path / "short"
     short.write_text("password\n")
-    with pytest.raises(InvalidArgument, match="8 bytes, too few") as refused:
+    with pytest.raises(InvalidArgument, match="too short: 8 bytes") as refused:
         Key.read(str(short))
     assert "password" not in str(refused.value)
     with pytest.raises(InvalidArgument, match="cannot read the key"):

@@ -9,9 +9,16 @@ from magnetar.errors import InvalidArgument
 
 
 class AuthenticationBasic:
-    """A user of the brokers' password file or LDAP directory. Use it with `magnetar+tls://`.
+    """Authenticates with a user name and password. Use it with `magnetar+tls://`.
 
-    `auth_params_string` has the other arguments as a JSON object, and replaces them.
+    Args:
+        username: A user in the brokers' users file or LDAP directory. It must not contain a colon.
+        password: The user's password.
+        method: Must be `basic`, also for LDAP.
+        auth_params_string: A JSON object with the other three arguments, which it replaces.
+
+    Raises:
+        InvalidArgument: The user name or password is missing, or an argument is invalid.
     """
 
     def __init__(
@@ -34,7 +41,7 @@ class AuthenticationBasic:
         self._header = basic_header(username, password)
 
     async def header(self) -> str:
-        """See `Authentication.header`."""
+        """Return the `authorization` header for a call."""
         return self._header
 
 

@@ -6,7 +6,14 @@ import os
 
 
 class AuthenticationTLS:
-    """PEM files for `magnetar+tls://`. They are read again for each new connection."""
+    """Authenticates with a client certificate. It requires a `magnetar+tls://` URL.
+
+    The files are read again for each new connection.
+
+    Args:
+        certificate_path: The PEM file with the certificate.
+        private_key_path: The PEM file with its private key.
+    """
 
     def __init__(
         self, certificate_path: str | os.PathLike[str], private_key_path: str | os.PathLike[str]
@@ -15,5 +22,5 @@ class AuthenticationTLS:
         self.private_key_path = os.fspath(private_key_path)
 
     async def header(self) -> str:
-        """Empty: the connection says who the client is."""
+        """Return an empty `authorization` header, since the TLS handshake identifies the client."""
         return ""

@@ -36,11 +36,17 @@ class _Token(NamedTuple):
 
 
 class AuthenticationOauth2:
-    """Gets tokens from an identity provider, and renews them before they expire.
+    """Gets tokens from an OAuth 2.0 identity provider, and renews them before they expire.
 
-    `auth_params_string` is a JSON object with `issuer_url`, `client_id`, `client_secret`, and
-    optionally `audience` and `scope`. Its field `private_key` may name a JSON file (a path, a
-    `file:` URL or a `data:` URL) with some of these, which is read again for each new token.
+    Args:
+        auth_params_string: A JSON object with `issuer_url`, `client_id`, `client_secret`, and
+            optionally `audience` and `scope`. Its field `private_key` may name a JSON file (a path,
+            a `file:` URL or a `data:` URL) with some of these, which is read again for each new
+            token.
+        clock: Replaces the system clock, for tests.
+
+    Raises:
+        InvalidArgument: A parameter is missing or invalid.
     """
 
     def __init__(self, auth_params_string: str, *, clock: Clock | None = None) -> None:
@@ -53,7 +59,12 @@ class AuthenticationOauth2:
         self._renewal: asyncio.Future[None] | None = None
 
     async def header(self) -> str:
-        """Waits only if there is no valid token. Raises Unauthorized and ConnectionFailed."""
+        """Return the `authorization` header, waiting for a new token only if none is valid.
+
+        Raises:
+            Unauthorized: The identity provider refused the credentials.
+            ConnectionFailed: The identity provider could not be reached.
+        """
         now_ms, token = self._clock.wall_ms(), self._token
         if now_ms >= token.discard_ms:
             await asyncio.shield(self._renew())

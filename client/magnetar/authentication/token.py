@@ -16,10 +16,15 @@ _TOKEN: Final = re.compile(r"[A-Za-z0-9._~+/=-]+")
 
 
 class AuthenticationToken:
-    """A token: its text, a function that returns it, or the file that has it.
+    """Authenticates with a bearer token.
 
-    The file is a `Path`, or a text that begins with `file:`. It is read again when it changes.
-    The function is called in the event loop, so it must not block.
+    Args:
+        token: The token itself, a function that returns it, or a file that contains it. A file is a
+            `Path` or a string that begins with `file:`, and is read again when it changes. A
+            function is called in the event loop, so it must not block.
+
+    Raises:
+        InvalidArgument: The token is empty, malformed or of another type.
     """
 
     def __init__(self, token: str | Callable[[], str] | os.PathLike[str]) -> None:
@@ -43,11 +48,15 @@ class AuthenticationToken:
             )
 
     def token(self) -> str:
-        """The token as it is now. Raises InvalidArgument when there is none."""
+        """Return the current token.
+
+        Raises:
+            InvalidArgument: The file or function does not provide a valid token.
+        """
         return self._get()
 
     async def header(self) -> str:
-        """See `Authentication.header`."""
+        """Return the `authorization` header with the current token."""
         return f"Bearer {self._get()}"
 
 

@@ -150,9 +150,9 @@ async def test_large_tokens_work_or_are_refused_by_their_size(
             await one.admin.tenants.list()
 
         status, text = await get(node, TENANTS, f"Bearer {above}")
-        assert status == 401 and "above 32768" in text
+        assert status == 401 and "the limit is 32768" in text
         async with client(node, authentication=AuthenticationToken(huge)) as one:
-            with pytest.raises(Unauthorized, match="above 32768"):
+            with pytest.raises(Unauthorized, match="the limit is 32768"):
                 await one.admin.tenants.list()
         assert (await get(node, TENANTS, f"Bearer {huge[:45_000]}"))[0] == 400
         assert "header that is too long" in caplog.text and "HTTP/1 on" not in caplog.text
@@ -200,7 +200,7 @@ async def test_tokens_of_an_identity_provider(made: Machine) -> None:
             for claims, status, says in (
                 ({"realm_access": {"roles": ["staff", "root"]}}, 200, "shop"),
                 ({}, 403, "role 'app' may not"),
-                ({"aud": "wiki"}, 401, "not for the audience"),
+                ({"aud": "wiki"}, 401, "wrong audience"),
                 ({"exp": 1}, 401, "expired"),
                 ({"exp": None}, 401, "no claim `exp`"),
                 ({"nbf": 2**40}, 401, "not valid yet"),
@@ -229,7 +229,7 @@ async def test_published_keys_rotate_and_outlast_an_outage(discovery: bool) -> N
         clock.skip(300)
         await provider.identify(second)
         clock.skip(1)
-        with pytest.raises(Unauthorized, match="another key"):
+        with pytest.raises(Unauthorized, match="signed with a key that this cluster does not"):
             await provider.identify(first)
 
         idp.down = True

@@ -378,6 +378,9 @@ async def test_a_waiting_pull_outlives_its_token(start):
 def test_the_issuers_clock_may_be_ahead_but_a_token_expires_on_time():
     now_s = time.time()
     assert Verifier().identity(token(nbf=now_s + 20), [KEY]).role == "app"
-    for claims, says in [({"exp": now_s - 2}, "expired"), ({"nbf": "soon"}, "no JSON Web Token")]:
+    for claims, says in [
+        ({"exp": now_s - 2}, "expired"),
+        ({"nbf": "soon"}, "not a valid JSON Web Token"),
+    ]:
         with pytest.raises(Unauthorized, match=says):
             Verifier().identity(token(**claims), [KEY])

@@ -65,7 +65,7 @@ async def test_mistakes_are_refused_and_change_nothing():
             (clusters.rename("north"), ResourceInUse, "cannot rename cluster east"),
             (clusters.create("east", west.url), ResourceExists, "east is the name of this cluster"),
             (clusters.create("west", west.url), ResourceExists, "already registered"),
-            (clusters.create("a,b", west.url), InvalidArgument, "not a cluster name"),
+            (clusters.create("a,b", west.url), InvalidArgument, "invalid cluster name"),
             (clusters.update("west", "pulsar://b"), InvalidArgument, "write magnetar://b"),
             (clusters.update("west", token="file:/etc/x"), InvalidArgument, "no token"),
             (clusters.update("west", admin_url="http://u:p@h"), InvalidArgument, "password"),

@@ -98,7 +98,7 @@ async def test_a_message_goes_only_to_the_clusters_it_names() -> None:
         assert await a.texts() == list(choices)
         assert await b.texts() == ["all", "b", "both"]
         assert await c.texts() == ["all", "c", "both"]
-        with pytest.raises(InvalidArgument, match="not a cluster name"):
+        with pytest.raises(InvalidArgument, match="invalid cluster name"):
             producer.send(b"", replication_clusters=["b/c"])
 
 
