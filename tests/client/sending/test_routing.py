@@ -13,7 +13,7 @@ from magnetar.errors import InvalidArgument
 from magnetar.murmur3 import java_string_hash, murmur3_32
 from magnetar.outgoing_message import OutgoingMessage
 from magnetar.sending.batch import Batch
-from magnetar.sending.routing import RUN_MESSAGES, RoundRobin, chosen, hash_of
+from magnetar.sending.routing import RUN_MESSAGES, RoundRobin, hash_of, route
 from magnetar.sending.ticket import Ticket
 
 # The values that the tests of Pulsar's Java, C++ and Go clients hold equal.
@@ -71,7 +71,7 @@ def test_a_key_that_is_no_text_is_refused(scheme: HashingScheme) -> None:
 @pytest.mark.parametrize("answer", [-1, 3, "1", None, True])
 def test_a_router_that_misses_is_told_so(answer: object) -> None:
     with pytest.raises(InvalidArgument, match="expected 0 to 2"):
-        chosen(lambda _message, _count: answer, OutgoingMessage(b""), 3)  # type: ignore[arg-type,return-value]
+        route(lambda _message, _count: answer, OutgoingMessage(b""), 3)  # type: ignore[arg-type,return-value]
 
 
 def _collecting() -> Ticket:
