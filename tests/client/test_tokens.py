@@ -57,7 +57,7 @@ def key() -> Key:
         ({"sub": "a", "aud": "other", "iss": "us"}, "audience: expected 'here', got 'other'"),
         ({"sub": "a", "iss": "us"}, "no claim `aud`"),
         ({"sub": "a", "aud": "here", "iss": "them"}, "not from the issuer 'us'"),
-        ({"aud": "here", "iss": "us"}, "no claim `sub`"),
+        ({"aud": "here", "iss": "us"}, "claim `sub` is missing"),
         ({"sub": "", "aud": "here", "iss": "us"}, "names no role"),
     ],
 )
