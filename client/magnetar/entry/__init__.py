@@ -1,12 +1,22 @@
-"""What a batch of messages looks like on the wire and on disk, and nothing else.
+"""The format of a batch of messages, on the wire and on disk.
 
-An entry is the broker's prefix followed by the client part. The client part is one batch, built
-by the SDK and never changed afterwards; it guards itself with a CRC32C over all of it and one
-CRC32C a message over the uncompressed bytes. Parsers raise `InvalidFrame` and nothing else, and
-never allocate more than `MAX_UNCOMPRESSED_BYTES` beyond their input.
+A stored entry is the broker's prefix followed by the client part. The client part is one batch,
+which the SDK builds and which never changes afterwards. It has a CRC32C over all its bytes, and one
+over each uncompressed payload. Parsers raise only `InvalidFrame` for malformed input, and never
+allocate more than `MAX_UNCOMPRESSED_BYTES` beyond the input's size.
 
-Start reading at `layout` (the format), then `encode` and `view`; brokers need `header` (constant
-time but for the checksum) and `prefix`.
+Modules, in reading order:
+
+- `layout`: the format of the client part, and the table of its columns
+- `encode`: encodes a batch
+- `header`: parses the header and validates a batch
+- `view`: reads the messages of a batch
+- `compression`: compresses and decompresses payloads
+- `prefix`: the broker's prefix
+- `select`: builds a batch from some messages of another
+- `gather`: builds a batch from messages of several others
+- `provenance`: the original producer of a copied message
+- `retime`: replaces the delivery times of a batch
 """
 
 from magnetar.entry.encode import Columns, encode_batch

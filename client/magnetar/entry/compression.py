@@ -1,4 +1,4 @@
-"""Compression of payload sections; the libraries are optional and imported on first use."""
+"""Compression of payload sections. The libraries are optional and imported on first use."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from magnetar.errors import InvalidFrame, NotSupported
 
 ZSTD_LEVEL = 3
 LZ4_MAX_RATIO = 256
-"""LZ4 cannot encode more output than this per input byte: larger claims are lies."""
+"""The most output bytes that LZ4 can produce from one input byte."""
 
 
 def _library(name: str) -> Any:
@@ -19,11 +19,13 @@ def _library(name: str) -> Any:
         return import_module(name)
     except ImportError as error:
         package = name.partition(".")[0]
-        raise NotSupported(f"this entry needs `pip install {package}`") from error
+        raise NotSupported(
+            f"the compression library {package} is not installed; run `pip install {package}`"
+        ) from error
 
 
 def compress(payload: bytes, codec: Codec) -> bytes:
-    """The payload section as stored; raises NotSupported without the codec's library."""
+    """Compress a payload section. Raises NotSupported if the codec's library is missing."""
     if codec is Codec.LZ4:
         return bytes(_library("lz4.block").compress(payload, store_size=False))
     if codec is Codec.ZSTD:
@@ -32,34 +34,47 @@ def compress(payload: bytes, codec: Codec) -> bytes:
 
 
 def decompress(stored: memoryview, codec: Codec, uncompressed_bytes: int) -> bytes:
-    """Exactly `uncompressed_bytes` bytes, or InvalidFrame; never allocates more than those."""
+    """Decompress a payload section, allocating at most `uncompressed_bytes`.
+
+    Raises InvalidFrame unless the result has exactly that size.
+    """
     if codec is Codec.NONE:
         return bytes(stored)
     if uncompressed_bytes > MAX_UNCOMPRESSED_BYTES:
-        raise InvalidFrame(f"a payload of {uncompressed_bytes} bytes is above the limit")
+        raise InvalidFrame(
+            f"payload section too large: {uncompressed_bytes} bytes, the limit is"
+            f" {MAX_UNCOMPRESSED_BYTES}"
+        )
     content = (_lz4 if codec is Codec.LZ4 else _zstd)(stored, uncompressed_bytes)
     if len(content) != uncompressed_bytes:
-        raise InvalidFrame(f"{len(content)} bytes after decompression, not {uncompressed_bytes}")
+        raise InvalidFrame(
+            f"invalid payload section: expected {uncompressed_bytes} bytes after decompression, got"
+            f" {len(content)}"
+        )
     return content
 
 
 def _lz4(stored: memoryview, uncompressed_bytes: int) -> bytes:
     block = _library("lz4.block")
     if uncompressed_bytes > (len(stored) + 1) * LZ4_MAX_RATIO:
-        raise InvalidFrame("the payload cannot be as large as its header says")
+        raise InvalidFrame(
+            "invalid payload section: the size in the header is too large for the LZ4 data"
+        )
     try:
         return bytes(block.decompress(stored, uncompressed_size=uncompressed_bytes))
     except (block.LZ4BlockError, ValueError) as error:
-        raise InvalidFrame(f"cannot decompress: {error}") from error
+        raise InvalidFrame(f"cannot decompress the payload section: {error}") from error
 
 
 def _zstd(stored: memoryview, uncompressed_bytes: int) -> bytes:
     zstandard = _library("zstandard")
     try:
-        # The library believes the frame rather than its caller, so the frame is asked first.
+        # The library prefers the frame's size to `max_output_size`, so check that size first.
         if zstandard.get_frame_parameters(stored).content_size != uncompressed_bytes:
-            raise InvalidFrame("the compressed frame and the header disagree on its size")
+            raise InvalidFrame(
+                "invalid payload section: the zstd frame and the batch header have different sizes"
+            )
         decompressor = zstandard.ZstdDecompressor(max_window_size=MAX_UNCOMPRESSED_BYTES)
         return bytes(decompressor.decompress(stored, max_output_size=uncompressed_bytes))
     except (zstandard.ZstdError, ValueError, MemoryError) as error:
-        raise InvalidFrame(f"cannot decompress: {error}") from error
+        raise InvalidFrame(f"cannot decompress the payload section: {error}") from error

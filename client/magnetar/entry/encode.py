@@ -1,4 +1,4 @@
-"""Builds a batch's bytes: whole columns at a time, nothing packed a message."""
+"""Encodes a batch. For speed, it packs whole columns instead of single messages."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ Properties = Sequence[Mapping[str, str] | None]
 
 @dataclass(slots=True)
 class Columns:
-    """The optional columns, one element a message each; None: nobody used it."""
+    """The optional columns of a batch, each with one value per message, or None if unused."""
 
     sequence_ids: Sequence[int] | None = None
     event_times_ms: Sequence[int] | None = None
@@ -47,7 +47,7 @@ class Columns:
     provenance: Texts | None = None
     properties: Properties | None = None
     checksums: Sequence[int] | None = None
-    """CRC32C of each payload; None: computed here."""
+    """The CRC32C of each payload. If None, `encode_batch` computes them."""
 
 
 def _text_column(texts: Texts) -> bytes:
@@ -60,7 +60,7 @@ def _properties_block(properties: Mapping[str, str] | None) -> bytes:
     if not properties:
         return b""
     if len(properties) > MAX_PROPERTIES:
-        raise InvalidArgument(f"a message has at most {MAX_PROPERTIES} properties")
+        raise InvalidArgument(f"too many properties: a message may have at most {MAX_PROPERTIES}")
     parts = [len(properties).to_bytes(2, "little")]
     for pair in properties.items():
         for text in pair:
@@ -96,17 +96,23 @@ def encode_batch(
     columns: Columns = _NO_COLUMNS,
     derived: bool = False,
 ) -> bytes:
-    """The client part of an entry.
+    """Encode messages as one batch, which is the client part of an entry.
 
-    Raises InvalidArgument for what the format cannot hold, NotSupported without the codec.
+    `derived` marks a batch that was built from the messages of other batches. Raises
+    InvalidArgument or MessageTooLarge if the messages exceed a limit of the format, and
+    NotSupported if the codec's library is missing.
     """
     count = len(payloads)
     if not 1 <= count <= MAX_MESSAGES_A_BATCH:
-        raise InvalidArgument(f"a batch holds 1 to {MAX_MESSAGES_A_BATCH} messages, not {count}")
+        raise InvalidArgument(
+            f"invalid batch size: expected 1 to {MAX_MESSAGES_A_BATCH} messages, got {count}"
+        )
     lengths = array("I", map(len, payloads))
     size = sum(lengths)
     if size > MAX_UNCOMPRESSED_BYTES:
-        raise MessageTooLarge(f"a batch of {size} bytes is above {MAX_UNCOMPRESSED_BYTES}")
+        raise MessageTooLarge(
+            f"batch too large: {size} bytes, the limit is {MAX_UNCOMPRESSED_BYTES}"
+        )
     flags, parts = Flag.CHECKSUMS, [b""]
     if lengths.count(lengths[0]) != count:
         flags |= Flag.LENGTHS

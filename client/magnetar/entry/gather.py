@@ -1,4 +1,4 @@
-"""Builds one entry of messages from several, whole and with their checksums."""
+"""Builds one batch from messages of several entries, keeping their payloads and checksums."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _COPIED_COLUMNS = columns_except(
 )
 
 Source = tuple[EntryView, int]
-"""A message: its entry, and its index there."""
+"""A message, given as its batch and its index in that batch."""
 
 
 def gather(
@@ -27,15 +27,14 @@ def gather(
     *,
     deliver_at_ms: Sequence[int] | None = None,
 ) -> bytes:
-    """The client part with these messages, in this order, as a broker makes it.
+    """Encode the given messages as one batch, in order.
 
-    Payloads and their checksums are the producers' own; who they were stands in the provenance
-    column, beside each message's place in the schedule. What the messages asked for as delivery
-    time is replaced by `deliver_at_ms`. The entry is compressed as its messages were, when they
-    agree on it.
+    Payloads and checksums are unchanged. The provenance column records each message's original
+    producer and its position in the schedule (`places`). `deliver_at_ms` replaces the original
+    delivery times. The batch is compressed only if all source batches use the same codec.
     """
     if not messages:
-        raise InvalidArgument("an entry holds at least one message")
+        raise InvalidArgument("a batch must contain at least one message")
     flags = 0
     codecs: set[Codec] = set()
     for view, _ in messages:

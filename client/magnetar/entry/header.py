@@ -1,4 +1,4 @@
-"""The entry's header: all a broker reads of a batch before it stores it."""
+"""Parses the header of a batch and validates the batch, as a broker does before storing it."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ Buffer = bytes | bytearray | memoryview
 
 @dataclass(frozen=True, slots=True)
 class EntryHeader:
-    """A batch without its messages. `flags` is to be tested with those of `Flag`."""
+    """The header of a batch. `flags` is a combination of `Flag` bits."""
 
     producer_name: str
     first_sequence_id: int
@@ -49,19 +49,24 @@ class EntryHeader:
 
     @property
     def delayed(self) -> bool:
-        """Some message asks for delivery at a later time."""
+        """Whether the batch has delivery times."""
         return bool(self.flags & Flag.DELIVER_AT)
 
     @property
     def expires(self) -> bool:
-        """Some message says how long it may wait."""
+        """Whether the batch has per-message times to live."""
         return bool(self.flags & Flag.EXPIRES)
 
 
 def parse_header(buffer: Buffer) -> EntryHeader:
-    """The header, in constant time and without looking at the checksum; raises InvalidFrame."""
+    """Parse the header in constant time, without verifying the checksum.
+
+    Raises InvalidFrame if the header is malformed.
+    """
     if len(buffer) < HEADER.size:
-        raise InvalidFrame(f"an entry of {len(buffer)} bytes is shorter than its header")
+        raise InvalidFrame(
+            f"truncated batch header: expected {HEADER.size} bytes, got {len(buffer)}"
+        )
     (
         _,
         version,
@@ -77,22 +82,28 @@ def parse_header(buffer: Buffer) -> EntryHeader:
         name_bytes,
     ) = HEADER.unpack_from(buffer)
     if version != FORMAT_VERSION:
-        raise InvalidFrame(f"entry format version {version} is not known here; upgrade the reader")
+        raise InvalidFrame(f"unsupported entry format version {version}; upgrade the reader")
     if codec >= len(CODECS) or flags & ~KNOWN_FLAGS:
         raise InvalidFrame(f"unknown codec {codec} or flags {flags:#x}")
     if not 1 <= count <= MAX_MESSAGES_A_BATCH:
-        raise InvalidFrame(f"a batch holds 1 to {MAX_MESSAGES_A_BATCH} messages, not {count}")
+        raise InvalidFrame(
+            f"invalid batch size: expected 1 to {MAX_MESSAGES_A_BATCH} messages, got {count}"
+        )
     if uncompressed > MAX_UNCOMPRESSED_BYTES or (codec == 0 and uncompressed != stored):
-        raise InvalidFrame(f"impossible payload size {uncompressed} (stored: {stored})")
+        raise InvalidFrame(
+            f"invalid payload size: {uncompressed} bytes uncompressed, {stored} bytes stored"
+        )
     columns_start = HEADER.size + name_bytes
     columns_bytes = len(buffer) - columns_start - properties - stored
     if columns_bytes < 0:
-        raise InvalidFrame("the sections are larger than the entry")
+        raise InvalidFrame(
+            "invalid batch: the section sizes in the header exceed the size of the batch"
+        )
     _check_numbers(first, last, count, flags, properties, uncompressed)
     try:
         name = str(buffer[HEADER.size : columns_start], "utf-8")
     except UnicodeDecodeError as error:
-        raise InvalidFrame("the producer name is not UTF-8") from error
+        raise InvalidFrame("the producer name is not valid UTF-8") from error
     return EntryHeader(
         name,
         first,
@@ -113,19 +124,27 @@ def _check_numbers(
     first: int, last: int, count: int, flags: int, properties: int, uncompressed: int
 ) -> None:
     if first < 0 or last - first < count - 1:
-        raise InvalidFrame(f"sequence ids {first} to {last} cannot number {count} messages")
+        raise InvalidFrame(
+            f"invalid sequence ids {first} to {last} for a batch of {count} messages"
+        )
     if not flags & Flag.SEQUENCE_IDS and last - first != count - 1:
         raise InvalidFrame(f"sequence ids {first} to {last} are not consecutive")
     if not flags & Flag.LENGTHS and uncompressed % count:
-        raise InvalidFrame(f"{uncompressed} bytes are not {count} payloads of equal size")
+        raise InvalidFrame(
+            f"invalid payload size: {uncompressed} bytes cannot be split into {count} equal"
+            " payloads"
+        )
     if bool(flags & Flag.PROPERTIES) != (properties > 0):
-        raise InvalidFrame("properties section and its flag disagree")
+        raise InvalidFrame(
+            "invalid batch: the properties flag does not match the size of the properties section"
+        )
 
 
 def check(buffer: Buffer, header: EntryHeader | None = None) -> EntryHeader:
-    """Verify the checksum and that the index adds up; raises InvalidFrame.
+    """Verify the checksum and the column sizes of a batch, and return its header.
 
-    Does not decompress and makes no object a message.
+    This does not decompress the batch or create an object per message. Raises InvalidFrame if the
+    batch is malformed.
     """
     view = memoryview(buffer)
     if header is None:
@@ -135,17 +154,24 @@ def check(buffer: Buffer, header: EntryHeader | None = None) -> EntryHeader:
         raise InvalidFrame("the entry's checksum does not match its bytes")
     if header.flags == Flag.LENGTHS | Flag.CHECKSUMS:  # by far the most common
         if header.columns_bytes != header.count * 8:
-            raise InvalidFrame("the columns do not fill their section")
+            raise InvalidFrame(
+                "invalid batch: the column sizes do not match the size of the column section"
+            )
         lengths = read_column(view, header.columns_start, "I", header.count)
         if sum(lengths) != header.uncompressed_bytes:
-            raise InvalidFrame("the payload sizes do not add up")
+            raise InvalidFrame(
+                "invalid batch: the payload lengths do not add up to the size in the header"
+            )
     else:
         check_columns(view, header)
     return header
 
 
 def check_columns(view: memoryview, header: EntryHeader) -> dict[int, int]:
-    """Where each column starts; raises InvalidFrame when one does not add up."""
+    """Validate the columns, and return the offset of each by its flag.
+
+    Raises InvalidFrame if a column is malformed.
+    """
     at, count, flags, starts = header.columns_start, header.count, header.flags, {}
     end = at + header.columns_bytes
     columns = view[:end]
@@ -154,36 +180,45 @@ def check_columns(view: memoryview, header: EntryHeader) -> dict[int, int]:
             starts[flag] = at
             at += count * ITEM_BYTES[typecode]
     if at > end:
-        raise InvalidFrame("the columns are larger than their section")
+        raise InvalidFrame("invalid batch: the columns extend beyond the column section")
     for flag in TEXT_COLUMNS:
         if flags & flag:
             starts[flag] = at
             at += count * 4 + text_bytes(read_column(columns, at, "I", count))
     if at != end:
-        raise InvalidFrame("the columns do not fill their section")
+        raise InvalidFrame(
+            "invalid batch: the column sizes do not match the size of the column section"
+        )
     if flags & Flag.LENGTHS:
         lengths = read_column(columns, starts[Flag.LENGTHS], "I", count)
         if sum(lengths) != header.uncompressed_bytes:
-            raise InvalidFrame("the payload sizes do not add up")
+            raise InvalidFrame(
+                "invalid batch: the payload lengths do not add up to the size in the header"
+            )
     if flags & Flag.SEQUENCE_IDS:
         ids = read_column(columns, starts[Flag.SEQUENCE_IDS], "q", count)
         ordered = all(map(lt, ids, islice(ids, 1, None)))
         if ids[0] != header.first_sequence_id or ids[-1] != header.last_sequence_id or not ordered:
-            raise InvalidFrame("the sequence ids do not grow from first to last")
+            raise InvalidFrame(
+                "invalid batch: the sequence ids must increase from the header's first id to its"
+                " last"
+            )
     if flags & Flag.PROPERTIES:
         section = view[end : end + header.properties_bytes]
         if sum(read_column(section, 0, "I", count)) + count * 4 != header.properties_bytes:
-            raise InvalidFrame("the properties blocks do not fill their section")
+            raise InvalidFrame(
+                "invalid batch: the property blocks do not match the size of the properties section"
+            )
     return starts
 
 
 def max_payload_bytes(buffer: Buffer, header: EntryHeader) -> int:
-    """Return the largest payload's size before compression; raises InvalidFrame."""
+    """Return the uncompressed size of the largest payload. Raises InvalidFrame."""
     if not header.flags & Flag.LENGTHS:
         return header.uncompressed_bytes // header.count
     return max(read_column(memoryview(buffer), header.columns_start, "I", header.count))
 
 
 def text_bytes(lengths: array[int]) -> int:
-    """Bytes of a text column after its lengths."""
+    """Return the total size of the strings in a text column, given their lengths."""
     return sum(lengths) - lengths.count(NO_TEXT) * NO_TEXT

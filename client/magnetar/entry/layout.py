@@ -1,24 +1,24 @@
-"""The client part's format, version 1. All numbers are little-endian.
+"""The format of a batch (the client part of an entry), version 1. All numbers are little-endian.
 
     u32 crc32c      over everything after it
     u8  version     1
     u8  codec       of the payload section
-    u16 flags       which columns are present, and how the entry came to be
+    u16 flags       which columns are present, and whether the batch is derived
     i64 first sequence id, i64 last sequence id
     u32 count       of messages, at least 1
     i64 publish time in milliseconds since the epoch
     u32 payload bytes before compression, u32 payload bytes as stored
     u32 bytes of the properties section
     u16 bytes of the producer name, then the name
-    numeric columns in the order of their flags, then text columns in the order of theirs,
-        each an array with one element a message
+    the payload lengths, then the numeric and text columns in the order of `COLUMNS`,
+        each with one value per message
     properties section (its own sizes array, then blocks), never compressed
     payload section
 
-A numeric column is `count` numbers. A text column is `count` u32 lengths (`NO_TEXT`: none), then
-the UTF-8 bytes. An absent column means the default: payloads of equal size, consecutive sequence
-ids, no keys, no times. A message's properties block is u16 pairs, then a u32 length and UTF-8
-bytes for each key and each value.
+A numeric column is `count` numbers. A text column is `count` u32 lengths (`NO_TEXT` for a missing
+value), then the UTF-8 bytes. An absent column means the default: payloads of equal size,
+consecutive sequence ids, no keys, no times. A message's properties block is the number of pairs as
+a u16, then a u32 length and UTF-8 bytes for each key and each value.
 """
 
 from __future__ import annotations
@@ -38,12 +38,15 @@ NO_TEXT: Final = 0xFFFFFFFF
 
 MAX_MESSAGES_A_BATCH: Final = 1 << 20
 MAX_UNCOMPRESSED_BYTES: Final = 64 << 20
-"""Payload section after decompression; bounds what a hostile entry can make a reader allocate."""
+"""The maximum size of a decompressed payload section.
+
+It limits the memory that a malicious entry can make a reader allocate.
+"""
 MAX_PROPERTIES: Final = 0xFFFF
 
 
 class Codec(IntEnum):
-    """How the payload section is stored."""
+    """The compression of the payload section."""
 
     NONE = 0
     LZ4 = 1
@@ -51,9 +54,10 @@ class Codec(IntEnum):
 
 
 class Flag:
-    """Columns present, in the order in which they are stored, and marks on the whole entry.
+    """The bits of the header's `flags` field, most of which announce a column.
 
-    Plain numbers: testing an enumeration's members would take as long as reading all of a header.
+    They are plain integers because testing enum members would take as long as parsing the whole
+    header.
     """
 
     LENGTHS: Final = 1
@@ -66,11 +70,11 @@ class Flag:
     TAGS: Final = 128
     PROPERTIES: Final = 256
     DERIVED: Final = 512
-    """Cut from another entry: the checksums of the messages are the producer's, the rest is not."""
+    """The batch was built from other batches. Only the per-message checksums are the producer's."""
     EXPIRES: Final = 1024
-    """How long each message may wait for its consumers, in milliseconds; 0: as the topic says."""
+    """The column of times to live, in milliseconds. 0 means that the topic's policy applies."""
     PROVENANCE: Final = 2048
-    """Where messages came from that a broker put together from several entries."""
+    """The column that names the original producer of each message that a broker has copied."""
 
 
 U32: Final = "I"
@@ -125,12 +129,14 @@ NUMERIC_COLUMNS: Final = (
 TEXT_COLUMNS: Final = tuple(column.flag for column in COLUMNS if column.kind == TEXT)
 
 if array("I").itemsize != 4 or array("q").itemsize != 8:  # pragma: no cover
-    raise ImportError("this platform's integer arrays do not fit the entry format")
+    raise ImportError(
+        "unsupported platform: the entry format needs arrays of 4-byte and 8-byte integers"
+    )
 _SWAP: Final = sys.byteorder == "big"
 
 
 def column_bytes(column: array[int]) -> bytes:
-    """The column as stored."""
+    """Encode a numeric column as little-endian bytes."""
     if _SWAP:  # pragma: no cover
         column = array(column.typecode, column)
         column.byteswap()
@@ -138,10 +144,10 @@ def column_bytes(column: array[int]) -> bytes:
 
 
 def read_column(view: memoryview, start: int, typecode: str, count: int) -> array[int]:
-    """`count` numbers from `start`; raises InvalidFrame when the buffer ends before."""
+    """Read `count` numbers at offset `start`. Raises InvalidFrame if the buffer is too short."""
     end = start + count * ITEM_BYTES[typecode]
     if end > len(view):
-        raise InvalidFrame(f"a column of {count} numbers ends beyond the entry")
+        raise InvalidFrame(f"truncated column: {count} numbers do not fit in the remaining bytes")
     column = array(typecode)
     column.frombytes(view[start:end])
     if _SWAP:  # pragma: no cover

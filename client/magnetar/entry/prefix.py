@@ -1,11 +1,11 @@
-"""What the broker puts before a batch when it appends it, with a checksum of its own.
+"""The prefix that the broker adds to a batch when it appends it. It has its own checksum.
 
 u32 crc32c      over the rest of the prefix
 u8  version 1, u8 flags, u16 bytes of the whole prefix
 u64 owner epoch, i64 append time in ms, i64 ordinal of the first message
-i64 ordinal of the first message at its origin        when flag 1
-u64 ledger, i64 entry, u8 length and cluster name     when flag 2: where it came from
-i64 due time in ms, i64 number in the schedule        when flag 4: the last one fired with it
+i64 ordinal of the first message at its origin        if flag 1 is set
+u64 ledger, i64 entry, u8 length and cluster name     if flag 2 is set (the origin)
+i64 due time in ms, i64 number in the schedule        if flag 4 is set (the schedule mark)
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _KNOWN = 7
 
 @dataclass(frozen=True, slots=True)
 class Origin:
-    """The entry of another cluster that this one copies."""
+    """The entry in another cluster from which an entry was replicated."""
 
     cluster_id: str
     ledger_id: int
@@ -42,7 +42,7 @@ class Origin:
 
 
 class ScheduleMark(NamedTuple):
-    """A place in the order in which a schedule fires: by due time, then by its number."""
+    """A position in a schedule's delivery order: by due time, then by sequence number."""
 
     due_ms: int
     sequence: int
@@ -50,20 +50,26 @@ class ScheduleMark(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Prefix:
-    """`append_time_ms` never falls along a partition; `first_ordinal` is dense along it."""
+    """The broker's metadata for one entry.
+
+    Within a partition, `append_time_ms` never decreases and ordinals have no gaps.
+    """
 
     owner_epoch: int
     append_time_ms: int
     first_ordinal: int
     watermark: int = -1
-    """The ordinal that the first message has at its `origin`; -1 without one."""
+    """The ordinal of the first message in its `origin` cluster, or -1 if there is no origin."""
     origin: Origin | None = None
     mark: ScheduleMark | None = None
-    """How far the schedule is in the log with this entry; None: the entry is a producer's own."""
+    """The position of the last delayed message that this entry moves into the log.
+
+    It is None if the entry did not come from the schedule.
+    """
 
 
 def encode_prefix(prefix: Prefix) -> bytes:
-    """The prefix as stored; raises InvalidArgument for numbers that do not fit."""
+    """Encode a prefix. Raises InvalidArgument if a field is out of range."""
     flags, rest = 0, b""
     if prefix.watermark != -1:
         flags |= _HAS_WATERMARK
@@ -72,7 +78,7 @@ def encode_prefix(prefix: Prefix) -> bytes:
         flags |= _HAS_ORIGIN
         name = prefix.origin.cluster_id.encode()
         if len(name) > 255:
-            raise InvalidArgument("a cluster id has at most 255 bytes")
+            raise InvalidArgument("the cluster id must not exceed 255 bytes")
         rest += _ORIGIN.pack(prefix.origin.ledger_id, prefix.origin.entry_id, len(name)) + name
     if prefix.mark is not None:
         flags |= _HAS_MARK
@@ -88,19 +94,19 @@ def encode_prefix(prefix: Prefix) -> bytes:
             prefix.first_ordinal,
         )
     except struct.error as error:
-        raise InvalidArgument(f"prefix out of range: {error}") from error
+        raise InvalidArgument(f"a field of the entry prefix is out of range: {error}") from error
     body = fixed[4:] + rest
     return crc32c(body).to_bytes(4, "little") + body
 
 
 def parse_prefix(body: Buffer) -> tuple[Prefix, memoryview]:
-    """The prefix and the client part behind it, not copied; raises InvalidFrame."""
+    """Split a stored entry into its prefix and a view of its batch. Raises InvalidFrame."""
     view = memoryview(body)
     if len(view) < _FIXED.size:
-        raise InvalidFrame(f"a stored entry of {len(view)} bytes has no prefix")
+        raise InvalidFrame(f"truncated entry prefix: expected {_FIXED.size} bytes, got {len(view)}")
     crc, version, flags, size, epoch, time_ms, ordinal = _FIXED.unpack_from(view)
     if version != _VERSION or flags > _KNOWN or not _FIXED.size <= size <= len(view):
-        raise InvalidFrame(f"unknown prefix: version {version}, flags {flags}, {size} bytes")
+        raise InvalidFrame(f"invalid entry prefix: version {version}, flags {flags}, {size} bytes")
     if crc32c(view[4:size]) != crc:
         raise InvalidFrame("the prefix's checksum does not match its bytes")
     if not flags and size == _FIXED.size:
@@ -109,8 +115,10 @@ def parse_prefix(body: Buffer) -> tuple[Prefix, memoryview]:
 
 
 def batch_flags(body: Buffer) -> int:
-    """The flags of the batch in a stored entry, as `EntryHeader.flags` and much cheaper; only for
-    bytes that were parsed before."""
+    """Return the flags of the batch in a stored entry, faster than `parse_header`.
+
+    Nothing is validated, so the entry must have been parsed before.
+    """
     at = (body[_SIZE_AT] | body[_SIZE_AT + 1] << 8) + _BATCH_FLAGS_AT
     return body[at] | body[at + 1] << 8
 
@@ -130,9 +138,9 @@ def _parse_optional(view: memoryview, flags: int, prefix: Prefix) -> Prefix:
             mark = ScheduleMark(*_MARK.unpack_from(view, at))
             at += _MARK.size
     except (struct.error, UnicodeDecodeError) as error:
-        raise InvalidFrame(f"broken prefix: {error}") from error
+        raise InvalidFrame(f"invalid entry prefix: {error}") from error
     if at != len(view):
-        raise InvalidFrame("the optional fields do not fill the prefix")
+        raise InvalidFrame("invalid entry prefix: the optional fields do not match its size")
     return Prefix(
         prefix.owner_epoch, prefix.append_time_ms, prefix.first_ordinal, watermark, origin, mark
     )

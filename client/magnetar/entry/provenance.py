@@ -1,12 +1,12 @@
-"""Where a message came from that a broker put into an entry together with others.
+"""The original producer of a message that a broker has copied into a new batch.
 
-One text a message, in the column of that name:
+The provenance column has one string per message:
 
     KIND ":" sequence id ":" publish time in ms ":" place ":" producer name
 
-KIND is a letter. `S`: it waited in the schedule, and place is what names it there, as
-`LEDGER.ENTRY.INDEX`. `M`: it was moved from elsewhere, and place is empty. Kinds that this
-version does not know are read as far as they go, so that an older reader is not stopped by them.
+KIND is `S` for a delayed message, whose place is its position in the schedule as
+`LEDGER.ENTRY.INDEX`. It is `M` for any other copy, whose place is empty. Unknown kinds are read
+like `M`, so that older readers accept kinds that are added later.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ MOVED = "M"
 
 
 class SchedulePlace(NamedTuple):
-    """Where the schedule got a message: what its scheduled id says, without the partition."""
+    """The position of a message in the schedule: its `ScheduledId` without the partition."""
 
     ledger_id: int
     entry_id: int
@@ -28,7 +28,7 @@ class SchedulePlace(NamedTuple):
 
 
 class Provenance(NamedTuple):
-    """What an entry's header says of a message, when the entry is not its producer's own."""
+    """The producer, sequence id and publish time with which a message was first published."""
 
     producer_name: str
     sequence_id: int
@@ -37,7 +37,7 @@ class Provenance(NamedTuple):
 
 
 def encode_provenance(origin: Provenance) -> str:
-    """The text as stored."""
+    """Encode a value of the provenance column."""
     name, sequence_id, time_ms, place = origin
     if place is None:
         return f"{MOVED}:{sequence_id}:{time_ms}::{name}"
@@ -45,7 +45,7 @@ def encode_provenance(origin: Provenance) -> str:
 
 
 def parse_provenance(text: str) -> Provenance:
-    """Raises InvalidFrame."""
+    """Parse a value of the provenance column. Raises InvalidFrame if it is malformed."""
     parts = text.split(":", 4)
     try:
         kind, sequence_id, time_ms, place, name = parts
@@ -55,4 +55,4 @@ def parse_provenance(text: str) -> Provenance:
             scheduled = SchedulePlace(int(ledger_id), int(entry_id), int(index))
         return Provenance(name, int(sequence_id), int(time_ms), scheduled)
     except ValueError:
-        raise InvalidFrame(f"a provenance that does not read: {text!r}") from None
+        raise InvalidFrame(f"invalid provenance {text!r}") from None

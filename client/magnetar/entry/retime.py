@@ -1,4 +1,4 @@
-"""A batch with other delivery times; nothing else of it changes but its checksum."""
+"""Replaces the delivery times of an encoded batch."""
 
 from __future__ import annotations
 
@@ -12,7 +12,11 @@ from magnetar.entry.layout import CRC_BYTES, Flag, column_bytes
 
 
 def with_delivery_times(buffer: Buffer, times_ms: Sequence[int]) -> bytes:
-    """`times_ms` of all messages, in the place of those the batch has; raises InvalidFrame."""
+    """Return a copy of a batch with new delivery times and an updated checksum.
+
+    The batch must have delivery times, and `times_ms` one value per message. Raises InvalidFrame if
+    the batch is malformed.
+    """
     view = memoryview(buffer)
     start = check_columns(view, parse_header(view))[Flag.DELIVER_AT]
     column = column_bytes(array("q", times_ms))

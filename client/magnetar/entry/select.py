@@ -1,4 +1,4 @@
-"""Builds an entry of some of another's messages, whole and with their checksums."""
+"""Builds a batch from some messages of another, keeping their payloads and checksums."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from magnetar.errors import InvalidArgument
 
 
 def indexes_of(bits: int) -> list[int]:
-    """Where a bitmap has ones, growing; in linear time."""
+    """Return the indexes of the set bits in ascending order, in linear time."""
     return [index for index, bit in enumerate(reversed(f"{bits:b}")) if bit == "1"]
 
 
@@ -23,13 +23,13 @@ def select(
     producer_name: str = "",
     sequence_shift: int = 0,
 ) -> bytes:
-    """The client part with only the messages at `indexes` (growing, not empty).
+    """Encode a batch that contains only the messages at `indexes`.
 
-    `derived=False` is for the producer itself, which may still cut, rename and renumber what it
-    sends.
+    The indexes must be ascending and not empty. A producer that rebuilds its own batch passes
+    `derived=False`, and may also replace the producer name and shift the sequence ids.
     """
     if not indexes:
-        raise InvalidArgument("an entry holds at least one message")
+        raise InvalidArgument("a batch must contain at least one message")
     header = view.header
     flags, columns = header.flags, Columns()
     for column in COLUMNS:

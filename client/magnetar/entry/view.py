@@ -1,4 +1,4 @@
-"""Reads a batch lazily: what nobody asks for is neither copied nor made an object."""
+"""Reads the messages of a batch lazily, decoding each column only when it is first needed."""
 
 from __future__ import annotations
 
@@ -29,15 +29,15 @@ _PRODUCER_TEXTS = tuple(flag for flag in TEXT_COLUMNS if flag != Flag.PROVENANCE
 
 
 class EntryView:
-    """The messages of one batch, by index.
+    """Access to the messages of one batch by index.
 
-    The constructor verifies the entry's checksum and index. Payloads are verified one by one
-    when they were compressed or cut from another entry, for then the entry's checksum does not
-    cover the producer's bytes. Every method raises InvalidFrame for bytes that make no sense.
+    The constructor verifies the batch's checksum and column sizes. Each payload is verified as well
+    if the batch is compressed or derived, because the batch's checksum then does not cover the
+    producer's original bytes. Every method raises InvalidFrame for malformed data.
     """
 
     picked = False
-    """Cut for a filter: the indexes are those of the entry it was cut from."""
+    """Whether a filter removed messages. The others then keep their original batch indexes."""
 
     __slots__ = ("_buffer", "_columns", "_offsets", "_payload", "_size", "_starts", "header")
 
@@ -55,7 +55,7 @@ class EntryView:
         return self.header.count
 
     def payload(self, index: int) -> bytes:
-        """The message's bytes as its producer gave them."""
+        """Return the uncompressed payload of a message."""
         payload = self._payload
         if payload is None:
             payload = self._open_payload()
@@ -65,7 +65,7 @@ class EntryView:
         return payload[offsets[index] : offsets[index + 1]]
 
     def message_bytes(self, index: int) -> int:
-        """Size of the message: its bytes, its texts and its properties as stored."""
+        """Return the size of a message: its uncompressed payload, keys, tag and properties."""
         flags = self.header.flags
         if self._offsets is None:
             if flags & Flag.LENGTHS:
@@ -84,11 +84,11 @@ class EntryView:
         return size
 
     def _place(self, index: int) -> int:
-        """Where the message stands in the columns."""
+        """Return the position of a message in the columns."""
         return index
 
     def payloads(self) -> list[bytes]:
-        """All messages' bytes."""
+        """Return the payloads of all messages."""
         payload = self._payload if self._payload is not None else self._open_payload()
         if self._offsets is None:
             size = self._size
@@ -101,23 +101,23 @@ class EntryView:
         return self.header.first_sequence_id + index
 
     def event_time_ms(self, index: int) -> int:
-        """0: none was given."""
+        """Return a message's event time, or 0 if it has none."""
         return self._number_or_zero(Flag.EVENT_TIMES, index)
 
     def deliver_at_ms(self, index: int) -> int:
-        """0: at once."""
+        """Return a message's delivery time, or 0 if it is not delayed."""
         return self._number_or_zero(Flag.DELIVER_AT, index)
 
     def delivery_times_ms(self) -> Sequence[int]:
-        """Each message's `deliver_at_ms`; only for entries that have delivery times."""
+        """Return the delivery times of all messages. The batch must have this column."""
         return self.numbers(Flag.DELIVER_AT)
 
     def expires_after_ms(self, index: int) -> int:
-        """How long it may wait from its append on; 0: as the topic says."""
+        """Return a message's time to live, counted from its append, or 0 to use the topic's."""
         return self._number_or_zero(Flag.EXPIRES, index)
 
     def checksum(self, index: int) -> int | None:
-        """CRC32C of the message's bytes; None when the producer gave none."""
+        """Return the CRC32C of a message's payload, or None if the batch has no checksums."""
         if not self.header.flags & Flag.CHECKSUMS:
             return None
         return self.numbers(Flag.CHECKSUMS)[index]
@@ -129,12 +129,12 @@ class EntryView:
         return self._text(Flag.ORDERING_KEYS, index)
 
     def key(self, index: int) -> str | None:
-        """What orders and routes the message: the ordering key, else the partition key."""
+        """Return a message's ordering key, or its partition key if it has no ordering key."""
         ordering_key = self.ordering_key(index)
         return self.partition_key(index) if ordering_key is None else ordering_key
 
     def keys(self) -> Sequence[str | None] | None:
-        """Each message's `key`; None if no message has one."""
+        """Return the `key` of each message, or None if the batch has no keys."""
         columns = [
             self.texts(flag)
             for flag in (Flag.ORDERING_KEYS, Flag.PARTITION_KEYS)
@@ -151,12 +151,15 @@ class EntryView:
         return self._text(Flag.TAGS, index)
 
     def provenance(self, index: int) -> str | None:
-        """Where the message came from, when a broker put this entry together from several."""
+        """Return a message's encoded provenance, or None if it has none."""
         return self._text(Flag.PROVENANCE, index)
 
     def origin(self, index: int) -> Provenance:
-        """Who sent the message, when, and as what number of its own: also when the entry was
-        put together by a broker."""
+        """Return a message's original producer, sequence id and publish time.
+
+        They come from the provenance column if a broker copied the message, and otherwise from the
+        header.
+        """
         text = self._text(Flag.PROVENANCE, index)
         if text is not None:
             return parse_provenance(text)
@@ -164,7 +167,7 @@ class EntryView:
         return Provenance(header.producer_name, self.sequence_id(index), header.publish_time_ms)
 
     def properties(self, index: int) -> dict[str, str]:
-        """The message's properties, a new dict."""
+        """Return a message's properties as a new dict."""
         if not self.header.flags & Flag.PROPERTIES:
             return {}
         first, last = self._properties_span(index)
@@ -177,16 +180,20 @@ class EntryView:
             sizes = read_column(self._buffer, start, "I", self.count)
             ends = list(accumulate(sizes, initial=self.count * 4))
             if ends[-1] != self.header.properties_bytes:
-                raise InvalidFrame("the properties blocks do not fill their section")
+                raise InvalidFrame(
+                    "invalid batch: the property blocks do not match the size of the properties"
+                    " section"
+                )
             self._columns[Flag.PROPERTIES] = ends
         first, last = ends[index], ends[index + 1]
         assert isinstance(first, int) and isinstance(last, int)
         return start + first, start + last
 
     def verify_messages(self) -> None:
-        """Read everything of every message once, so that nothing in it can fail later.
+        """Decode every message once, so that no later read can fail.
 
-        Raises InvalidFrame, and NotSupported for a codec whose library is not installed."""
+        Raises InvalidFrame for malformed data, and NotSupported if the codec's library is missing.
+        """
         self._open_payload()
         if self.header.codec is Codec.NONE:
             self._verify_payloads()
@@ -209,7 +216,9 @@ class EntryView:
         if header.flags & Flag.LENGTHS:
             offsets = list(accumulate(self.numbers(Flag.LENGTHS), initial=0))
             if offsets[-1] != len(payload):
-                raise InvalidFrame("the payload sizes do not add up")
+                raise InvalidFrame(
+                    "invalid batch: the payload lengths do not add up to the size in the header"
+                )
             self._offsets = offsets
         self._payload = payload
         if header.codec is not Codec.NONE or header.flags & Flag.DERIVED:
@@ -246,7 +255,7 @@ class EntryView:
         return [values[place] for place in (map(self._place, indexes) if self.picked else indexes)]
 
     def numbers(self, flag: int) -> Sequence[int]:
-        """A numeric column that is present."""
+        """Return the numeric column with this flag. The batch must have it."""
         column = self._columns.get(flag)
         if column is None:
             column = read_column(self._buffer, self._start(flag), _TYPECODES[flag], self.count)
@@ -260,7 +269,7 @@ class EntryView:
         return self.texts(flag)[index] if self.header.flags & flag else None
 
     def texts(self, flag: int) -> Sequence[str | None]:
-        """A text column that is present."""
+        """Return the text column with this flag. The batch must have it."""
         column = self._columns.get(flag)
         if column is None:
             column = self._columns[flag] = self._read_texts(flag)
@@ -276,7 +285,7 @@ class EntryView:
         ends = list(accumulate(present, initial=0))
         blob = bytes(self._buffer[at : at + ends[-1]])
         texts: list[str | None]
-        if blob.isascii():  # one character a byte
+        if blob.isascii():  # byte offsets are also character offsets
             text = blob.decode("ascii")
             texts = [text[start:end] for start, end in pairwise(ends)]
         else:
@@ -292,7 +301,7 @@ def _decoded(text: bytes) -> str:
     try:
         return text.decode()
     except UnicodeDecodeError as error:
-        raise InvalidFrame("a text in the entry is not UTF-8") from error
+        raise InvalidFrame("invalid batch: a string is not valid UTF-8") from error
 
 
 def _read_properties(block: bytes) -> dict[str, str]:
@@ -302,9 +311,11 @@ def _read_properties(block: bytes) -> dict[str, str]:
     for _ in range(2 * int.from_bytes(block[:2], "little")):
         length = int.from_bytes(block[at : at + 4], "little")
         if at + 4 + length > len(block):
-            raise InvalidFrame("a property ends beyond its block")
+            raise InvalidFrame("invalid batch: a property extends beyond its block")
         texts.append(_decoded(block[at + 4 : at + 4 + length]))
         at += 4 + length
     if at != len(block):
-        raise InvalidFrame("the properties do not fill their block")
+        raise InvalidFrame(
+            "invalid batch: a message's properties do not match the size of their block"
+        )
     return dict(zip(texts[::2], texts[1::2], strict=True))
