@@ -1,4 +1,4 @@
-"""A lane's queue, and the parcel (batch) that it sends next."""
+"""The pending messages of a forward queue, and the batch that it sends next."""
 
 from __future__ import annotations
 
@@ -13,13 +13,16 @@ from magnetar.entry import parse_header, parse_prefix
 from magnetar.errors import InvalidFrame
 
 OnSettled = Callable[[int], None]
-"""Called with masks of messages that are done; each message is reported once."""
+"""Called with a mask of messages that are forwarded or acknowledged.
+
+Each message is reported once.
+"""
 
 
 class QueuedEntry:
-    """The messages of one entry that a lane must forward.
+    """The messages of one entry that a queue must forward.
 
-    `body` is None if the lane's cache was full; the entry is then read again.
+    `body` is None if the queue's cache was full. The entry is then read again from the log.
     """
 
     __slots__ = (
@@ -61,7 +64,7 @@ class QueuedEntry:
         return (self.ledger_id, self.entry_id)
 
     def settle(self, mask: int) -> None:
-        """Mark these messages as done."""
+        """Mark the messages in `mask` as done, and pass the newly done ones to `on_settled`."""
         mask &= self.left
         self.left &= ~mask
         if not self.left:
@@ -72,7 +75,7 @@ class QueuedEntry:
 
 @dataclass(frozen=True, slots=True)
 class Piece:
-    """A subset of the messages of a `Given`."""
+    """A subset of the messages of a `QueuedEntry`."""
 
     queued: QueuedEntry
     mask: int
@@ -80,7 +83,7 @@ class Piece:
 
 @dataclass(slots=True)
 class ForwardBatch:
-    """The copies for one batch, in order, each with a piece for its one message."""
+    """The copies for one batch, in order. `pieces[i]` is the message that `copies[i]` copies."""
 
     pieces: list[Piece] = field(default_factory=list)
     copies: list[Copy] = field(default_factory=list)
@@ -94,11 +97,11 @@ class ForwardBatch:
         self._masks[piece.queued.key] = self.mask_of(piece.queued) | piece.mask
 
     def mask_of(self, queued: QueuedEntry) -> int:
-        """The parcel's messages from the same entry as `given`."""
+        """Return a mask of the batch's messages that come from the same entry as `queued`."""
         return self._masks.get(queued.key, 0)
 
     def cut(self) -> list[Piece]:
-        """Keep the first half, and return the rest."""
+        """Keep the first half of the batch, and return the pieces of the second half."""
         middle = len(self.copies) // 2
         rest = self.pieces[middle:]
         del self.pieces[middle:], self.copies[middle:]
@@ -108,7 +111,7 @@ class ForwardBatch:
 
     @property
     def parts(self) -> tuple[PlannedPart, ...]:
-        """The parcel's messages, for its plan."""
+        """The batch's messages, grouped by entry, as the plan records them."""
         ordinals = {piece.queued.key: piece.queued.first_ordinal for piece in self.pieces}
         return tuple(
             PlannedPart(*key, first_ordinal, self._masks[key])
@@ -117,9 +120,10 @@ class ForwardBatch:
 
 
 class PendingPieces:
-    """A FIFO queue of pieces, and those set aside because they cannot be sent.
+    """A FIFO queue of pieces, plus the pieces that are set aside because they cannot be sent.
 
-    Later messages with the same key are set aside too, to keep their order; other keys continue.
+    Later messages with the same key are set aside too, to keep their order. Messages with other
+    keys continue.
     """
 
     def __init__(self) -> None:
@@ -161,7 +165,7 @@ class PendingPieces:
             self._keys.add(key)
 
     def holds(self, key: str | None) -> bool:
-        """Whether an earlier message of this key is set aside."""
+        """Return whether an earlier message with this key is set aside."""
         return key in self._keys
 
     def retry_set_aside(self) -> None:

@@ -1,4 +1,4 @@
-"""A bound on bytes that several tasks hold at the same time."""
+"""Limits the total number of bytes that several tasks hold at the same time."""
 
 from __future__ import annotations
 
@@ -9,7 +9,10 @@ from contextlib import asynccontextmanager
 
 
 class ByteBudget:
-    """First come, first served; a claim above the whole budget is granted when it is alone."""
+    """A semaphore over bytes that grants claims in FIFO order.
+
+    A claim larger than the whole budget is granted when no other claim is held.
+    """
 
     def __init__(self, limit_bytes: int) -> None:
         self._limit_bytes = limit_bytes
@@ -23,7 +26,7 @@ class ByteBudget:
 
     @asynccontextmanager
     async def claim(self, size_bytes: int) -> AsyncIterator[None]:
-        """Wait until this many bytes are free, and hold them."""
+        """Wait until `size_bytes` are free, and hold them for the duration of the block."""
         if self._waiting or not self._fits(size_bytes):
             granted: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             self._waiting.append((size_bytes, granted))

@@ -1,4 +1,4 @@
-"""Builds the batch that goes to another topic: whole messages with their producers' checksums."""
+"""Copies messages for another topic, keeping their payloads and checksums."""
 
 from __future__ import annotations
 
@@ -45,11 +45,11 @@ class Copy:
     origin: Provenance
     """The original producer, which consumers of the copy see."""
     codec: Codec
-    """How the original is stored."""
+    """The compression of the original batch."""
 
     @property
     def size_bytes(self) -> int:
-        """The approximate size in a batch."""
+        """The approximate encoded size of the message."""
         texts = sum(len(key) + len(value) + 8 for key, value in self.properties.items())
         return len(self.payload) + texts + OVERHEAD_BYTES
 
@@ -62,17 +62,20 @@ class Labels(Protocol):
         """Whether forwarding was cancelled."""
 
     def properties(self, view: EntryView, entry: StoredEntry, index: int) -> dict[str, str]:
-        """All the properties of a copy."""
+        """Return the complete properties for the copy of a message."""
 
 
 def copy_of(view: EntryView, entry: StoredEntry, index: int, labels: Labels) -> Copy:
-    """Copy one message. Raises InvalidFrame or NotSupported if it cannot be decoded, or if its
-    copy cannot be encoded."""
+    """Copy one message.
+
+    Raises InvalidFrame or NotSupported if the message cannot be decoded or its copy cannot be
+    encoded.
+    """
     name, sequence_id, time_ms, _ = view.origin(index)
     properties = labels.properties(view, entry, index)
     if len(properties) > MAX_PROPERTIES:
         raise NotSupported(
-            f"its copy would have {len(properties):,} properties, more than the limit of"
+            f"the copied message would have {len(properties):,} properties, more than the limit of"
             f" {MAX_PROPERTIES:,}; skip the message"
         )
     return Copy(
@@ -94,7 +97,7 @@ def payload_bytes(view: EntryView, index: int) -> int:
 
 
 def view_of(entry: StoredEntry) -> EntryView:
-    """The messages of a stored entry, its checksum verified; raises InvalidFrame."""
+    """Return a view of a stored entry's messages. Raises InvalidFrame if the entry is damaged."""
     _, batch = parse_prefix(entry.body)
     return EntryView(batch)
 
@@ -102,8 +105,10 @@ def view_of(entry: StoredEntry) -> EntryView:
 def encode_copies(
     producer_name: str, first_sequence_id: int, copies: Sequence[Copy], now_ms: int
 ) -> bytes:
-    """Encode copies as one batch, compressed if any original was. The original checksums are kept
-    if all copies have one."""
+    """Encode copies as one batch, compressed if any original was.
+
+    The original checksums are kept if all copies have one.
+    """
     checksums = [copy.checksum for copy in copies]
     known = [checksum for checksum in checksums if checksum is not None]
     properties = [copy.properties for copy in copies]

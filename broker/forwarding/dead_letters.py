@@ -1,4 +1,4 @@
-"""Copies messages that a subscription gave up to its dead-letter topic, then acknowledges them."""
+"""Copies a subscription's failed messages to its dead-letter topic, then acknowledges them."""
 
 from __future__ import annotations
 
@@ -27,36 +27,37 @@ from magnetar.message_id import MessageId
 from magnetar.topic import TopicName
 
 MAX_DEFAULT_TOPICS = 2
-"""How many default dead-letter topics one message may reach under one subscription name."""
+"""The maximum number of default dead-letter topics that one message may pass through under the same
+subscription name."""
 
 
 class DeadLetterSource(QueueHost, Protocol):
-    """What dead letters need of a subscription."""
+    """The subscription interface that dead-lettering uses."""
 
     dead_lettered_messages: int
-    """Counted since the topic was loaded."""
+    """The number of messages dead-lettered since the topic was loaded."""
 
     @property
     def dead_letter_target(self) -> str:
-        """The dead-letter topic's full name; it may change."""
+        """The full name of the dead-letter topic, which can change over time."""
 
     @property
     def dead_letter_roles(self) -> tuple[str, ...]: ...
 
 
 class DeadLetterHost(Protocol):
-    """What dead letters need of their topic."""
+    """The topic interface that dead-lettering uses."""
 
     @property
     def name(self) -> str: ...
 
     def queue_hosts(self) -> Mapping[str, DeadLetterSource]:
-        """The subscriptions, by name."""
+        """Return the topic's subscriptions by name."""
 
 
 @dataclass(frozen=True, slots=True)
 class DeadLetterLabels:
-    """The properties of a dead letter; see `magnetar.dead_letter`."""
+    """Supplies the properties of dead letters, as defined in `magnetar.dead_letter`."""
 
     topic: str
     partition: int
@@ -68,12 +69,14 @@ class DeadLetterLabels:
     to_default_topic: bool = False
 
     def properties(self, view: EntryView, entry: StoredEntry, index: int) -> dict[str, str]:
-        """The message's own properties, plus those of a dead letter. Raises NotSupported for a dead
-        letter that would be passed on for ever."""
+        """Return the message's own properties plus those that describe a dead letter.
+
+        Raises NotSupported if the message would be dead-lettered in an endless loop.
+        """
         properties = view.properties(index)
         if is_forwarding(view.header.producer_name) and self._is_endless(properties):
             raise NotSupported(
-                "this dead letter has failed again and again, so it stays here; keep the"
+                "cannot dead-letter this message again, because it could loop forever; keep the"
                 " subscription off dead-letter topics, and skip the message or delete the"
                 " subscription"
             )
@@ -93,7 +96,11 @@ class DeadLetterLabels:
         return with_dead_letter(properties, letter)
 
     def _is_endless(self, properties: Mapping[str, str]) -> bool:
-        """A pattern can match dead-letter topics, which makes circles and ever longer names."""
+        """Return whether dead-lettering this message again could continue forever.
+
+        A pattern subscription can match dead-letter topics, which leads to cycles or ever longer
+        topic names.
+        """
         prefixes = [PREFIX + BEFORE * level for level in range(MAX_LEVELS)]
         failed_in = [
             properties.get(f"{prefix}topic", "")
@@ -109,7 +116,7 @@ class DeadLetterLabels:
 
 
 class TopicDeadLetters:
-    """Implements `DeadLetters`."""
+    """Implements the `DeadLetters` interface for the subscriptions of one topic."""
 
     def __init__(self, host: DeadLetterHost, queues: TopicQueues) -> None:
         self._host = host
@@ -124,7 +131,10 @@ class TopicDeadLetters:
         reason: str,
         done: Callable[[MagnetarError | None], None],
     ) -> None:
-        """See `DeadLetters.forward`."""
+        """Queue the messages in `mask` for the dead-letter topic.
+
+        `done` is called when all of them are stored there and acknowledged.
+        """
         left = mask
 
         def settled(settled: int) -> None:
@@ -159,7 +169,10 @@ class TopicDeadLetters:
             self._queue(subscription).enqueue(entry, mask, labels, settled)
 
     def _queue(self, subscription: str) -> ForwardQueue:
-        """The lane to the current target. A new lane takes over the queues of former targets."""
+        """Return the queue for the current target.
+
+        A new queue takes over the pending messages of the queues for former targets.
+        """
         target = self._host.queue_hosts()[subscription].dead_letter_target
         known = target in self._queues.of(subscription)
         queue = self._queue_to(subscription, target)
@@ -184,7 +197,7 @@ class TopicDeadLetters:
         return queue
 
     def _former(self, subscription: str, target: str) -> list[ForwardQueue]:
-        """The lanes to targets other than this one and its partitions."""
+        """Return the queues whose target is neither `target` nor one of its partitions."""
         return [
             queue
             for other, queue in self._queues.of(subscription).items()
@@ -192,7 +205,7 @@ class TopicDeadLetters:
         ]
 
     def _on_failure(self, subscription: str) -> None:
-        """After a lane fails, check whether the subscription's target or roles have changed."""
+        """Apply any change of the subscription's target or roles after a queue has failed."""
         host = self._host.queue_hosts().get(subscription)
         if host is None:
             return
@@ -205,11 +218,14 @@ class TopicDeadLetters:
 
 
 def _renew_roles(queue: ForwardQueue, host: DeadLetterSource) -> None:
-    """A lane to a former target keeps the roles that named it."""
+    """Update a queue's roles.
+
+    A queue for a former target keeps the roles that chose that target.
+    """
     if _belongs(queue.target, host.dead_letter_target):
         queue.roles = host.dead_letter_roles
 
 
 def _belongs(target: str, topic: str) -> bool:
-    """Whether `target` is the topic or one of its partitions."""
+    """Return whether `target` is `topic` or one of its partitions."""
     return target == topic or is_partition_of(target, topic)

@@ -1,9 +1,9 @@
-"""Forwards one subscription's messages to one other topic: plan, publish, acknowledge.
+"""Forwards one subscription's messages to another topic: plan, publish, acknowledge.
 
-One parcel (an atomic batch) is in flight at a time. Its plan, which lists its messages and sequence
-ids, is durable in the state ledger before it is sent. So the next owner can take over the producer
-name, and tell from its last sequence id whether the parcel arrived: a crash neither loses nor
-duplicates a message. A former owner cannot write a plan, and so sends nothing.
+One atomic batch is in flight at a time. Its plan, which lists its messages and sequence ids, is
+durable in the state ledger before the batch is sent. The topic's next owner takes over the producer
+name, and learns from the last sequence id whether the batch arrived. So a crash neither loses nor
+duplicates a message. A former owner cannot write a plan, and therefore sends nothing.
 """
 
 from __future__ import annotations
@@ -53,22 +53,22 @@ MAX_PRODUCER_NAME_BYTES = 512
 _log = logging.getLogger(__name__)
 
 UNREADABLE = (CorruptRecord, InvalidFrame, NotSupported)
-"""A message that cannot be copied, as opposed to a topic that cannot be reached."""
+"""The errors that mean that a message cannot be copied, although the target may be reachable."""
 
 TARGET_GONE = (TopicNotFound, ResourceNotFound, InvalidTopicName, TopicTerminated, Unauthorized)
-"""Errors after which the target cannot be asked whether a parcel arrived."""
+"""The errors after which the target can no longer confirm whether a batch arrived."""
 
 
 @dataclass(slots=True)
 class ForwardCounters:
-    """What a broker forwarded, for the metrics."""
+    """A broker's forwarding counters, exported as metrics."""
 
     forwarded_messages: int = 0
     forward_failures: int = 0
 
 
 class QueueHost(Protocol):
-    """What a lane needs of its subscription."""
+    """The subscription interface that a forward queue uses."""
 
     name: str
     durable: bool
@@ -81,7 +81,7 @@ class QueueHost(Protocol):
     def topic_name(self) -> str: ...
 
     async def write(self, record: ForwardPlanned) -> None:
-        """Returns once the record is durable. Write errors propagate."""
+        """Write a plan to the state ledger and wait until it is durable. Write errors propagate."""
 
     def acknowledge(
         self,
@@ -92,14 +92,14 @@ class QueueHost(Protocol):
 
 
 class EntrySource(Protocol):
-    """Where entries are read again."""
+    """The log from which a queue reads entries that it has not cached."""
 
     async def entry_at(self, ledger_id: int, entry_id: int) -> StoredEntry: ...
 
 
 @dataclass(frozen=True, slots=True)
 class ForwardContext:
-    """What the lanes of one broker share."""
+    """The resources that all forward queues of a broker share."""
 
     forwarder: Forwarder
     budget: ByteBudget
@@ -108,11 +108,11 @@ class ForwardContext:
     counters: ForwardCounters
     limits: QueueLimits
     permit: Callable[[tuple[str, ...], str], Awaitable[None]]
-    """Raises Unauthorized unless these roles may publish to the topic."""
+    """Checks that the given roles may publish to a topic, and raises Unauthorized otherwise."""
 
 
 class ForwardQueue:
-    """A queue to one target, with a task that runs only while there is work."""
+    """A queue of messages for one target topic, with a task that runs only while there is work."""
 
     def __init__(
         self, host: QueueHost, target: str, entries: EntrySource, context: ForwardContext
@@ -129,9 +129,9 @@ class ForwardQueue:
         self.target_subscription = ""
         """A subscription to create at the target before the first message is sent."""
         self.roles: tuple[str, ...] = ()
-        """If there are any, each parcel needs their permission to publish to the target."""
+        """The roles whose permission to publish is checked before each batch, if any."""
         self.routes: PartitionRoutes | None = None
-        """Routes messages to the lanes of the target's partitions, if it has any."""
+        """Routes messages to the queues of the target's partitions, if it has any."""
         self._backoff = Backoff(context.random, limits.retry_min_s, limits.retry_max_s)
         self._aside_backoff = Backoff(context.random, limits.retry_min_s, limits.retry_max_s)
         self._aside_due_s = 0.0
@@ -140,16 +140,16 @@ class ForwardQueue:
         self._sending = 0
         self._producer: ForwardProducer | None = None
         self._released = False
-        """Whether the last outlet was released without an error, and so may be reused."""
+        """Whether the last producer was released without an error, and so may be reused."""
         self._wakeup = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self._closed = False
         self._target_gone = False
         """Whether the target is gone, so that the plan's outcome cannot be learned."""
         self.problem: str | None = None
-        """Why the last attempt failed, or None."""
+        """The reason why the last attempt failed, or None."""
         self.problem_aside: str | None = None
-        """Why messages are set aside, or None."""
+        """The reason why messages are set aside, or None."""
 
     @property
     def waiting_messages(self) -> int:
@@ -172,8 +172,11 @@ class ForwardQueue:
         return self._host.forward_plans.get(self.target)
 
     def enqueue(self, entry: StoredEntry, mask: int, labels: Labels, on_settled: OnSettled) -> None:
-        """Forward the messages `mask` of an entry, acknowledge them, and call `on_settled`.
-        Failures are retried until the lane closes."""
+        """Queue the messages in `mask` for forwarding.
+
+        They are acknowledged once they are stored in the target, and `on_settled` is then called.
+        Failures are retried until the queue closes.
+        """
         keep = self._kept_bytes + len(entry.body) <= self._limits.kept_bytes
         if keep:
             self._kept_bytes += len(entry.body)
@@ -181,14 +184,16 @@ class ForwardQueue:
         self.add([Piece(queued, mask)])
 
     def add(self, pieces: Sequence[Piece]) -> None:
-        """Queue pieces, which may come from another lane."""
+        """Queue pieces, which may come from another queue."""
         for piece in pieces:
             self._waiting.add(piece)
         self.resume()
 
     def take_all(self) -> list[Piece]:
-        """Remove the queued pieces for another lane. Returns none while a plan's outcome is
-        unknown, unless the target is gone."""
+        """Remove and return the pending pieces, so that another queue can send them.
+
+        Nothing is returned while a plan's outcome is unknown, unless the target is gone.
+        """
         plan = self.plan
         if plan is not None:
             if not self._target_gone:
@@ -205,11 +210,11 @@ class ForwardQueue:
         self._wakeup.set()
         if not self._closed and (self._task is None or self._task.done()):
             self._task = asyncio.get_running_loop().create_task(
-                self._run(), name=f"lane from {self._host.name} to {self.target}"
+                self._run(), name=f"forward queue from {self._host.name} to {self.target}"
             )
 
     def close(self) -> None:
-        """Stop at once; the next owner resolves a parcel in flight from its plan."""
+        """Stop at once. The topic's next owner resolves a batch in flight from its plan."""
         self._closed = True
         if self._task is not None:
             self._task.cancel()
@@ -229,7 +234,7 @@ class ForwardQueue:
             await self._forward_batch()
         except Exception as error:
             if not isinstance(error, MagnetarError):
-                _log.exception("the lane to %s failed", self.target)
+                _log.exception("forwarding to %s failed", self.target)
             self._discard_producer()
             self._context.counters.forward_failures += 1
             problem = f"cannot publish to {self.target}: {error}"
@@ -251,14 +256,14 @@ class ForwardQueue:
             producer, self._producer = self._producer, None
             producer.discard()
 
-    # --- one parcel
+    # --- one batch
 
     async def _forward_batch(self) -> None:
         plan = self.plan
         if plan is not None:
             await self._resolve_plan(plan)
         if self._waiting.messages_aside and self._clock.monotonic_s() >= self._aside_due_s:
-            self._discard_producer()  # the next one knows the topic's limits as they are now
+            self._discard_producer()  # a new producer has the target's current limits
             self._waiting.retry_set_aside()
             self.problem_aside = None
         if not self._waiting:
@@ -271,7 +276,7 @@ class ForwardQueue:
             return
         producer = await self._open()
         if not self._waiting:
-            return  # taken by another lane meanwhile
+            return  # taken by another queue meanwhile
         size_bytes = max(self._limits.max_batch_bytes, self._waiting.first_bytes)
         async with self._context.budget.claim(size_bytes):
             batch = await self._collect()
@@ -287,7 +292,7 @@ class ForwardQueue:
 
     async def _open(self) -> ForwardProducer:
         if self._producer is None:
-            # Only an outlet that this lane released cleanly knows the last sequence id.
+            # Only a producer that this queue released cleanly knows the last sequence id.
             fresh = not self._released or self.plan is not None
             self._producer = await self._context.forwarder.open(
                 self.target, producer_name(self._host.topic_name, self._host.name), fresh=fresh
@@ -299,7 +304,7 @@ class ForwardQueue:
         return self._producer
 
     async def _resolve_plan(self, plan: ForwardPlanned) -> None:
-        """Find out whether a planned parcel arrived, and if so acknowledge its messages."""
+        """Find out whether a planned batch arrived, and if so acknowledge its messages."""
         try:
             producer = await self._open()
         except TARGET_GONE as error:
@@ -318,7 +323,7 @@ class ForwardQueue:
 
     def _abandon_plan(self, plan: ForwardPlanned) -> None:
         _log.warning(
-            "%s, %s: %s does not tell whether it has %d messages, which may be sent again",
+            "%s, %s: cannot find out whether %s has stored %d messages, so they may be sent again",
             self._host.topic_name,
             self._host.name,
             self.target,
@@ -331,7 +336,7 @@ class ForwardQueue:
             del self._host.forward_plans[self.target]
 
     async def _distribute(self, routes: PartitionRoutes, partitions: int) -> None:
-        """Distribute the queue to the lanes of the target's partitions."""
+        """Distribute the pending messages to the queues of the target's partitions."""
         while self._waiting:
             piece = self._waiting.pop()
             queued, left = piece.queued, self._unacknowledged(piece)
@@ -394,10 +399,11 @@ class ForwardQueue:
         remedy = (
             "raise its max_message_size_bytes"
             if size_bytes <= MAX_MESSAGE_SIZE_BYTES
-            else ("no topic can take that much, so skip the message")
+            else "no topic can take that much, so skip the message"
         )
         return MessageTooLarge(
-            f"{size_bytes} bytes; {self.target} allows {producer.max_batch_bytes}: {remedy}"
+            f"message too large: {size_bytes} bytes, but {self.target} allows"
+            f" {producer.max_batch_bytes}; {remedy}"
         )
 
     async def _acknowledge(self, plan: ForwardPlanned) -> None:
@@ -410,8 +416,11 @@ class ForwardQueue:
     # --- collecting
 
     async def _collect(self) -> ForwardBatch:
-        """Fill a parcel from the queue, skipping acknowledged messages. A message queued twice (it
-        failed too often and then expired, say) is copied once."""
+        """Fill a batch from the queue, skipping acknowledged messages.
+
+        A message that was queued twice, for example because it failed too often and then expired,
+        is copied once.
+        """
         batch, duplicates = ForwardBatch(), []
         try:
             while self._waiting and not self._full(batch):
@@ -430,7 +439,11 @@ class ForwardQueue:
         return batch
 
     def _full(self, batch: ForwardBatch) -> bool:
-        """Under a publish rate, a large parcel would hold up the target's other producers."""
+        """Return whether the batch has reached its size limit.
+
+        The limit is lower under a publish rate, where a large batch would delay the target's other
+        producers.
+        """
         assert self._producer is not None
         messages_per_s, bytes_per_s = self._producer.publish_rate
         return len(batch.copies) >= paced_size(
@@ -438,7 +451,7 @@ class ForwardQueue:
         ) or batch.size_bytes >= paced_size(self._limits.max_batch_bytes, bytes_per_s)
 
     def _unacknowledged(self, piece: Piece) -> int:
-        """The piece's messages that still need sending, after acknowledgements and seeks."""
+        """Return a mask of the piece's messages that are still unacknowledged and wanted."""
         queued, cursor = piece.queued, self._host.cursor
         if queued.epoch != self._host.epoch or queued.labels.cancelled:
             self._forget(queued)
@@ -449,7 +462,7 @@ class ForwardQueue:
         return piece.mask & ~done
 
     async def _copy(self, piece: Piece, batch: ForwardBatch) -> None:
-        """Copy a piece's messages into the parcel, and put back those that do not fit."""
+        """Copy a piece's messages into the batch, and put back those that do not fit."""
         queued = piece.queued
         try:
             entry = queued.body or await self._entries.entry_at(queued.ledger_id, queued.entry_id)
@@ -483,7 +496,7 @@ class ForwardQueue:
         self._waiting.set_aside(piece, key)
         self._context.counters.forward_failures += 1
         queued = piece.queued
-        problem = f"{queued.ledger_id}:{queued.entry_id} cannot go to {self.target}: {error}"
+        problem = f"cannot forward {queued.ledger_id}:{queued.entry_id} to {self.target}: {error}"
         if self.problem_aside != problem:
             _log.warning("%s, %s: %s", self._host.topic_name, self._host.name, problem)
         self.problem_aside = problem
@@ -503,7 +516,7 @@ class ForwardQueue:
 
 
 def producer_name(topic: str, subscription: str) -> str:
-    """The unique producer name under which a subscription forwards messages."""
+    """Return the unique producer name under which a subscription forwards messages."""
     name = f"from {topic} by {subscription!r}"
     if len(name.encode()) <= MAX_PRODUCER_NAME_BYTES:
         return name
@@ -511,12 +524,12 @@ def producer_name(topic: str, subscription: str) -> str:
 
 
 def is_forwarding(producer: str) -> bool:
-    """Whether this is a `producer_name`."""
+    """Return whether a producer name was generated by `producer_name`."""
     return bool(re.match(r"from ((non-)?persistent://|[0-9a-f]{32}$)", producer))
 
 
 def _key_of(view: EntryView, index: int) -> str | None:
-    """The key of a damaged message, if that can still be decoded."""
+    """Return the key of a damaged message, or None if it cannot be decoded."""
     with contextlib.suppress(InvalidFrame):
         return view.key(index)
     return None

@@ -15,7 +15,7 @@ from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
 
 PARTITIONS_CACHE_S = 60.0
-"""How long a target's number of partitions is cached."""
+"""The time for which a target's number of partitions is cached."""
 
 
 def partition_of(view: EntryView, entry: StoredEntry, index: int, partitions: int) -> int:
@@ -25,7 +25,7 @@ def partition_of(view: EntryView, entry: StoredEntry, index: int, partitions: in
 
 
 def is_partition_of(target: str, topic: str) -> bool:
-    """Both are full topic names."""
+    """Return whether `target` is a partition of `topic`. Both must be full topic names."""
     return target.startswith(f"{topic}-partition-")
 
 
@@ -35,7 +35,7 @@ def planned(
     mask: int,
     wanted: Callable[[str], bool],
 ) -> dict[str, int]:
-    """The messages of `mask` that have an unresolved plan, for each `wanted` target."""
+    """Return, for each `wanted` target, the messages in `mask` that have an unresolved plan."""
     return {
         target: mask & part.mask
         for target, plan in plans.items()
@@ -46,8 +46,11 @@ def planned(
 
 
 class PartitionRoutes:
-    """Routes one lane's messages; `pass_on` hands a piece to a partition's lane. A message with an
-    unresolved plan goes to the partition in that plan."""
+    """Routes one queue's messages to the partitions of its target.
+
+    `pass_on` hands a piece to a partition's queue. A message with an unresolved plan goes to the
+    partition in that plan.
+    """
 
     def __init__(
         self,
@@ -66,7 +69,7 @@ class PartitionRoutes:
         self._known_until_s = 0.0
 
     async def count(self) -> int:
-        """The target's number of partitions; 0 if it is not partitioned."""
+        """Return the target's number of partitions, or 0 if it is not partitioned."""
         now_s = self._clock.monotonic_s()
         if now_s >= self._known_until_s:
             self._count = await self._forwarder.partitions(self._topic.full)
@@ -76,7 +79,7 @@ class PartitionRoutes:
     def split(
         self, view: EntryView, entry: StoredEntry, mask: int, partitions: int
     ) -> dict[str, int]:
-        """Split `mask` by partition; messages that cannot be decoded go round-robin."""
+        """Split `mask` by partition. Messages that cannot be decoded are spread round-robin."""
         topic = self._topic.full
         masks = planned(self._plans, entry, mask, lambda target: is_partition_of(target, topic))
         for part in masks.values():

@@ -1,6 +1,6 @@
 """Moves dead letters back to their original topics, in one pass over a dead-letter topic.
 
-The messages go through the lanes of the subscription `redrive`, so each is written once and then
+The messages go through the queues of the subscription `redrive`, so each is written once and then
 acknowledged, even across crashes. The next run continues an interrupted one. Messages that the
 filter rejects stay where they are.
 """
@@ -48,12 +48,12 @@ from magnetar.runtime.recent import Recent
 from magnetar.topic import TopicName
 
 PERMITTED_S = 1.0
-"""The permission to publish to a target is checked again after this."""
+"""The time after which the permission to publish to a target is checked again."""
 MAX_PERMITTED = 1_000
 READ_ENTRIES = 100
 READ_BYTES = 1 << 20
 MAX_QUEUED_MESSAGES = 4_000
-"""Maximum number of messages that a run queues in its lanes."""
+"""The maximum number of messages that one redrive has in its queues."""
 MAX_QUEUED_BYTES = 4 << 20
 REPORT_INTERVAL_S = 0.5
 """Interval between progress reports."""
@@ -69,7 +69,11 @@ class RedriveLabels:
     cancelled: bool = False
 
     def properties(self, view: EntryView, entry: StoredEntry, index: int) -> dict[str, str]:
-        """Removes the dead-letter properties added at the target topic and later."""
+        """Return the properties for a redriven message.
+
+        The dead-letter properties that it got at the target topic or later are removed, and the
+        redrive's count and source are added.
+        """
         kept = without_dead_letter(view.properties(index), self.to)
         before = kept.get(REDRIVEN_COUNT, "")
         count = int(before) if before.isascii() and before.isdigit() and len(before) < 10 else 0
@@ -78,7 +82,7 @@ class RedriveLabels:
 
 
 class RedriveHost(Protocol):
-    """What a run needs of the dead-letter topic."""
+    """The interface of the dead-letter topic that a redrive uses."""
 
     log: TopicLog
     forward_queues: TopicQueues
@@ -102,7 +106,7 @@ async def _permit_all(_: TopicName) -> None:
 
 
 class Redrive:
-    """One run; `run` may be cancelled at any time."""
+    """One pass over a dead-letter topic. `run` may be cancelled at any time."""
 
     def __init__(
         self,
@@ -119,7 +123,7 @@ class Redrive:
         self._permit = permit
         self._reported_s = clock.monotonic_s()
         self.progress = RedriveProgress()
-        """Also valid after a run that failed."""
+        """The counts so far. They remain valid after `run` has failed."""
         self._ended: MagnetarError | None = None
         self._moved = asyncio.Event()
         self._last_move_s = clock.monotonic_s()
@@ -130,18 +134,24 @@ class Redrive:
         self._permitted = Recent(clock, PERMITTED_S, MAX_PERMITTED)
         self._used: set[str] = set()
         self._labels: dict[str, RedriveLabels] = {}
-        """By target."""
+        """The labels for each target topic."""
 
     async def run(self) -> RedriveProgress:
-        """Raises InvalidArgument, ConsumerBusy if the subscription is in use, ConnectionFailed if
-        nothing moved for `patience_s`, or the error that closed the topic."""
+        """Move the dead letters back, and return the final counts.
+
+        Raises InvalidArgument for a bad request, ConsumerBusy if the subscription is in use,
+        ConnectionFailed if no message moved for `patience_s`, or the error that closed the topic.
+        """
         request = self._request
         if not request.subscription:
             raise InvalidArgument(
                 "a redrive needs the name of a subscription, which keeps its position"
             )
         if request.to and TopicName.parse(request.to).base == TopicName.parse(request.topic).base:
-            raise InvalidArgument(f"{request.to} is where the dead letters are; name another topic")
+            raise InvalidArgument(
+                f"cannot redrive to {request.to}, which is the dead-letter topic itself; name"
+                " another topic"
+            )
         # An exclusive consumer without permits locks the subscription.
         session = await self._host.open_consumer(
             OpenConsumer(
@@ -155,7 +165,7 @@ class Redrive:
         )
         try:
             subscription = self._host.subscription_named(request.subscription)
-            assert subscription is not None, "it has just been attached to"
+            assert subscription is not None, "the consumer above has just opened it"
             await self._scan(subscription)
             await self._wait_for_queues(0)
             self.progress.refused += self._aside
@@ -174,7 +184,7 @@ class Redrive:
         self._moved.set()
 
     async def _scan(self, subscription: Subscription) -> None:
-        """Go once through the messages that are unacknowledged now."""
+        """Queue every message that is unacknowledged when the scan starts."""
         log, end = self._host.log, self._host.log.end_ordinal
         after = await log.before_ordinal(subscription.cursor.floor)
         while not self._chosen_all:
@@ -196,7 +206,7 @@ class Redrive:
         return 0 < self._request.max_messages <= self._chosen
 
     async def _enqueue(self, entry: StoredEntry, mask: int) -> None:
-        """Queue each matching message of `mask` in the lane of its target."""
+        """Queue each message in `mask` that passes the filter for its target."""
         try:
             view = view_of(entry)
             targets = [
@@ -204,7 +214,7 @@ class Redrive:
             ]
         except (InvalidFrame, NotSupported) as error:
             self.progress.refused += mask.bit_count()
-            self.progress.problem = f"{entry.position} does not read: {error}"
+            self.progress.problem = f"cannot decode entry {entry.position}: {error}"
             return
         masks: dict[str, int] = {}
         for index, target in targets:
@@ -252,8 +262,10 @@ class Redrive:
         )
 
     async def _target(self, view: EntryView, entry: StoredEntry, index: int) -> str | None:
-        """The target topic or partition; empty if there is none, None if the filter rejects the
-        message."""
+        """Return the topic or partition to which a message goes.
+
+        The result is empty if the message has no target, and None if the filter rejects it.
+        """
         wanted = self._request.filter
         if wanted is not None and not wanted.wants(view, index):
             return None
@@ -276,11 +288,11 @@ class Redrive:
         return name.with_partition(partition_of(view, entry, index, partitions)).full
 
     async def _is_gone(self, partition: TopicName) -> bool:
-        """Whether its topic was created again with fewer partitions, or none."""
+        """Return whether the partition's topic was recreated without this partition."""
         try:
             return partition.partition >= await self._partitions_of(partition.base.full)
         except TopicNotFound:
-            return False  # its lane reports that, and the other targets go on
+            return False  # its queue reports the error, and the other targets continue
 
     async def _check_permission(self, target: str) -> None:
         if target not in self._permitted:
@@ -296,7 +308,7 @@ class Redrive:
 
     @property
     def _aside(self) -> int:
-        """Number of messages that the lanes have set aside."""
+        """Number of messages that the queues have set aside."""
         return sum(queue.messages_aside for queue in self._queues())
 
     def _queues(self) -> list[ForwardQueue]:
@@ -304,7 +316,7 @@ class Redrive:
         return [queues[target] for target in sorted(self._used)]
 
     async def _wait_for_queues(self, limit: int) -> None:
-        """Wait until at most `most` messages are outstanding, and report progress meanwhile."""
+        """Wait until at most `limit` messages are outstanding, and report progress meanwhile."""
         while self._queued_messages - self._aside > limit or (
             limit and self._queued_bytes > MAX_QUEUED_BYTES and self._queued_messages > self._aside
         ):
@@ -314,8 +326,8 @@ class Redrive:
             left_s = self._last_move_s + self._request.patience_s - self._clock.monotonic_s()
             if left_s <= 0:
                 raise ConnectionFailed(
-                    f"nothing moved for {self._request.patience_s:g} s:"
-                    f" {self.progress.problem or 'the targets do not answer'}"
+                    f"the redrive moved nothing for {self._request.patience_s:g} s:"
+                    f" {self.progress.problem or 'the targets do not respond'}"
                 )
             self._moved.clear()
             with suppress(TimeoutError):

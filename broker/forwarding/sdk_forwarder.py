@@ -1,7 +1,7 @@
 """Implements `Forwarder` with the SDK, like any client of the cluster.
 
-Outlets are pooled producers. A released one stays open until it is reused, has been idle for too
-long, or is evicted for another.
+Producers are pooled. A released producer stays open until it is reused, has been idle for too long,
+or is evicted for another.
 """
 
 from __future__ import annotations
@@ -32,8 +32,10 @@ Name = tuple[str, str]  # topic, producer name
 
 
 class SdkForwarder:
-    """Connects through `broker`, this broker's local address. `authentication` returns the
-    credentials for acting on behalf of a principal."""
+    """A `Forwarder` that connects through this broker's own address, `broker`.
+
+    `authentication` returns the credentials for acting on behalf of a principal.
+    """
 
     def __init__(
         self,
@@ -60,15 +62,13 @@ class SdkForwarder:
 
     @property
     def open_producers(self) -> int:
-        """Producers open now."""
+        """Number of open producers, both busy and idle."""
         return self._busy + len(self._idle)
 
     async def partitions(self, topic: str) -> int:
-        """See `Forwarder.partitions`."""
         return await self._shared_client().partitions_of(topic)
 
     async def ensure_subscription(self, topic: str, subscription: str) -> None:
-        """See `Forwarder.ensure_subscription`."""
         log = await self._log_of(topic)
         with suppress(ConsumerBusy):  # it is in use, so it exists
             consumer = await self._shared_client().subscribe(
@@ -77,7 +77,7 @@ class SdkForwarder:
             await consumer.close()
 
     async def redrive(self, principal: Principal, request: RedriveRequest) -> RedriveProgress:
-        """See `Forwarder.redrive`. The principal's permissions apply, not the broker's."""
+        """Redrive a topic with the permissions of `principal` instead of the broker's."""
         async with self._new_client(principal) as client:
             done = await client.redrive(
                 request.topic,
@@ -97,14 +97,14 @@ class SdkForwarder:
         )
 
     async def _log_of(self, topic: str) -> str:
-        """The topic itself, or partition 0 if it is partitioned."""
+        """Return the name of partition 0 for a partitioned topic, otherwise the topic's name."""
         name = TopicName.parse(topic)
         if name.partition < 0 and await self.partitions(topic):
             return name.with_partition(0).full
         return topic
 
     async def open(self, topic: str, producer_name: str, *, fresh: bool) -> ForwardProducer:
-        """See `Forwarder.open`. Raises AlreadyClosed when the broker stops."""
+        """Open or reuse a producer. Raises AlreadyClosed if the broker is stopping."""
         pooled = self._idle.pop((topic, producer_name), None)
         if pooled is not None:
             if not fresh and not pooled[0].closed:
@@ -124,7 +124,7 @@ class SdkForwarder:
         return SdkForwardProducer(self, (topic, producer_name), producer)
 
     async def close(self) -> None:
-        """Close every producer and the client; twice is fine."""
+        """Close every producer and the client. It is safe to call this twice."""
         self._closed = True
         if self._sweeping is not None:
             self._sweeping.cancel()
@@ -174,7 +174,7 @@ class SdkForwarder:
         self._busy += 1
 
     def release_slot(self) -> None:
-        """Record that an outlet is no longer in use."""
+        """Record that a producer is no longer in use."""
         self._busy -= 1
         self._wake()
 
@@ -223,7 +223,7 @@ class SdkForwarder:
 
 
 class SdkForwardProducer:
-    """See `ForwardProducer`."""
+    """A `ForwardProducer` that wraps a pooled SDK producer."""
 
     def __init__(self, forwarder: SdkForwarder, name: Name, producer: AnyProducer) -> None:
         self._forwarder = forwarder

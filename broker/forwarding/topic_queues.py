@@ -1,4 +1,4 @@
-"""The lanes of one topic: one for each subscription and target, made when first needed."""
+"""The forward queues of one topic: one per subscription and target, created on first use."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from broker.forwarding.partitions import PartitionRoutes
 
 
 class QueuesHost(Protocol):
-    """What lanes need of their topic."""
+    """The topic interface that forward queues use."""
 
     @property
     def name(self) -> str: ...
 
     def queue_hosts(self) -> Mapping[str, QueueHost]:
-        """The subscriptions, by name."""
+        """Return the topic's subscriptions by name."""
 
 
 class TopicQueues:
@@ -40,8 +40,11 @@ class TopicQueues:
         target_subscription: str = "",
         pass_on: Callable[[str, Piece], None] | None = None,
     ) -> ForwardQueue:
-        """Get or create a lane, and set the given callbacks. See `PartitionRoutes` for
-        `pass_on`."""
+        """Return the queue for a subscription and target, creating it if necessary.
+
+        `on_failure` is called after each failed attempt. With `pass_on`, the queue hands its
+        messages to the queues of the target's partitions.
+        """
         queues = self._queues.setdefault(subscription, {})
         host, context = self._host.queue_hosts()[subscription], self._context
         queue = queues.get(target)
@@ -58,11 +61,11 @@ class TopicQueues:
         return queue
 
     def of(self, subscription: str) -> Mapping[str, ForwardQueue]:
-        """All lanes of a subscription, by target."""
+        """Return all queues of a subscription, by target."""
         return self._queues.get(subscription, {})
 
     def resume(self) -> None:
-        """After a change of owner, resolve the parcels that were in flight."""
+        """Resolve the batches that were in flight when the topic changed its owner."""
         for name, host in self._host.queue_hosts().items():
             for target, plan in list(host.forward_plans.items()):
                 open_parts = any(
@@ -75,12 +78,12 @@ class TopicQueues:
                     del host.forward_plans[target]
 
     def forget(self, subscription: str) -> None:
-        """Close the lanes of a deleted subscription."""
+        """Close the queues of a deleted subscription."""
         for queue in self._queues.pop(subscription, {}).values():
             queue.close()
 
     def drop_idle(self, subscription: str) -> None:
-        """Close a subscription's idle lanes."""
+        """Close a subscription's idle queues."""
         queues = self._queues.get(subscription, {})
         for target in [target for target, queue in queues.items() if queue.idle]:
             queues.pop(target).close()
@@ -100,7 +103,7 @@ class TopicQueues:
 
     @property
     def problems(self) -> dict[str, str]:
-        """Why forwarding is stuck, by subscription."""
+        """The reason why forwarding is stuck, for each affected subscription."""
         return {
             name: problem
             for name, queues in self._queues.items()

@@ -85,7 +85,13 @@ async def test_one_that_fails_everywhere_comes_to_rest(steps) -> None:
         async def outcome():
             stats = await client.admin.topics.stats(topic)
             backlog = (await client.admin.subscriptions.stats(topic, subscription)).backlog_messages
-            return "stays" if "stays here" in str(stats.blocked) else "" if backlog else "moved"
+            return (
+                "stays"
+                if "could loop forever" in str(stats.blocked)
+                else ""
+                if backlog
+                else "moved"
+            )
 
         await eventually(outcome)
         assert await outcome() == "stays"
