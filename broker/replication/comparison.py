@@ -1,6 +1,6 @@
-"""Compares a topic with what a peer holds, and moves the peer's cursor back to refill it (G9).
+"""Compares a topic with a peer's copy, and rewinds the peer's cursor to resend what it lacks (G9).
 
-The peer drops the copies that it has, so a refill only needs to begin early enough.
+The peer discards duplicates, so such a refill only needs to start early enough.
 """
 
 from __future__ import annotations
@@ -22,8 +22,11 @@ _log = logging.getLogger(__name__)
 
 
 class Comparison:
-    """Create it before the link is opened: what arrives later may be newer than the peer's reply.
-    `senders` are the clusters that have a link to this topic."""
+    """Compares the local topic with the holdings that a peer reports when a link opens.
+
+    Create it before opening the link, because messages stored later may be newer than the peer's
+    reply. `senders` are the clusters that have a link to this topic.
+    """
 
     def __init__(self, replica: Replica, route: Route, senders: Collection[str]) -> None:
         self._replica = replica
@@ -69,8 +72,10 @@ class Comparison:
         return self._refilled(cursor, check, held, first_kept, is_first=before.check is None)
 
     def ids_went_back(self, reply: pb.ReplicateReply) -> bool:
-        """Whether the peer's watermarks could hide new messages, as after a restore that has also
-        set the clock back (G8)."""
+        """Return whether the peer's watermarks could make new messages look like duplicates.
+
+        This happens after a restore that has also set the clock back (G8).
+        """
         state, record = self._replica.state, self._replica.log.managed.record
         if not (state.verifies and reply.HasField("holdings")):
             return False
@@ -90,7 +95,8 @@ class Comparison:
         return self._replica.topic.policies.replication_start is ReplicationStart.EARLIEST
 
     def _must_relay(self, origin: str, ended_ms: int) -> bool:
-        """Whether the peer can get this origin's messages only from here, and not by the route."""
+        """Return whether only this cluster can supply the peer with an origin's messages, although
+        the route does not carry that origin."""
         cluster, replica = cluster_of(origin), self._replica
         if self._route.carries(origin):
             return False

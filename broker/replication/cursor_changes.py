@@ -1,7 +1,7 @@
-"""Finds what a peer has not been told about the replicated subscriptions.
+"""Finds the changes of replicated subscriptions that a peer has not received yet.
 
-Nothing is queued: a subscription's cursor is compared with a copy of what was sent. A new link
-starts with an empty copy, since acknowledging twice does no harm.
+Nothing is queued. Instead, a subscription's cursor is compared with a copy of what was sent. A new
+link starts with an empty copy, since acknowledging twice does no harm.
 """
 
 from __future__ import annotations
@@ -22,27 +22,33 @@ from magnetar.admin.topic_values import SubscriptionLag
 from magnetar.wire import broker_pb2 as pb
 
 MAX_SAMPLES: Final = 256
-"""Beyond this many, later acknowledgements count as old as the newest sample."""
+"""The maximum number of samples for the lag's age.
+
+Further acknowledgements count as being as old as the newest sample.
+"""
 
 OnConfirmed = Callable[[], None]
 
 
 @dataclass(slots=True)
 class _PeerView:
-    """What a peer knows of one generation of a subscription."""
+    """The state of one generation of a subscription, as sent to and confirmed by a peer."""
 
     generation: int
     sent: Cursor | None = None
-    """On the present link; None until that has carried the subscription's name."""
+    """The acknowledgements sent on the current link, or None before its first update."""
     confirmed: Cursor = field(default_factory=Cursor)
     known: bool = False
     failures: set[tuple[int, int, int]] = field(default_factory=set)
     failures_version: int = -1
     samples: deque[tuple[int, float]] = field(default_factory=deque)
-    """Unconfirmed sizes of the cursor, and when each was first seen."""
+    """The unconfirmed counts of acknowledged messages, each with the time it was first seen."""
 
     def age_s(self, size: int, now_s: float) -> float:
-        """Of the oldest unconfirmed acknowledgement; as exact as this is called often."""
+        """Return the age of the oldest unconfirmed acknowledgement.
+
+        Each call takes a sample, so more frequent calls give a more precise result.
+        """
         if len(self.samples) == MAX_SAMPLES:
             self.samples[-1] = size, self.samples[-1][1]
         elif not self.samples or size > self.samples[-1][0]:
@@ -58,17 +64,17 @@ class _PeerView:
 
 
 class CursorChanges:
-    """The changes for one peer."""
+    """Tracks which subscription changes were sent to one peer."""
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self._origins = replica.state.log
         self._views: dict[str, _PeerView] = {}
         self.ignored = False
-        """Whether the peer takes no changes from this cluster."""
+        """Whether the peer ignores subscription changes from this cluster."""
 
     def reset(self) -> None:
-        """Call for each new link."""
+        """Forget what was sent, so that a new link sends everything again."""
         self._views = {
             name: _PeerView(view.generation, confirmed=view.confirmed, known=view.known)
             for name, view in self._views.items()
@@ -96,9 +102,11 @@ class CursorChanges:
 
     @property
     def problem(self) -> str:
-        """Why some acknowledgements cannot cross; empty if all can."""
+        """The reason why some acknowledgements cannot be replicated, or empty if all can."""
         if self.ignored and any(self._all()):
-            return "subscriptions do not cross, because the peer's replication_clusters differ"
+            return (
+                "subscriptions are not replicated, because the peer's replication_clusters differ"
+            )
         return next(
             (
                 f"the backlog of subscription {one.name!r} is beyond the limit of origin runs"
@@ -111,7 +119,10 @@ class CursorChanges:
         )
 
     def lags(self) -> tuple[SubscriptionLag, ...]:
-        """A creation or a seek that has not crossed counts as one acknowledgement."""
+        """Return the replication lag of each subscription.
+
+        An unconfirmed creation or seek counts as one acknowledgement.
+        """
         return tuple(self._lag(one, view) for _, one, view in self._all() if one is not None)
 
     def _lag(self, subscription: Subscription, view: _PeerView) -> SubscriptionLag:
@@ -127,7 +138,7 @@ class CursorChanges:
         )
 
     def take(self, below: int) -> Iterator[tuple[pb.SubscriptionUpdate, OnConfirmed]]:
-        """The changes to messages below this ordinal. Each one yielded counts as sent."""
+        """Yield the unsent changes for ordinals less than `below`, marking each as sent."""
         if self.ignored:
             return
         for shared, subscription, view in self._all():
@@ -168,8 +179,11 @@ class CursorChanges:
     def _add(
         self, update: pb.SubscriptionUpdate, skipped: Watermarks, run: Run, mask: int = 0
     ) -> None:
-        """Add the messages `mask` of a run, or all. What was skipped is passed on as skipped,
-        and what this cluster dropped is left out (G6)."""
+        """Add the messages of a run to an update: those in `mask`, or all if it is 0.
+
+        Skipped messages are reported as skipped, and messages that this cluster dropped are left
+        out (G6).
+        """
         count = skipped.passed(run.ledger, run.number, run.length)
         if count:
             update.before_start.append(self._replica.span_of(run._replace(length=count)))
@@ -187,7 +201,11 @@ class CursorChanges:
                 yield run, bits
 
     def _failures(self, subscription: Subscription, view: _PeerView, below: int) -> list[pb.Failed]:
-        """The last allowed failure stays here, or the peer would make a dead letter too."""
+        """Return the redelivery counts that changed since they were last sent.
+
+        Counts are capped below the delivery limit, so that the peer does not create a second dead
+        letter.
+        """
         counts, limit = subscription.counts, subscription.max_deliveries
         if counts.version == view.failures_version:
             return []

@@ -1,4 +1,4 @@
-"""What a topic has or had, in the form in which a receiver tells it to each new link (G9)."""
+"""The summary of a topic's messages that a receiver sends on each new link (G9)."""
 
 from __future__ import annotations
 
@@ -11,11 +11,17 @@ from broker.state.replication_state import Watermarks
 from magnetar.wire import broker_pb2 as pb
 
 MAX_LEDGERS: Final = 10_000
-"""Of the log's and of the schedule's map. Older ledgers are described as forgotten."""
+"""The maximum number of ledgers listed for the log, and for the schedule.
+
+Older ledgers are reported as forgotten.
+"""
 
 
 def describe(replica: Replica, deleted_created_ms: int) -> pb.Holdings:
-    """Copies of one ledger arrive in order, so the end of each says what is there."""
+    """Summarize which messages the topic has or had.
+
+    Copies from one origin ledger arrive in order, so the end of each ledger is enough.
+    """
     state = replica.state
     forgotten, ends = Watermarks(state.forgotten), dict[OriginLedger, int]()
     for origins in (state.log, state.schedule):
@@ -32,7 +38,7 @@ def describe(replica: Replica, deleted_created_ms: int) -> pb.Holdings:
 
 
 class Holdings:
-    """A peer's description, as the sender reads it."""
+    """A peer's summary of its messages, decoded by the sender."""
 
     def __init__(self, replica: Replica, holdings: pb.Holdings) -> None:
         self._ends = {replica.ledger_of(span): span.length for span in holdings.ledgers}
@@ -41,7 +47,7 @@ class Holdings:
         )
 
     def lacking(self, run: Run) -> Run:
-        """Return the part that the peer lacks; its length is not positive if there is none."""
+        """Return the part of a run that the peer lacks, with length <= 0 if it lacks nothing."""
         held = max(
             self._ends.get(run.ledger, 0) - run.number,
             self._forgotten.passed(run.ledger, run.number, run.length),
@@ -52,8 +58,8 @@ class Holdings:
         return self.lacking(Run(0, 1, ledger, end - 1)).length <= 0
 
     def is_ahead_of(self, own: Collection[OriginLedger]) -> bool:
-        """Whether the peer's watermark is above one of these ledgers of the sender, in a ledger
-        that the sender does not have."""
+        """Return whether the peer's watermark is in a ledger that the sender does not have, and is
+        above one of the sender's `own` ledgers."""
         return any(
             ledger not in own
             and any(

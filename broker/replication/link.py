@@ -1,4 +1,4 @@
-"""The port through which replication reaches other clusters."""
+"""The interface through which replication reaches other clusters."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from magnetar.wire import broker_pb2 as pb
 
 
 class Link(Protocol):
-    """One end of an ordered stream of frames. Both calls raise ConnectionFailed at its end."""
+    """One end of an ordered stream of frames. Both methods raise ConnectionFailed once it ends."""
 
     async def read(self) -> bytes: ...
 
@@ -22,7 +22,7 @@ class OutboundLink(Link, Protocol):
 
 
 class TopicShape(NamedTuple):
-    """What a peer needs to create a topic."""
+    """The information that a peer needs to create a topic."""
 
     name: str
     partitions: int
@@ -30,20 +30,23 @@ class TopicShape(NamedTuple):
 
 
 class Dialer(Protocol):
-    """All calls take a bounded time, and raise MagnetarError."""
+    """Connects to peer clusters. Every call has a timeout, and raises MagnetarError on failure."""
 
     async def create_topic(self, peer: str, shape: TopicShape) -> None:
         """Make sure that the peer has the topic, with at least as many partitions."""
 
     async def open(self, opening: pb.OpenReplication) -> tuple[OutboundLink, pb.ReplicateReply]:
-        """A link to the topic's owner at the peer, and its first reply. Creates no topic."""
+        """Open a link to the topic's owner at the peer, and return it with the first reply.
+
+        The topic is not created if it is missing.
+        """
 
     async def has_deleted(self, peer: str, topic: str, created_ms: int) -> bool:
-        """Whether the peer's topic of this creation time was deleted, and not lost."""
+        """Return whether the peer deleted (rather than lost) the topic created at this time."""
 
 
 class NoDialer:
-    """For a broker without a network."""
+    """The default for a broker without a network. Every method raises NotSupported."""
 
     async def create_topic(self, peer: str, shape: TopicShape) -> None:
         raise NotSupported("this broker cannot connect to other clusters")

@@ -16,7 +16,10 @@ from magnetar.ids import EntryId
 from metadata.levels import VERIFIED_REPLICATION
 
 LEDGERS_PER_MS: Final = 1 << 16
-"""More than a cluster can create, so a later offset is above all ids of an earlier one."""
+"""The number of ledger ids reserved for each millisecond.
+
+A cluster cannot create that many, so a later offset is above all ids of an earlier one.
+"""
 
 
 def next_offset(replica: Replica) -> int:
@@ -25,7 +28,10 @@ def next_offset(replica: Replica) -> int:
 
 
 async def begin_offset(replica: Replica) -> None:
-    """Call when a replicated topic is loaded, before anything is appended."""
+    """Record a new offset for the ids of the ledgers that this owner writes.
+
+    Call it when a replicated topic is loaded, before anything is appended.
+    """
     enable_verification(replica)
     if replica.state.verifies:
         await _remove_lost_runs(replica)
@@ -40,8 +46,11 @@ async def begin_offset(replica: Replica) -> None:
 
 
 async def _remove_lost_runs(replica: Replica) -> None:
-    """Metadata that were restored alone lack the newest ledgers, which the state ledger may still
-    describe. Peers must not be told that their messages are here."""
+    """Remove the origin ids of messages whose ledgers were lost in a restore of the metadata.
+
+    The state ledger may still list these messages, but they must not be reported to peers as
+    stored.
+    """
     log, state, record = replica.log, replica.state, replica.log.managed.record
     was_restored = replica.ledger.checkpoint_position.ledger_id > record.last_ledger_id
     if was_restored:
@@ -54,7 +63,7 @@ async def _remove_lost_runs(replica: Replica) -> None:
 
 
 def enable_verification(replica: Replica) -> None:
-    """Upgrade the state of an earlier release, once all brokers can read the result."""
+    """Upgrade replication state from an earlier release, once all brokers can read the result."""
     if replica.state.verifies or replica.site.level() < VERIFIED_REPLICATION:
         return
     log, last = replica.log, replica.end.record

@@ -1,7 +1,8 @@
-"""Stores what peers send to a topic, and confirms each frame once all of it is durable (G1, G3).
+"""Stores the frames that peers send to a topic, and confirms each once it is durable (G1, G3).
 
-Copies pass neither the producers' door nor their rates and quota: the origin has accepted them, and
-the acknowledgements that would shrink a backlog travel behind them.
+Copies bypass producer admission, rate limits and the backlog quota. Their origin has already
+accepted them, and the acknowledgements that would shrink a backlog arrive after them on the same
+link.
 """
 
 from __future__ import annotations
@@ -34,13 +35,17 @@ from tenants.clusters import peer_of
 from tenants.policies import UNLIMITED
 
 UNCONFIRMED_FRAMES: Final = 1_024
-"""The link is not read while this many frames are being stored."""
+"""The maximum number of frames being stored. At this limit the link is no longer read."""
 MAX_NUMBER: Final = 1 << 62
 MAX_ORIGIN_BYTES: Final = 255
 
 
 class _ReceivedFrame(NamedTuple):
-    """A frame whose copies are durable once as many appends to log and schedule are."""
+    """A frame that awaits confirmation.
+
+    Its copies are durable once `entries` appends to the log and `records` appends to the schedule
+    have completed.
+    """
 
     frame: pb.ReplicateRequest
     entries: int
@@ -48,8 +53,11 @@ class _ReceivedFrame(NamedTuple):
 
 
 class _Appended(NamedTuple):
-    """The number after the last copy from a ledger, which is in the maps once as many appends to
-    log and schedule are durable."""
+    """The end of the copies appended so far from one origin ledger.
+
+    The origin maps include them once `entries` appends to the log and `records` appends to the
+    schedule have completed.
+    """
 
     end: int
     entries: int
@@ -57,7 +65,7 @@ class _Appended(NamedTuple):
 
 
 class _Inbound(NamedTuple):
-    """A peer's link."""
+    """The state of a link that a peer has opened."""
 
     ended: asyncio.Event
     is_listed: bool
@@ -77,7 +85,10 @@ class Receiver:
         self.links: dict[str, _Inbound] = {}
 
     async def serve(self, sender: str, link: Link) -> None:
-        """Run until the link fails, the peer opens another, or the topic closes; then raise."""
+        """Serve a link until it fails, the peer opens another, or the topic closes.
+
+        This always ends by raising the cause.
+        """
         replica = self._replica
         deleted = await replica.site.deletion_mark(self._topic.name)
         self._topic.refuse_if_closing()
@@ -112,7 +123,7 @@ class Receiver:
         return TrafficCounter(self._replica.clock.monotonic_s())
 
     def wake(self) -> None:
-        """Call when there may be room for more copies."""
+        """Resume reading if there is now capacity for more copies."""
         self._changed.wake()
 
     def close(self) -> None:
@@ -166,7 +177,11 @@ class Receiver:
         self._subscriptions.arriving.update((one.origin, one.ledger_id) for one in copies)
 
     def _copied(self, copy: pb.Copy, skipped: int = 0, *, delayed: bool) -> Copied:
-        """The topic's own messages return only in a refill, which fills no schedule."""
+        """Validate and return the origin id of a copy.
+
+        The topic's own messages are accepted only in a refill, which never contains delayed
+        batches.
+        """
         cluster, replica = cluster_of(copy.origin), self._replica
         is_refill = cluster == replica.site.peers.own_name or copy.entry_id == DUE
         if (
@@ -175,7 +190,10 @@ class Receiver:
             or len(copy.origin.encode()) > MAX_ORIGIN_BYTES
             or copy.number > MAX_NUMBER
         ):
-            raise InvalidFrame(f"a copy cannot have the origin id {copy.origin!r}, {copy.number}")
+            raise InvalidFrame(
+                f"invalid origin id in a replicated batch: origin {copy.origin!r}, number"
+                f" {copy.number}"
+            )
         return Copied(Origin(copy.origin, copy.ledger_id, copy.entry_id), copy.number + skipped)
 
     async def _append(self, copy: pb.Copy, *, ids_went_back: bool) -> None:
@@ -238,7 +256,8 @@ class Receiver:
                 await self._topic.schedule.move(place, copy.deliver_at_ms, copied)
 
     async def _places(self, spans: Iterable[pb.Span]) -> list[SchedulePlace]:
-        """Where these delayed messages are here, once the batches before them are stored."""
+        """Return the local schedule positions of delayed messages, after waiting for earlier
+        batches to be stored."""
         await self._until_stored(0, self._records)
         replica = self._replica
         return [
@@ -268,7 +287,7 @@ class Receiver:
 
 
 def replicate_request(frame: bytes) -> pb.ReplicateRequest:
-    """Raises InvalidFrame."""
+    """Decode and validate a frame from a peer. Raises InvalidFrame if it is malformed."""
     try:
         request = pb.ReplicateRequest.FromString(frame)
     except DecodeError as error:

@@ -1,4 +1,4 @@
-"""One cluster's copy of a topic: what the parts of replication work on."""
+"""One cluster's copy of a topic, which all parts of replication share."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ MAX_DISCARD_SERIES: Final = 1_000
 
 @dataclass(slots=True)
 class Site:
-    """What the replicated topics of a broker share."""
+    """The resources that all replicated topics of a broker share."""
 
     peers: PeerDirectory
     limits: BrokerLimits
@@ -50,8 +50,11 @@ class Site:
     deletion_mark: Callable[[str], Awaitable[DeletionMark]]
     dialer: Dialer = field(default_factory=NoDialer)
     discarded: Counter[tuple[str, str]] = field(default_factory=Counter)
-    """Messages that this broker gave up sending, by namespace label and peer. The counts outlive
-    their topics, so that a drop just before an unload or a move is still scraped."""
+    """The number of messages discarded without being replicated, by namespace label and peer.
+
+    The counts outlive their topics, so that a drop just before an unload or a move is still
+    scraped.
+    """
 
     def count_discarded(self, namespace: str, peer: str, messages: int) -> None:
         if messages <= 0:
@@ -62,7 +65,7 @@ class Site:
 
 
 class ReplicatedTopic(Protocol):
-    """What replication needs of its topic."""
+    """The topic interface that replication uses."""
 
     policies: TopicPolicies
     log: TopicLog
@@ -90,7 +93,7 @@ class ReplicatedTopic(Protocol):
 
 
 class StateLedger(Protocol):
-    """What replication needs of its topic's state."""
+    """The interface of the topic's durable state that replication uses."""
 
     replication: ReplicationState
     schedule: SchedulePositions
@@ -116,17 +119,23 @@ class Replica:
 
     @property
     def origin(self) -> str:
-        """What peers call `HERE`."""
+        """The origin name under which peers know this topic's own messages.
+
+        Locally it is `HERE`.
+        """
         return f"{self.site.peers.own_name}/{self.log.managed.record.created_ms}"
 
     @property
     def end(self) -> Progress:
-        """All that is stored."""
+        """The current end of the log and of the schedule."""
         schedule = self.ledger.schedule
         return Progress(self.log.end_ordinal, schedule.position, schedule.next_sequence)
 
     def lists(self, cluster: str) -> bool:
-        """Whether the policy names this cluster. Only then may it change a peer's subscriptions."""
+        """Return whether the `replication_clusters` policy names a cluster.
+
+        Only listed clusters may change the subscriptions of their peers.
+        """
         return cluster in self.topic.policies.clusters
 
     @property
@@ -134,23 +143,23 @@ class Replica:
         return self.lists(self.site.peers.own_name)
 
     async def first_ordinal(self) -> int:
-        """That of the oldest message that is kept."""
+        """Return the ordinal of the oldest retained message."""
         for info in self.log.managed.record.ledgers:
             if self.log.managed.entries_of(info):
                 return await self.log.first_ordinal_of(info.ledger_id) or 0
         return self.log.end_ordinal
 
     def record(self, record: ReplicationRecord, on_done: OnDone = lambda _error: None) -> None:
-        """Change the state and write the change; a failure closes the topic."""
+        """Apply a record to the state and write it. A failed write closes the topic."""
         self.state.apply(record)
         self.ledger.write(record, on_done)
 
     async def record_durably(self, record: ReplicationRecord) -> None:
-        """Returns once this record and all before it are durable."""
+        """Apply and write a record, and wait until it and all earlier records are durable."""
         await done(partial(self.record, record))
 
     def span_of(self, run: Run, mask: int = 0) -> pb.Span:
-        """The messages `mask` of a run, or all, as peers name them."""
+        """Convert a run to its wire form. A nonzero `mask` selects only some of its messages."""
         origin, ledger_id, scheduled = run.ledger
         return pb.Span(
             origin=origin or self.origin,
@@ -167,7 +176,10 @@ class Replica:
 
 
 async def until_first_ends(*work: Coroutine[object, object, None]) -> None:
-    """Run these together; when one returns or raises, cancel the others and do the same."""
+    """Run coroutines concurrently until one ends, then cancel the others.
+
+    If the first one to end raised an exception, it propagates.
+    """
     tasks = [asyncio.ensure_future(one) for one in work]
     try:
         await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)

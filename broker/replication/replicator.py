@@ -35,12 +35,12 @@ _log = logging.getLogger(__name__)
 
 
 def connecting_to(peer: str) -> str:
-    """Return the reason for waiting while no attempt to open a link has failed."""
+    """Return the status text for a link whose first connection attempt is still running."""
     return f"connecting to {peer}"
 
 
 class Replicator:
-    """Runs from its creation until `stop`."""
+    """Replicates a topic to one peer. Its task runs from construction until `stop`."""
 
     def __init__(self, replica: Replica, route: Route, senders: Collection[str]) -> None:
         self._replica = replica
@@ -55,10 +55,11 @@ class Replicator:
         self._problem = ""
         self._is_healthy = False
         self._oldest_ms = 0
-        """No message of the backlog was stored before this time; 0: not known."""
+        """A lower bound for the append times in the backlog, or 0 if unknown."""
         self._dated: Progress | None = None
         self._scanned: ScheduleMark | None = NOTHING
-        """The peer has the delayed messages up to this mark; None: all."""
+        """The mark up to which the peer is known to have all delayed messages, or None if it has
+        all."""
         self._has_missed = False
         self._task = asyncio.get_running_loop().create_task(
             self._run(), name=f"replication to {route.peer}"
@@ -86,7 +87,7 @@ class Replicator:
         except Exception as error:
             was_healthy, self._is_healthy = self._is_healthy, False
             if was_healthy and isinstance(error, NotOwner | ConnectionFailed):
-                return  # the peer's topic may only be moving; the next attempt tells
+                return  # the peer's topic may only be moving; the next attempt will show
             if not self._problem:
                 _log.warning(
                     "%s: replication to %s waits: %s",
@@ -119,8 +120,11 @@ class Replicator:
             link.close()
 
     async def _open(self) -> tuple[OutboundLink, pb.ReplicateReply]:
-        """A topic that was deleted at the peer comes back only for new messages; one that the peer
-        has lost, at once."""
+        """Open a link, creating the topic at the peer if necessary.
+
+        A topic that the peer deleted is recreated only when there are new messages. A topic that
+        the peer lost is recreated at once.
+        """
         site, name = self._replica.site, self._replica.topic.name
         opening = pb.OpenReplication(
             topic=name, sender=site.peers.own_name, receiver=self._peer, ring=self._route.ring
@@ -176,7 +180,7 @@ class Replicator:
         self._replica.topic.peer_advanced()
 
     def give_up_below(self, ordinal: int) -> None:
-        """Never send the messages below this ordinal."""
+        """Discard the backlog below `ordinal`, so that it is never sent to the peer."""
         dropped = sum(end - first for first, end in self._backlog(ordinal))
         self._advance(Progress(ordinal))
         if dropped:
@@ -197,7 +201,7 @@ class Replicator:
     # --- the backlog
 
     def _backlog(self, end: int) -> Iterator[tuple[int, int]]:
-        """The ranges of unconfirmed ordinals below `end` that may be for this peer."""
+        """Yield the ranges of unconfirmed ordinals below `end` that may have to go to this peer."""
         first, origins = self.cursor.confirmed.ordinal, self._replica.state.log
         if first < min(origins.first, end):
             yield first, min(origins.first, end)
@@ -209,7 +213,10 @@ class Replicator:
         return sum(end - first for first, end in self._backlog(self._replica.log.end_ordinal))
 
     def _delayed_messages(self) -> int:
-        """Cancellations, which take no number, count as one."""
+        """Return the number of unconfirmed delayed messages.
+
+        A backlog of only cancellations counts as one.
+        """
         confirmed, end = self.cursor.confirmed, self._replica.end
         return max(end.sequence - confirmed.sequence, 1) if confirmed.record < end.record else 0
 
@@ -223,7 +230,7 @@ class Replicator:
             self.sender.wake()
 
     async def _inspect_backlog(self) -> None:
-        """Pass what is not for the peer, and read the age of the backlog."""
+        """Skip the leading messages that are not for the peer, and read the age of the backlog."""
         log = self._replica.log
         wanted = next((first for first, _ in self._backlog(log.end_ordinal)), log.end_ordinal)
         self._advance(Progress(wanted))
@@ -237,7 +244,7 @@ class Replicator:
             self._dated = confirmed if times_ms else None
 
     async def check_missed(self) -> None:
-        """Find out whether a delayed message waits that the peer's schedule does not have."""
+        """Check whether the schedule has a delayed message that the peer's schedule lacks."""
         while self.cursor.missed and self._scanned is not None:
             page = await self._replica.topic.schedule.waiting(
                 self._scanned, SCAN_PAGE_MESSAGES, lambda _mark, due: key_of(due.name)

@@ -1,4 +1,4 @@
-"""Which messages go to which peer. Each origin reaches a cluster by exactly one route (G2)."""
+"""Decides which messages go to which peer. Each origin reaches a cluster by one route only (G2)."""
 
 from __future__ import annotations
 
@@ -17,7 +17,11 @@ class Route(NamedTuple):
 
 
 def routes_of(policies: TopicPolicies, own_name: str) -> list[Route]:
-    """A cluster that is not in the list sends to all that are, and gets nothing back."""
+    """Return this cluster's routes under a topic's policies.
+
+    A cluster that is not in `replication_clusters` sends to all listed clusters, and receives
+    nothing.
+    """
     names = policies.clusters
     is_ring = policies.replication_topology is ReplicationTopology.RING and len(names) > 2
     if is_ring and own_name in names:

@@ -16,11 +16,14 @@ from magnetar.wire.errors import to_exception
 
 REPLICATE: Final = SERVICE + "Replicate"
 OPEN_S: Final = 12.0
-"""Long enough to give up on a silent owner and have another broker take the topic."""
+"""The timeout for opening a link.
+
+It is long enough for another broker to take over the topic from an unresponsive owner.
+"""
 
 
 class SdkDialer:
-    """See `Dialer`."""
+    """A `Dialer` that uses the SDK's connections to each peer."""
 
     def __init__(self, links: PeerLinks) -> None:
         self._links = links
@@ -35,8 +38,8 @@ class SdkDialer:
                     await topics.create(*shape)
             except (ResourceNotFound, TopicNotFound) as error:
                 raise TopicNotFound(
-                    "the namespace has not arrived there; if this lasts, check that `magnetar"
-                    " admin clusters list` shows both names at both sites"
+                    "the namespace does not exist at the peer yet; if this lasts, check that"
+                    " `magnetar admin clusters list` shows both names at both sites"
                 ) from error
             found = await topics.get(shape.name)
         if bool(found.partitions) != bool(shape.partitions):

@@ -1,7 +1,8 @@
 """Turns entries of the log and records of the schedule into the copies for one peer.
 
-A batch is passed on whole unless some of its messages are not for the peer. Then each stretch of
-wanted messages becomes a copy of its own, so that one number gives the origin ids of all in it.
+A batch is sent whole unless some of its messages are not for the peer. In that case each range of
+consecutive wanted messages becomes its own copy, so that one starting number gives the origin ids
+of all its messages.
 """
 
 from __future__ import annotations
@@ -44,7 +45,10 @@ _log = logging.getLogger(__name__)
 
 
 class Selection:
-    """The `add` methods extend a frame, and return how many messages they added."""
+    """Chooses the messages for one peer.
+
+    Each `add_*` method appends copies to a frame and returns the number of messages added.
+    """
 
     def __init__(self, replica: Replica, route: Route) -> None:
         self._replica = replica
@@ -52,7 +56,8 @@ class Selection:
         self._route = route
         self._sent = Watermarks()
         self.peer_verifies = False
-        """Whether the peer takes a due message under the id that it has in the schedule."""
+        """Whether the peer accepts a delayed message that is now due under its id in the schedule.
+        """
         self.ids_went_back = False
 
     def take_sent(self) -> tuple[tuple[OriginLedger, int], ...]:
@@ -73,7 +78,7 @@ class Selection:
         return self._route.carries(origin) or (check is not None and origin in check.origins)
 
     def may_want(self, run: Run) -> bool:
-        """False if the origin ids alone show that these messages of the log are not to be sent."""
+        """Return False if the origin ids alone show that a run of the log is not for this peer."""
         origin = run.ledger.origin
         if self._is_refilled(run.first):
             return self._may_send(origin)
@@ -151,8 +156,12 @@ class Selection:
         return 0
 
     def _current_batch(self, at: Position, record: BatchScheduled) -> tuple[Buffer, int]:
-        """A delayed batch with its present times, and the messages that are not cancelled. After
-        an outage the peer would otherwise fire them before it gets the later records."""
+        """Return a delayed batch with its current delivery times, and a mask of the messages to
+        send.
+
+        Moves and cancellations are applied here because, after an outage, the peer could otherwise
+        deliver the messages before it receives the later records.
+        """
         history, batch = self._replica.topic.schedule.core.history, record.batch
         times_ms = list(EntryView(batch, verify=False).delivery_times_ms())
         mask = full_mask(len(times_ms))
@@ -183,7 +192,7 @@ class Selection:
                 mask &= ~_withheld(batch, header, self._route.peer)
             whole = mask == full_mask(header.count)
             pieces = [(0, bytes(batch))] if whole else [*cut(batch, mask)]
-        except InvalidFrame as error:  # as its producer made it: no consumer can read it either
+        except InvalidFrame as error:  # malformed by its producer, so no consumer can read it
             _log.error(
                 "%s: a malformed batch of %r is not replicated: %s",
                 self._replica.topic.name,
@@ -212,7 +221,7 @@ class Selection:
 
 
 def _withheld(batch: Buffer, header: EntryHeader, peer: str) -> int:
-    """The dead letters of a batch, and its messages that name only other clusters."""
+    """Return a mask of the batch's dead letters and of its messages for other clusters only."""
     if not header.properties_bytes:
         return 0
     start = header.columns_start + header.columns_bytes
@@ -229,7 +238,7 @@ def _withheld(batch: Buffer, header: EntryHeader, peer: str) -> int:
 
 
 def cut(batch: Buffer, mask: int) -> Iterator[tuple[int, bytes]]:
-    """Yield each stretch of the messages `mask` as a batch, with the index of its first."""
+    """Yield (first index, batch) for each range of consecutive messages in `mask`."""
     view = EntryView(batch, verify=False)
     for ones in re.finditer("1+", f"{mask:b}"[::-1]):
         yield ones.start(), select(view, range(*ones.span()))

@@ -28,21 +28,31 @@ from magnetar.wire.errors import to_exception
 FRAME_ENTRIES: Final = 512
 FRAMES_IN_FLIGHT: Final = 256
 MAX_PENDING_CLAIMS: Final = 256
-"""Beyond this many the newest is replaced, so the peer's time advances in larger steps."""
+"""The maximum number of unsent claims.
+
+At this limit a new claim replaces the newest one, so the peer's completeness time advances in
+larger steps.
+"""
 BUSY_HEARTBEAT_FACTOR: Final = 8
-"""Heartbeats are this many times as frequent while messages flow."""
+"""The factor by which heartbeats are more frequent while messages flow."""
 SLOW_S: Final = 3.0
-"""A confirmation that takes longer is reported as the reason for waiting."""
+"""The time after which a missing confirmation is reported as the reason for waiting."""
 
 
 def until_tick_s(now_s: float, step_s: float) -> float:
-    """Return the time until the multiple of `step_s` that is nearest to one step from now. Topics
-    that wake together share their commits at the bookies and their writes to sockets."""
+    """Return the time until the multiple of `step_s` that is nearest to one step from now.
+
+    Topics that wake together share their commits at the bookies and their writes to sockets.
+    """
     return 1.5 * step_s - (now_s + step_s / 2) % step_s
 
 
 class _Claim(NamedTuple):
-    """A peer that has everything up to `end` is complete up to these times."""
+    """A promise to the peer about completeness.
+
+    Once the peer has everything up to `end`, it has all messages of each origin cluster up to the
+    time in `complete_until_ms`.
+    """
 
     end: Progress
     complete_until_ms: Mapping[str, int]
@@ -50,7 +60,7 @@ class _Claim(NamedTuple):
 
 @dataclass(slots=True)
 class PendingFrame:
-    """A frame, from when it is filled until it is confirmed."""
+    """The bookkeeping for a frame that the peer has not confirmed yet."""
 
     began_s: float
     end: Progress
@@ -59,11 +69,11 @@ class PendingFrame:
     size_bytes: int = 0
     on_confirmed: list[OnConfirmed] = field(default_factory=list)
     sent: tuple[tuple[OriginLedger, int], ...] = ()
-    """The watermarks of its copies."""
+    """The watermarks of the frame's copies."""
 
 
 class Sender:
-    """Calls `confirmed` for each frame that the peer has stored, in order."""
+    """Sends frames over one link, and calls `confirmed` for each stored frame, in order."""
 
     def __init__(
         self,
@@ -98,7 +108,7 @@ class Sender:
 
     @property
     def waiting(self) -> str:
-        """Why it does not send faster; empty if nothing is in the way."""
+        """The reason why sending is delayed, or empty if it is not."""
         waited_s = self._clock.monotonic_s() - self.in_flight[0].began_s if self.in_flight else 0
         if waited_s > SLOW_S:
             return f"{self._route.peer} has not confirmed what was sent {waited_s:.0f} s ago"
@@ -111,7 +121,7 @@ class Sender:
         self.wake()
 
     async def run(self, link: Link) -> None:
-        """Raises what ended the link."""
+        """Send until the link ends, and raise the error that ended it."""
         self._changes.reset()
         self._selection.take_sent()
         try:
@@ -127,7 +137,7 @@ class Sender:
                     reply = pb.ReplicateReply.FromString(await link.read())
             except TimeoutError:
                 raise OperationTimeout(
-                    f"nothing was confirmed for {self._limits.timeout_s:g} s (setting"
+                    f"the peer confirmed nothing for {self._limits.timeout_s:g} s (setting"
                     " replication.timeout_s)"
                 ) from None
             if reply.HasField("error"):
@@ -138,7 +148,7 @@ class Sender:
             self.wake()
 
     async def _send_heartbeats(self) -> None:
-        """Store the cursor, and tell the peer up to which time it is complete."""
+        """Periodically store the cursor, and queue a completeness claim for the peer."""
         replica, state = self._replica, self._replica.state
         while True:
             times = {**state.complete_until_ms, HERE: self._clock.wall_ms() - 1}
@@ -184,7 +194,7 @@ class Sender:
         return self._sent.ordinal >= end.ordinal and self._sent.record >= end.record
 
     async def _send_frame(self, link: Link) -> bool:
-        """Returns False if there was nothing to do."""
+        """Build and send the next frame. Return False if there was nothing to do."""
         if self._rate.limit != (limit := self._limit()):
             self._rate = Rate(limit, self._clock.monotonic_s())
         if self._sent.ordinal < self._cursor.ordinal:  # at first, and after a quota dropped some

@@ -1,4 +1,4 @@
-"""Keeps track of which subscriptions are replicated, and applies what peers say about them."""
+"""Tracks which subscriptions are replicated, and applies the updates that peers send for them."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class SharedSubscriptions:
     # --- changes at this cluster
 
     def share(self, subscription: Subscription) -> None:
-        """Replicate this subscription from now on, if all brokers can."""
+        """Replicate a subscription from now on, if all brokers support replication."""
         name = subscription.name
         if name in self or subscription.deleted or not subscription.durable:
             return
@@ -58,7 +58,10 @@ class SharedSubscriptions:
             )
 
     def _own_scope(self) -> tuple[tuple[OriginLedger, int], ...]:
-        """The watermarks of the messages that the log has or had; not empty for an empty log."""
+        """Return the watermarks of all messages that the log has or had, as the scope of a seek.
+
+        An empty log still gets one watermark, because an empty scope would not limit the seek.
+        """
         if not self._state.verifies:
             return ()
         return tuple(
@@ -72,24 +75,32 @@ class SharedSubscriptions:
             self._replica.record(BacklogDropped(name, below))
 
     def rewound(self, name: str, floor: int) -> None:
-        """Call once the cursor's reset is durable."""
+        """Record that a subscription was rewound to `floor`. Call it once the reset is durable."""
         if floor < self._state.dropped_below.get(name, 0):
             self._replica.record(BacklogDropped(name, floor))
 
     def deleting(self, name: str) -> None:
-        """The deletion at an unlisted cluster gets generation 0, which is never sent."""
+        """Record that a subscription is being deleted.
+
+        In a cluster that the policy does not list, the deletion gets generation 0, which is never
+        sent to peers.
+        """
         if name in self and self._replica.is_listed:
             self._replica.record(replace(self._next_generation(name), deleted=True))
         elif name in self:
             self._replica.record(SubscriptionShared(name, deleted=True))
 
     def keep_local(self) -> None:
-        """Keep the acknowledgements so far from peers, also when this cluster is listed again."""
+        """Prevent all acknowledgements so far from being sent, even if this cluster is listed
+        again."""
         for name, subscription in self._subscriptions.items():
             self.dropping(name, subscription.cursor.highest)
 
     def _next_generation(self, name: str) -> SubscriptionShared:
-        """Based on the clock, so that the later of two concurrent changes wins."""
+        """Return a subscription's record with a new generation.
+
+        Generations follow the clock, so that the later of two concurrent changes wins.
+        """
         shared = self._state.shared[name]
         generation = max(shared.generation + 1, self._replica.clock.wall_ms())
         return replace(shared, generation=generation, seek_scope=())
@@ -97,7 +108,7 @@ class SharedSubscriptions:
     # --- changes from peers
 
     async def apply(self, update: pb.SubscriptionUpdate) -> None:
-        """Apply all but the delivery counts, without waiting until that is durable."""
+        """Apply a peer's update, except for its delivery counts, without waiting for durability."""
         async with self._applying:
             oldest = 0 if update.name in self else await self._replica.first_ordinal()
             found = self._subscriptions.get(update.name)
@@ -124,7 +135,11 @@ class SharedSubscriptions:
                 self._acknowledge(subscription, [*self._skipped(update), *update.acknowledged])
 
     def _skipped(self, update: pb.SubscriptionUpdate) -> Sequence[pb.Span]:
-        """Where the peer's subscription began says nothing about one that began here (G6)."""
+        """Record and return the messages that precede the start of the peer's subscription.
+
+        They count only for a subscription that was adopted from a peer, not for one created here
+        (G6).
+        """
         shared = self._state.shared[update.name]
         if not shared.adopted:
             return ()
@@ -145,13 +160,18 @@ class SharedSubscriptions:
         return update.before_start
 
     def _is_outdated(self, update: pb.SubscriptionUpdate) -> bool:
-        """A cluster that sends to nobody overrides nobody: its peers would never learn of it."""
+        """Return whether an update belongs to an older generation than the local one.
+
+        This is never so in a cluster that sends to no peer, because its peers would never learn of
+        the newer generation.
+        """
         shared = self._state.shared.get(update.name)
         sends = any(cursor.active for cursor in self._state.cursors.values())
         return sends and shared is not None and update.generation < shared.generation
 
     def _acknowledge_beyond_seek(self, update: pb.SubscriptionUpdate) -> None:
-        """A seek does not override the acknowledgements of messages outside its scope (G6)."""
+        """Apply the acknowledgements of an outdated update that lie outside the last seek's scope
+        (G6)."""
         shared, subscription = self._state.shared[update.name], self._subscriptions.get(update.name)
         if subscription is None or not shared.seek_scope:
             return
@@ -180,7 +200,10 @@ class SharedSubscriptions:
             await self._replica.topic.delete_subscription(name)
 
     def _is_successor(self, subscription: Subscription, deletion: pb.SubscriptionUpdate) -> bool:
-        """Whether it was created here after the deletion, whose generation is its time."""
+        """Return whether the subscription was created here after the peer's deletion.
+
+        The generation of a deletion is its timestamp.
+        """
         adopted = self._state.shared[deletion.name].adopted
         return not adopted and subscription.created_ms > deletion.generation
 
@@ -223,8 +246,10 @@ class SharedSubscriptions:
     def _consumed_beyond(
         self, subscription: Subscription, scope: Watermarks
     ) -> Iterator[tuple[int, int, int]]:
-        """The acknowledged messages outside a seek's scope, as `acknowledge_ordinals` takes them.
-        Skipped and dropped ones are left out, or peers would take them for consumed."""
+        """Yield the acknowledged messages outside a seek's scope, for `acknowledge_ordinals`.
+
+        Skipped and dropped messages are left out, or peers would treat them as consumed.
+        """
         shared, cursor = self._state.shared[subscription.name], subscription.cursor
         skipped = Watermarks(shared.skipped)
         start = max(shared.start, self._state.dropped_below.get(shared.name, 0))
@@ -245,7 +270,7 @@ class SharedSubscriptions:
                     yield at, run.end, bits
 
     def _find(self, spans: Iterable[pb.Span]) -> Iterator[tuple[Run, int]]:
-        """The messages that are in the log, as runs with a mask; -1 means all."""
+        """Yield the messages of `spans` that are in the log, as (run, mask). Mask -1 means all."""
         for span in spans:
             ledger, mask = self._replica.ledger_of(span), int.from_bytes(span.mask, "little")
             for run in self._state.log.find(ledger, span.number, span.length):
@@ -285,7 +310,7 @@ class SharedSubscriptions:
                 self._replica.record(record)
 
     def _may_arrive(self, ledger: OriginLedger, number: int, length: int) -> bool:
-        """Whether any of these messages may still arrive or fire."""
+        """Return whether any of these messages may still arrive from a peer or become due."""
         if any(self._state.schedule.find(ledger, number, length)):
             return True
         if (ledger.origin or self._replica.origin, ledger.ledger_id) in self.arriving:
@@ -294,7 +319,7 @@ class SharedSubscriptions:
         return not is_own and self._state.watermarks.passed(ledger, number, length) < length
 
     def release_held(self, first: int, end: int) -> None:
-        """Acknowledge those of the messages first..end-1 that were waited for."""
+        """Apply the early acknowledgements for the newly stored ordinals `first` to `end - 1`."""
         held = self._state.held
         for name in dict.fromkeys(name for name, _ in held):
             if (subscription := self._subscriptions.get(name)) is not None:
@@ -305,7 +330,7 @@ class SharedSubscriptions:
                 )
 
     def prune(self) -> None:
-        """Forget old deletions, and acknowledgements whose messages will not come."""
+        """Forget old deletions, and acknowledgements whose messages will never arrive."""
         state = self._state
         for (name, ledger), held in list(state.held.items()):
             held.chunks = {
@@ -322,7 +347,10 @@ class SharedSubscriptions:
     # --- delivery counts
 
     async def complete(self, update: pb.SubscriptionUpdate) -> None:
-        """Apply the delivery counts, once their messages are stored, and make all durable."""
+        """Apply an update's delivery counts, and wait until the whole update is durable.
+
+        Call it once the update's messages are stored.
+        """
         subscription = self._subscriptions.get(update.name)
         if subscription is None or update.name not in self:
             return
@@ -346,7 +374,10 @@ class SharedSubscriptions:
         await subscription.flushed()
 
     async def _entries_from(self, ordinal: int, read: list[StoredEntry]) -> list[StoredEntry]:
-        """Counts are kept by entry, and only the log knows where entries begin."""
+        """Return entries starting with the one that contains `ordinal`, reusing `read` if possible.
+
+        Delivery counts are kept by entry, and only the log knows where entries begin.
+        """
         if read and read[0].first_ordinal <= ordinal < read[-1].end_ordinal:
             return [entry for entry in read if entry.end_ordinal > ordinal]
         log = self._replica.log

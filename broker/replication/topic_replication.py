@@ -27,7 +27,7 @@ from metadata.levels import REPLICATION, VERIFIED_REPLICATION
 from tenants.policies import ReplicationStart
 
 TRIMMED_RUNS: Final = 1_000
-"""Runs of deleted messages that are kept, since a peer may still have those messages."""
+"""The number of origin runs kept for deleted messages, which a peer may still have."""
 
 _log = logging.getLogger(__name__)
 
@@ -58,7 +58,7 @@ class TopicReplication:
         return bool(self.routes or self.receiver.links)
 
     def traffic_counters(self) -> list[TrafficCounter]:
-        """Of the copies that come in, and of those that go out to each peer."""
+        """Return the counter of incoming copies, followed by the outgoing counter of each peer."""
         if not self._state.tracking:
             return []
         return [self.receiver.traffic, *(one.traffic for one in self._replicators.values())]
@@ -66,7 +66,10 @@ class TopicReplication:
     # --- lifecycle
 
     async def load(self) -> None:
-        """Call after the state and the schedule were loaded, before anything is appended."""
+        """Start replicating a loaded topic.
+
+        Call it after loading the state and the schedule, before anything is appended.
+        """
         self._state.own_origin = self._replica.origin
         self._state.loaded()
         if self._state.tracking:
@@ -77,7 +80,7 @@ class TopicReplication:
             await self._start()
 
     def follow(self) -> None:
-        """Call after the policies have changed."""
+        """Start or stop replicators to match the topic's current policies."""
         if self._state.tracking:
             self._follow_routes()
         elif self.routes and (self._starting is None or self._starting.done()):
@@ -92,7 +95,7 @@ class TopicReplication:
             self._follow_routes()
 
     async def _track(self) -> None:
-        """Begin to record origin ids. All messages so far were published here."""
+        """Start recording origin ids. All existing messages count as published in this cluster."""
         log, state, site = self._replica.log, self._state, self._replica.site
         if state.tracking:
             return
@@ -152,13 +155,13 @@ class TopicReplication:
         )
 
     async def receive(self, opening: pb.OpenReplication, link: Link) -> None:
-        """Serve a peer's link; raises what ends it."""
+        """Serve a peer's link until it ends, and raise the error that ended it."""
         await self._track()
         self._follow_routes()
         if opening.ring and not any(route.ring for route in self._replicators):
             raise InvalidArgument(
-                f"{opening.receiver} would not pass the messages on; give {self._topic.name} the"
-                " same replication_clusters and replication_topology there"
+                f"{opening.receiver} is not configured to pass messages on in a ring; give"
+                f" {self._topic.name} the same replication_clusters and replication_topology there"
             )
         await self._replica.record_durably(Received((), ((opening.sender, 0),)))
         await self.receiver.serve(opening.sender, link)
@@ -205,7 +208,7 @@ class TopicReplication:
     # --- space
 
     def floors(self) -> dict[str, int]:
-        """For each peer, the first ordinal that must be kept for it (G3)."""
+        """Return, for each peer, the first ordinal that must be retained for it (G3)."""
         started = {route: one.cursor.confirmed.ordinal for route, one in self._replicators.items()}
         return {route.peer: started.get(route, 0) for route in self.routes}
 
