@@ -1,4 +1,4 @@
-"""Marks: how far the log of each bookie is synced, written by the bookie every second (R17).
+"""The position up to which each bookie's log is synced, recorded every second (R17).
 
 A disk that was restored from an older snapshot has the right cookie and an intact log. Only a
 record outside the disk can show that something is missing. The disk in turn stores the last mark
@@ -21,10 +21,10 @@ from metadata.store import MetadataStore
 
 @dataclass(frozen=True, slots=True, order=True)
 class BookieMark:
-    """The end of the last synced commit.
+    """The end of a bookie's last synced commit.
 
-    File numbers grow and are never reused, so a later mark is greater. No ledger from `next_ledger`
-    on existed yet, as far as the bookie knew.
+    File numbers grow and are never reused, so a later mark is greater. As far as the bookie knew,
+    all ledgers had ids below `next_ledger`.
     """
 
     file: int
@@ -36,7 +36,6 @@ class BookieMark:
 
 
 def encode_mark(mark: BookieMark) -> bytes:
-    """The stored form."""
     fields: dict[str, Json] = {"file": mark.file, "offset": mark.offset}
     if mark.next_ledger:
         fields["next_ledger"] = mark.next_ledger
@@ -44,7 +43,10 @@ def encode_mark(mark: BookieMark) -> bytes:
 
 
 def decode_mark(value: bytes) -> BookieMark:
-    """Raises InvalidFrame, NotSupported."""
+    """Decode a stored mark.
+
+    Raises InvalidFrame if it is malformed, and NotSupported if its format is newer.
+    """
     reader = RecordReader("bookie mark", value)
     return BookieMark(
         reader.number("file"),
@@ -55,23 +57,25 @@ def decode_mark(value: bytes) -> BookieMark:
 
 
 class BookieMarks:
-    """The mark of one bookie. Only this bookie writes it."""
+    """Reads and writes the mark of one bookie. Only that bookie writes it."""
 
     def __init__(self, store: MetadataStore, bookie_id: BookieId) -> None:
         self._store = store
         self._path = paths.bookie_mark(bookie_id)
 
     async def read(self) -> BookieMark | None:
-        """None: this bookie never wrote one, like those of release 0.1.0."""
+        """Return the mark, or None if the bookie has never written one, as in release 0.1.0."""
         try:
             return decode_mark((await self._store.get(self._path)).value)
         except NotFound:
             return None
 
     async def is_current(self, mark: BookieMark | None, next_ledger: int) -> bool:
-        """Whether this is the current content of the metadata. A write determines it, because a
-        read may come from a replica that lags behind without noticing. Raises ConnectionLoss,
-        SessionExpired."""
+        """Return whether `mark` is the mark that the metadata currently holds.
+
+        This is checked with a write, because a read may come from a replica that lags behind.
+        Raises ConnectionLoss or SessionExpired.
+        """
         try:
             if mark is None:
                 value = encode_mark(BookieMark(0, 0, next_ledger))
@@ -86,7 +90,7 @@ class BookieMarks:
         return True
 
     async def write(self, mark: BookieMark) -> None:
-        """Write a mark; it never decreases. Raises ConnectionLoss, SessionExpired."""
+        """Store a mark unless the stored one is later. Raises ConnectionLoss or SessionExpired."""
         for _ in range(MAX_ATTEMPTS):
             try:
                 record = await self._store.get(self._path)

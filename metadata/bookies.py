@@ -1,4 +1,4 @@
-"""Bookies: which are alive, their addresses, and the identity of their disks."""
+"""The records of bookies: their registrations, addresses and disk identities (cookies)."""
 
 from __future__ import annotations
 
@@ -21,10 +21,11 @@ from metadata.store import Cancel, MetadataStore, child_names
 
 @dataclass(frozen=True, slots=True)
 class BookieRegistration:
-    """A live bookie as it registers itself.
+    """The registration of a running bookie.
 
-    `incarnation` distinguishes its runs, and `level` says which formats it reads. A read-only
-    bookie says why, and whether it still has space for the state of topics.
+    `incarnation` differs for each start, and `level` says which formats the bookie reads. A
+    read-only bookie gives the reason in `read_only_because`, and sets `takes_state` if it still has
+    space for the state ledgers of topics.
     """
 
     bookie_id: BookieId
@@ -38,13 +39,13 @@ class BookieRegistration:
     takes_state: bool = False
     unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
     limbo: bool = False
-    """It has lost data, which is not restored yet."""
+    """Whether the bookie has lost data that is not restored yet."""
     free_bytes: int = 0
-    """Approximate free space of its disk; 0: unknown."""
+    """The approximate free space on the bookie's disk, or 0 if unknown."""
 
 
 def encode_bookie(registration: BookieRegistration, session_id: int) -> bytes:
-    """The stored form of a registration made by this session."""
+    """Encode a registration that belongs to the given session."""
     return encode_record(
         {
             "id": registration.bookie_id,
@@ -64,7 +65,10 @@ def encode_bookie(registration: BookieRegistration, session_id: int) -> bytes:
 
 
 def decode_bookie(value: bytes) -> BookieRegistration:
-    """Raises InvalidFrame for a malformed record, NotSupported for a newer format."""
+    """Decode a stored registration.
+
+    Raises InvalidFrame if it is malformed, and NotSupported if its format is newer.
+    """
     reader = RecordReader("bookie", value)
     reader.take("session")
     return BookieRegistration(
@@ -84,7 +88,7 @@ def decode_bookie(value: bytes) -> BookieRegistration:
 
 
 def _read_only_fields(registration: BookieRegistration) -> dict[str, str | bool]:
-    """Fields that release 0.1.0 does not have; empty for a writable bookie."""
+    """Return the fields that describe a read-only bookie, which release 0.1.0 does not have."""
     fields: dict[str, str | bool] = {}
     if registration.read_only_because:
         fields["read_only_because"] = registration.read_only_because
@@ -94,8 +98,11 @@ def _read_only_fields(registration: BookieRegistration) -> dict[str, str | bool]
 
 
 def _unbracketed(address: Address) -> str:
-    """The stored address. Release 0.1.0, which may run at the same time, expects brackets around
-    IPv6 addresses of brokers and clients, but not of bookies."""
+    """Format a bookie's address without brackets around an IPv6 host.
+
+    Release 0.1.0, which may run at the same time, expects brackets for brokers and clients, but not
+    for bookies.
+    """
     return f"{address.host}:{address.port}"
 
 
@@ -104,80 +111,82 @@ def _text_of(address: Address | None) -> str:
 
 
 def address_of(text: str) -> Address:
-    """Raises InvalidFrame unless it is host:port."""
+    """Parse a stored address. Raises InvalidFrame unless it has the form host:port."""
     try:
         return Address.parse(text)
     except ValueError as error:
-        raise InvalidFrame(f"a stored record holds {error}") from error
+        raise InvalidFrame(f"invalid address in a stored record: {error}") from error
 
 
 def optional_address_of(text: str) -> Address | None:
-    """Like `address_of`; None for empty text."""
+    """Parse a stored address, or return None if the text is empty."""
     return address_of(text) if text else None
 
 
 class BookieRepository:
-    """Registrations (ephemeral), cookies and decisions of operators about bookies."""
+    """Stores the registrations, cookies and decommission requests of bookies."""
 
     def __init__(self, store: MetadataStore) -> None:
         self._store = store
         self._registrations = Registrations(store)
 
     async def register(self, registration: BookieRegistration) -> None:
-        """Register the bookie until this session ends, replacing any earlier registration. Call it
-        again after LOST and CONNECTED."""
+        """Register the bookie until this session ends, replacing any earlier registration.
+
+        Call it again when a new session follows a lost one.
+        """
         await self._registrations.announce(
             paths.bookie(registration.bookie_id),
             lambda session_id: encode_bookie(registration, session_id),
         )
 
     async def update(self, registration: BookieRegistration) -> None:
-        """Change the registration, for example `read_only`; registers the bookie if necessary."""
+        """Replace the bookie's registration, or create it if it is missing."""
         await self.register(registration)
 
     async def unregister(self, bookie_id: BookieId) -> None:
-        """Remove the registration; it may be absent already."""
+        """Remove the bookie's registration, if it exists."""
         await self._registrations.withdraw(paths.bookie(bookie_id))
 
     async def list(self) -> list[BookieRegistration]:
-        """The live bookies, sorted by id."""
+        """Return the running bookies, sorted by id."""
         values = await self._registrations.values(paths.BOOKIES)
         return sorted(map(decode_bookie, values.values()), key=lambda bookie: bookie.bookie_id)
 
     async def get_cookie(self, bookie_id: BookieId) -> tuple[bytes, int]:
-        """The identity of the bookie's disks, and its version. Raises NotFound."""
+        """Return the cookie that identifies a bookie's disks, and its version. Raises NotFound."""
         record = await self._store.get(paths.bookie_cookie(bookie_id))
         return record.value, record.version
 
     async def create_cookie(self, bookie_id: BookieId, cookie: bytes) -> int:
-        """Store it. Raises AlreadyExists: another disk has this bookie's id."""
+        """Store a bookie's first cookie. Raises AlreadyExists if another disk uses this id."""
         return await create_settled(self._store, paths.bookie_cookie(bookie_id), cookie)
 
     async def update_cookie(self, bookie_id: BookieId, cookie: bytes, version: int) -> int:
-        """Raises BadVersion, NotFound."""
+        """Replace a cookie, and return the new version. Raises BadVersion or NotFound."""
         path = paths.bookie_cookie(bookie_id)
         return await put_settled(self._store, path, cookie, version)
 
     async def known(self) -> tuple[BookieId, ...]:
-        """All bookies that ever joined, alive or not, sorted."""
+        """Return the sorted ids of all bookies that have a cookie, whether they run or not."""
         return await self._ids_in(paths.BOOKIE_COOKIES)
 
     async def leaving(self) -> tuple[BookieId, ...]:
-        """The bookies that are being decommissioned, sorted."""
+        """Return the sorted ids of the bookies that are being decommissioned."""
         return await self._ids_in(paths.LEAVING_BOOKIES)
 
     async def begin_leaving(self, bookie_id: BookieId) -> None:
-        """Have the bookie take no more entries, and its copies moved to others."""
+        """Start decommissioning a bookie, which stops its writes and moves its copies."""
         with suppress(AlreadyExists):
             await create_settled(self._store, paths.leaving_bookie(bookie_id), encode_record({}))
 
     async def cancel_leaving(self, bookie_id: BookieId) -> None:
-        """Undo `begin_leaving`; copies that were moved stay where they are."""
+        """Stop decommissioning a bookie. Copies that were already moved are not moved back."""
         with suppress(NotFound):
             await delete_settled(self._store, paths.leaving_bookie(bookie_id))
 
     async def forget(self, bookie_id: BookieId) -> None:
-        """Delete all records of a stopped bookie that no ledger names."""
+        """Delete all records of a stopped bookie that no ledger uses any more."""
         for path in (
             paths.bookie_cookie,
             paths.bookie_mark,
@@ -195,13 +204,15 @@ class BookieRepository:
         return BookieDirectory(self)
 
     def registrations(self) -> Registrations:
-        """The encoded registrations, for the directory."""
+        """Return the raw registrations, which `BookieDirectory` watches."""
         return self._registrations
 
 
 class BookieDirectory:
-    """A live view of the bookies. While the metadata service does not answer, the last view
-    stays."""
+    """A cached view of the running bookies.
+
+    It keeps its last state while the store is unreachable.
+    """
 
     def __init__(self, repository: BookieRepository) -> None:
         self._view: Directory[BookieRegistration] = Directory(
@@ -209,18 +220,21 @@ class BookieDirectory:
         )
 
     async def start(self) -> None:
-        """Read the first view, then follow changes. Raises the errors of reading."""
+        """Load the view, then follow changes. Errors of the first read propagate."""
         await self._view.start()
 
     async def stop(self) -> None:
         await self._view.stop()
 
     def all(self) -> tuple[BookieRegistration, ...]:
-        """All live bookies, sorted by id."""
+        """Return all running bookies, sorted by id."""
         return self._view.all()
 
     def writable(self, *, state: bool = False) -> tuple[BookieRegistration, ...]:
-        """Those that accept entries, or the `state` of topics, sorted by id."""
+        """Return the bookies that accept entries, sorted by id.
+
+        With `state`, include read-only bookies that still accept the state ledgers of topics.
+        """
         return tuple(
             bookie
             for bookie in self._view.all()
@@ -228,7 +242,7 @@ class BookieDirectory:
         )
 
     def why_read_only(self) -> str:
-        """Why bookies do not accept entries, and what to do; empty when all accept them."""
+        """Explain why bookies are read-only and what to do, or return "" if all are writable."""
         reasons = [
             f"bookie {bookie.bookie_id} is read-only: {bookie.read_only_because or 'it is full'}"
             for bookie in self._view.all()
@@ -242,10 +256,10 @@ class BookieDirectory:
         return self._view.get(paths.encode_name(bookie_id))
 
     def address(self, bookie_id: BookieId) -> Address | None:
-        """The bookie's address, or None when it is not registered."""
+        """Return the bookie's address, or None if it is not registered."""
         registration = self.get(bookie_id)
         return None if registration is None else registration.address
 
     def on_change(self, callback: Callable[[], None]) -> Cancel:
-        """Call back after each change of the view."""
+        """Call `callback` after each change of the view."""
         return self._view.on_change(callback)

@@ -1,4 +1,4 @@
-"""Brokers: which are alive, in which incarnation, and at which addresses."""
+"""The registrations of running brokers, with their incarnations and addresses."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ HTTP: Final = "http"
 
 @dataclass(frozen=True, slots=True)
 class BrokerRegistration:
-    """A live broker as it registers itself.
+    """The registration of a running broker.
 
-    `address` is for gRPC and `admin_address` for HTTP, as release 0.1.0 reads them;
-    `more_addresses` are those of other protocols, by name. `level` says which formats it reads, and
-    `machine` identifies the running system.
+    `address` is for gRPC and `admin_address` for HTTP, as release 0.1.0 expects. `more_addresses`
+    has the addresses of other protocols, by name. `level` says which formats the broker reads, and
+    `machine` is the boot id of its host.
     """
 
     broker_id: BrokerId
@@ -42,9 +42,9 @@ class BrokerRegistration:
     listeners: Mapping[str, Address] = field(default_factory=dict, hash=False, kw_only=True)
     """Addresses for the clients of other networks, by listener name."""
     draining: bool = field(default=False, kw_only=True)
-    """It gives its topics away and is given no new ones."""
+    """Whether the broker is handing its topics over and gets no new ones."""
     unreachable_bookies: tuple[str, ...] = field(default=(), kw_only=True)
-    """Registered bookies to which it cannot connect."""
+    """The registered bookies to which the broker cannot connect."""
     unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
 
     @property
@@ -55,17 +55,17 @@ class BrokerRegistration:
 
     @property
     def tls_address(self) -> Address | None:
-        """Where it serves gRPC over TLS. A broker that does also serves HTTPS."""
+        """The address for gRPC over TLS, if any. A broker that has one also serves HTTPS."""
         return self.more_addresses.get(GRPC_TLS)
 
     @property
     def plain_address(self) -> Address | None:
-        """Where it serves gRPC without TLS; None if it requires TLS."""
+        """The address for gRPC without TLS, or None if the broker requires TLS."""
         return None if self.address == self.tls_address else self.address
 
 
 def broker_at(brokers: Iterable[BrokerRegistration], address: str) -> BrokerRegistration | None:
-    """The broker with this gRPC address, with or without TLS."""
+    """Return the broker that has this plain or TLS gRPC address, if any."""
     for one in brokers:
         if address in (str(one.address), str(one.tls_address or one.address)):
             return one
@@ -73,23 +73,29 @@ def broker_at(brokers: Iterable[BrokerRegistration], address: str) -> BrokerRegi
 
 
 def hand_off_targets(brokers: Iterable[BrokerRegistration]) -> tuple[BrokerRegistration, ...]:
-    """The brokers to which topics can be handed over."""
+    """Return the brokers to which topics can be handed over."""
     return tuple(one for one in brokers if one.level >= HAND_OFF and not one.draining)
 
 
 def not_draining(brokers: tuple[BrokerRegistration, ...]) -> tuple[BrokerRegistration, ...]:
-    """The brokers over which topics are hashed: all of them if all drain, or if one is too old to
-    know about draining, since they must agree."""
+    """Return the brokers that may be given topics, normally those that are not draining.
+
+    All brokers are returned if all are draining, or if one is too old to know about draining, since
+    every broker must compute the same list.
+    """
     return brokers if common_level(brokers) < HAND_OFF else hand_off_targets(brokers) or brokers
 
 
 def leader_of(brokers: Iterable[BrokerRegistration]) -> BrokerRegistration | None:
-    """The broker that balances load. Registrations are ephemeral, so this is an election."""
+    """Return the broker that balances load: the eligible one with the lowest id.
+
+    Registrations are ephemeral, so this amounts to a leader election.
+    """
     return min(hand_off_targets(brokers), key=lambda one: one.broker_id, default=None)
 
 
 def encode_broker(registration: BrokerRegistration, session_id: int) -> bytes:
-    """The stored form of a registration made by this session."""
+    """Encode a registration that belongs to the given session."""
     admin_address = registration.admin_address
     more: Json = {name: str(address) for name, address in registration.more_addresses.items()}
     listeners: Json = {name: str(address) for name, address in registration.listeners.items()}
@@ -113,7 +119,10 @@ def encode_broker(registration: BrokerRegistration, session_id: int) -> bytes:
 
 
 def decode_broker(value: bytes) -> BrokerRegistration:
-    """Raises InvalidFrame for a malformed record, NotSupported for a newer format."""
+    """Decode a stored registration.
+
+    Raises InvalidFrame if it is malformed, and NotSupported if its format is newer.
+    """
     reader = RecordReader("broker", value)
     reader.take("session")
     return BrokerRegistration(
@@ -132,29 +141,37 @@ def decode_broker(value: bytes) -> BrokerRegistration:
 
 
 class BrokerRepository:
-    """The registrations of brokers. A topic's owner is valid while its incarnation is
-    registered."""
+    """Stores the registrations of brokers.
+
+    A broker owns its topics only while its incarnation is registered.
+    """
 
     def __init__(self, store: MetadataStore) -> None:
         self._store = store
         self._registrations = Registrations(store)
 
     async def register(self, registration: BrokerRegistration) -> None:
-        """Register the broker until this session ends, replacing any earlier incarnation, which has
-        thereby ended. Call it again after LOST and CONNECTED."""
+        """Register the broker until this session ends.
+
+        This replaces, and thereby ends, any earlier incarnation. Call it again when a new session
+        follows a lost one.
+        """
         await self._registrations.announce(
             paths.broker(registration.broker_id),
             lambda session_id: encode_broker(registration, session_id),
         )
 
     async def set_draining(self, registration: BrokerRegistration, draining: bool) -> None:
-        """Change this session's registration. Raises NotFound if that incarnation has ended."""
+        """Set the registration's `draining` flag. Raises NotFound if the incarnation has ended."""
         await self._change(registration, lambda stored: replace(stored, draining=draining))
 
     async def set_unreachable_bookies(
         self, registration: BrokerRegistration, bookies: tuple[str, ...]
     ) -> None:
-        """Like `set_draining`."""
+        """Set the registration's unreachable bookies.
+
+        Raises NotFound if the incarnation has ended.
+        """
         await self._change(
             registration, lambda stored: replace(stored, unreachable_bookies=bookies)
         )
@@ -174,15 +191,15 @@ class BrokerRepository:
             await put_settled(self._store, path, value, record.version)
 
     async def unregister(self, broker_id: BrokerId) -> None:
-        """Remove the registration; it may be absent already."""
+        """Remove the broker's registration, if it exists."""
         await self._registrations.withdraw(paths.broker(broker_id))
 
     async def get(self, broker_id: BrokerId) -> BrokerRegistration:
-        """The live broker. Raises NotFound, which is certain: no incarnation of it is alive."""
+        """Return a broker's registration. Raises NotFound only if the broker is not registered."""
         return decode_broker((await self._store.get(paths.broker(broker_id))).value)
 
     async def list(self) -> list[BrokerRegistration]:
-        """The live brokers, sorted by id."""
+        """Return the running brokers, sorted by id."""
         values = await self._registrations.values(paths.BROKERS)
         return sorted(map(decode_broker, values.values()), key=lambda broker: broker.broker_id)
 
@@ -190,13 +207,15 @@ class BrokerRepository:
         return BrokerDirectory(self)
 
     def registrations(self) -> Registrations:
-        """The encoded registrations, for the directory."""
+        """Return the raw registrations, which `BrokerDirectory` watches."""
         return self._registrations
 
 
 class BrokerDirectory:
-    """A live view of the brokers. While the metadata service does not answer, the last view
-    stays."""
+    """A cached view of the running brokers.
+
+    It keeps its last state while the store is unreachable.
+    """
 
     def __init__(self, repository: BrokerRepository) -> None:
         self._view: Directory[BrokerRegistration] = Directory(
@@ -204,19 +223,19 @@ class BrokerDirectory:
         )
 
     async def start(self) -> None:
-        """Read the first view, then follow changes. Raises the errors of reading."""
+        """Load the view, then follow changes. Errors of the first read propagate."""
         await self._view.start()
 
     async def stop(self) -> None:
         await self._view.stop()
 
     def all(self) -> tuple[BrokerRegistration, ...]:
-        """All live brokers, sorted by id."""
+        """Return all running brokers, sorted by id."""
         return self._view.all()
 
     def get(self, broker_id: BrokerId) -> BrokerRegistration | None:
         return self._view.get(paths.encode_name(broker_id))
 
     def on_change(self, callback: Callable[[], None]) -> Cancel:
-        """Call back after each change of the view."""
+        """Call `callback` after each change of the view."""
         return self._view.on_change(callback)

@@ -1,4 +1,4 @@
-"""Callbacks in order of registration. If one fails, the others are still called."""
+"""Lists of callbacks, called in order of registration. If one fails, the others still run."""
 
 from __future__ import annotations
 
@@ -25,8 +25,10 @@ class Callbacks(Generic[P]):
         return len(self._callbacks)
 
     def add(self, callback: Callable[P, None]) -> Cancel:
-        """Add a callback. One that is added twice is called twice, and each registration is
-        cancelled separately."""
+        """Add a callback, and return a function that removes it.
+
+        A callback that is added twice is called twice, and each registration is removed separately.
+        """
         key = self._next_key
         self._next_key += 1
         self._callbacks[key] = callback
@@ -52,8 +54,10 @@ class Callbacks(Generic[P]):
 
 
 class Watches:
-    """Watch callbacks by path, which run soon and once for several changes. Use it from one event
-    loop."""
+    """The watch callbacks for each path.
+
+    Several changes in one turn of the event loop cause one call. Use it from one event loop only.
+    """
 
     def __init__(self) -> None:
         self._by_path: dict[str, Callbacks[[]]] = {}
@@ -71,7 +75,7 @@ class Watches:
         return cancel
 
     def paths(self) -> list[str]:
-        """The watched paths, in order of their first watch."""
+        """Return the watched paths, in the order in which they were first watched."""
         return [*self._by_path]
 
     def is_watched(self, path: str) -> bool:
@@ -82,7 +86,7 @@ class Watches:
         self._due.clear()
 
     def changed(self, path: str) -> None:
-        """Run the callbacks of the path in a later turn of the loop, once for all changes until
+        """Schedule a path's callbacks for a later turn of the loop, once for all changes until
         then."""
         if path not in self._by_path:
             return
@@ -91,7 +95,7 @@ class Watches:
         self._due[path] = None
 
     def all_changed(self) -> None:
-        """Run all callbacks, because changes during a silence are unknown."""
+        """Schedule all callbacks, because changes may have been missed while disconnected."""
         for path in self.paths():
             self.changed(path)
 

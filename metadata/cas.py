@@ -1,8 +1,8 @@
-"""Writes with a known outcome: after a lost answer, the node is read again.
+"""Writes that find out their outcome after a lost response, by reading the node again.
 
 After ConnectionLoss a compare-and-set may have been applied. It was applied if the node has our
-value at the version that our write would have created. It was not if repeating it with the same
-expected version succeeds. Each function tries several times, and raises ConnectionLoss if the
+value at the version that our write would have created. It was not applied if repeating it with the
+same expected version succeeds. Each function tries several times, and raises ConnectionLoss if the
 outcome stays unknown.
 """
 
@@ -21,8 +21,10 @@ RETRY_DELAY_S: Final = 0.05
 async def put_settled(
     store: MetadataStore, path: str, value: bytes, version: int, guard: Guard | None = None
 ) -> int:
-    """Like `store.put`, but our own write counts as successful if it was applied and its answer
-    lost."""
+    """Call `store.put`, retrying after lost responses, and return the new version.
+
+    An earlier attempt that turns out to have been applied counts as success.
+    """
     lost = False
     for attempt in range(MAX_ATTEMPTS):
         try:
@@ -40,7 +42,7 @@ async def put_settled(
 
 
 async def create_settled(store: MetadataStore, path: str, value: bytes) -> int:
-    """Like `store.create` of a permanent node, with a known outcome after lost answers."""
+    """Create a permanent node, retrying after lost responses, and return its version."""
     lost = False
     for attempt in range(MAX_ATTEMPTS):
         try:
@@ -58,7 +60,10 @@ async def create_settled(store: MetadataStore, path: str, value: bytes) -> int:
 async def delete_settled(
     store: MetadataStore, path: str, version: int | None = None, guard: Guard | None = None
 ) -> None:
-    """Like `store.delete`. A node that is absent after a lost answer counts as deleted by us."""
+    """Delete a node, retrying after lost responses.
+
+    If the node is absent after a lost response, that counts as success.
+    """
     lost = False
     for attempt in range(MAX_ATTEMPTS):
         try:
@@ -84,11 +89,11 @@ async def _is_gone(store: MetadataStore, path: str) -> bool:
             return True
         else:
             return False
-    raise ConnectionLoss(f"cannot read {path} to settle a deletion whose answer was lost")
+    raise ConnectionLoss(f"cannot read {path} to check whether an unconfirmed deletion was applied")
 
 
 async def _holds(store: MetadataStore, path: str, value: bytes, version: int) -> bool:
-    """Whether the node is as our write would have left it."""
+    """Return whether the node has exactly this value and version."""
     for attempt in range(MAX_ATTEMPTS):
         try:
             record = await store.get(path)
@@ -98,4 +103,4 @@ async def _holds(store: MetadataStore, path: str, value: bytes, version: int) ->
             return False
         else:
             return record.version == version and record.value == value
-    raise ConnectionLoss(f"cannot read {path} to settle a write whose answer was lost")
+    raise ConnectionLoss(f"cannot read {path} to check whether an unconfirmed write was applied")

@@ -1,5 +1,4 @@
-"""The identity of the cluster: its id, and the key that its brokers and bookies prove to each
-other."""
+"""The cluster's id, and the key with which its brokers and bookies authenticate each other."""
 
 from __future__ import annotations
 
@@ -25,8 +24,11 @@ DEFAULT_NAMESPACE: Final = "default"
 
 @dataclass(frozen=True, slots=True)
 class ClusterRecord:
-    """The keys are secret: never log or show them. `next_key` and `previous_key` are empty except
-    during a rotation."""
+    """The cluster's id and keys.
+
+    The keys are secret: never log or show them. `next_key` and `previous_key` are empty except
+    during a rotation.
+    """
 
     cluster_id: str
     cluster_key: bytes = field(repr=False)
@@ -38,8 +40,11 @@ class ClusterRecord:
 
 
 class ClusterKeys:
-    """The keys of a running process: it proves itself with `current`, and others may use any of
-    `accepted`. Read them at each use, because `key_rotation` changes them."""
+    """The cluster keys of a running process.
+
+    The process authenticates with `current`, and accepts any key in `accepted` from others. Read
+    them at each use, because a key rotation changes them.
+    """
 
     def __init__(self, *accepted: bytes) -> None:
         self.accepted = accepted
@@ -67,7 +72,10 @@ def encode_cluster(record: ClusterRecord) -> bytes:
 
 
 def decode_cluster(value: bytes) -> ClusterRecord:
-    """Raises InvalidFrame for a malformed record, NotSupported for a newer format."""
+    """Decode the cluster's record.
+
+    Raises InvalidFrame if it is malformed, and NotSupported if its format is newer.
+    """
     reader = RecordReader("cluster", value)
     next_key, previous_key = reader.text("next_key", ""), reader.text("previous_key", "")
     return ClusterRecord(
@@ -94,8 +102,10 @@ def _key(text: str) -> bytes:
 async def initialize_cluster(
     store: MetadataStore, *, random_bytes: Callable[[int], bytes], clock: Clock
 ) -> ClusterRecord:
-    """Create the cluster's record and the namespace public/default if they are missing. Returns the
-    stored record, the same for all concurrent callers."""
+    """Create the cluster's record and the namespace public/default if they are missing.
+
+    Returns the stored record, which is the same for all concurrent callers.
+    """
     fresh = ClusterRecord(
         random_bytes(CLUSTER_ID_BYTES).hex(), random_bytes(CLUSTER_KEY_BYTES), clock.wall_ms()
     )
@@ -110,8 +120,7 @@ async def initialize_cluster(
 
 
 async def read_cluster(store: MetadataStore) -> ClusterRecord:
-    """The cluster's record. Before the cluster was initialised, raises NotFound that says what to
-    do."""
+    """Return the cluster's record. Raises NotFound if the cluster is not initialized."""
     try:
         record = await store.get(paths.CLUSTER)
     except NotFound:

@@ -22,13 +22,19 @@ class Login:
 
 @dataclass(frozen=True, slots=True)
 class Subject:
-    """A login to ZooKeeper by the TLS certificate with this subject, written as in RFC 2253."""
+    """A ZooKeeper login by TLS certificate.
+
+    `name` is the certificate's subject in RFC 2253 form.
+    """
 
     name: str
 
 
 Logins = tuple[Login, ...]
-"""A process logs in with the first. All have access, so that one can replace another."""
+"""The logins that have access.
+
+A process logs in with the first, and the others allow a password to be rotated.
+"""
 ZooKeeperLogins = tuple[Login | Subject, ...]
 
 
@@ -48,8 +54,10 @@ def users_of(logins: ZooKeeperLogins) -> list[str | Subject]:
 
 
 def read_logins(path: str) -> ZooKeeperLogins:
-    """From lines of `USER:PASSWORD` or `certificate SUBJECT`; none for an empty path. Raises
-    InvalidArgument."""
+    """Read a file with lines of `USER:PASSWORD` or `certificate SUBJECT`.
+
+    An empty path means no logins. Raises InvalidArgument if the file is unreadable or malformed.
+    """
     if not path:
         return ()
     logins: list[Login | Subject] = []
@@ -60,9 +68,9 @@ def read_logins(path: str) -> ZooKeeperLogins:
             logins.append(Subject(found[1]))
         elif line and not line.startswith("#"):
             raise InvalidArgument(
-                f"{path}, line {number}: write USER:PASSWORD in ASCII; the user may have letters,"
-                " digits and `_.-`. For a certificate, write `certificate CN=NAME`"
+                f"{path}, line {number}: invalid login; write USER:PASSWORD in ASCII, with only"
+                " letters, digits and `_.-` in the user, or `certificate CN=NAME`"
             )
     if not logins:
-        raise InvalidArgument(f"{path} has no line USER:PASSWORD")
+        raise InvalidArgument(f"{path} contains no login; add a line USER:PASSWORD")
     return tuple(logins)

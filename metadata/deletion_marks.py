@@ -1,8 +1,8 @@
 """Records which topics were deleted, in a cluster that has or had peers.
 
-A peer may still have the messages and policies of such a topic. The mark keeps them from a later
-topic of the same name, and tells a deleted topic from one that was lost with its disks. Tenants and
-namespaces whose settings were shared with a peer get a mark too.
+A peer may still have the messages and policies of such a topic. The mark keeps them out of a later
+topic of the same name, and distinguishes a deleted topic from one that was lost with its disks.
+Tenants and namespaces whose settings were shared with a peer get a mark too.
 """
 
 from __future__ import annotations
@@ -19,35 +19,41 @@ from metadata.records import RecordReader, encode_record
 from metadata.store import MetadataStore
 
 STAMPS: Final = "shared"
-"""The field of a record that says when and where each of its settings last changed."""
+"""The name of the record field that says when and where each setting last changed."""
 ATTEMPTS: Final = 8
 
 
 class DeletionMark(NamedTuple):
-    """The creation time of the deleted topic, and the last change of its policies."""
+    """The creation time of a deleted topic, and the time of the last change of its policies."""
 
     created_ms: int = 0
     policies_ms: int = 0
 
 
 class DeletionMarks:
-    """A `name` is that of a tenant, a tenant/namespace, or a topic's full name."""
+    """Stores deletion marks by name: a tenant, a tenant/namespace, or a topic's full name."""
 
     def __init__(self, store: MetadataStore) -> None:
         self._store = store
 
     async def get(self, name: str) -> DeletionMark:
-        """All zero if nothing of this name was deleted."""
+        """Return the mark for a name, with all fields 0 if it was never deleted."""
         return (await self._read(name))[0]
 
     async def mark(self, topic: str, created_ms: int) -> None:
-        """Call before the topic's policies and record are deleted. It can be repeated."""
+        """Mark a topic as deleted, if the cluster has ever had a peer.
+
+        Call it before deleting the topic's policies and record. It is safe to repeat.
+        """
         if (await PeerRepository(self._store).get())[0].name_fixed:
             policies_ms = await self._last_change_ms(paths.topic_policies(topic))
             await self._write(topic, created_ms, policies_ms)
 
     async def mark_shared(self, name: str, record: Mapping[str, Any]) -> None:
-        """Call after a tenant or tenant/namespace was deleted, with its record's unknown fields."""
+        """Mark a tenant or tenant/namespace as deleted, if its settings were shared with a peer.
+
+        Call it after the deletion, and pass the unknown fields of the deleted record.
+        """
         if policies_ms := _last_change_ms(record):
             await self._write(name, 0, policies_ms)
 

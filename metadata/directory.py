@@ -1,8 +1,8 @@
 """A cached, live view of one folder of registrations.
 
-One task reads; watches only tell it to read again. So callbacks that come twice, late or in bursts
-cost at most one more read, and never a wrong view. If a read fails, the view stays as it was:
-silence of the metadata service says nothing about bookies or brokers.
+One task does all reads, and watches only wake it. So callbacks that come twice, late or in bursts
+cost at most one more read, and never cause a wrong view. If a read fails, the view stays as it was,
+because an outage of the metadata service says nothing about bookies or brokers.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _log = logging.getLogger(__name__)
 
 
 class Directory(Generic[T]):
-    """The decoded members of a folder. Start it, read `members`, stop it."""
+    """A cache of the decoded registrations in one folder, kept current from `start` to `stop`."""
 
     def __init__(
         self, registrations: Registrations, folder: str, decode: Callable[[bytes], T]
@@ -42,7 +42,7 @@ class Directory(Generic[T]):
         self._task: asyncio.Task[None] | None = None
 
     def all(self) -> tuple[T, ...]:
-        """The members, sorted by name."""
+        """Return the members, sorted by name."""
         return self._all
 
     def get(self, encoded_name: str) -> T | None:
@@ -52,7 +52,7 @@ class Directory(Generic[T]):
         return self._callbacks.add(callback)
 
     async def start(self) -> None:
-        """Read once, then follow changes. Starting again does nothing."""
+        """Read the folder once, then follow changes. A second call does nothing."""
         if self._task is not None:
             return
         self._cancel_folder = self._registrations.watch(self._folder, self._stale.set)
@@ -64,7 +64,7 @@ class Directory(Generic[T]):
         self._task = asyncio.create_task(self._follow(), name=f"directory {self._folder}")
 
     async def stop(self) -> None:
-        """Stop following; the last view stays. No callback runs after this call."""
+        """Stop following changes, but keep the last view. No callback runs after this call."""
         self._callbacks.clear()
         self._cancel_watches()
         task, self._task = self._task, None
@@ -109,14 +109,14 @@ class Directory(Generic[T]):
         self._callbacks.fire()
 
     def _decode_into(self, members: dict[str, T], name: str, value: bytes) -> None:
-        """One unreadable record must not hide the others."""
+        """Add a decoded member, or log and skip it if it is unreadable."""
         try:
             members[name] = self._decode(value)
         except MagnetarError:
             _log.exception("ignoring the record %s/%s", self._folder, name)
 
     def _watch_members(self, names: list[str]) -> None:
-        """Watch before reading, so that no change is missed."""
+        """Watch exactly these members. Call it before reading them, so that no change is missed."""
         for name in [*self._cancel_members]:
             if name not in names:
                 self._cancel_members.pop(name)()

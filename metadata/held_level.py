@@ -30,10 +30,13 @@ class HeldLevel:
         self._directory = directory
         self._clock = clock
         self._old_broker_runs = False
-        """Whether the record says so."""
+        """Whether the stored record says that a broker of an older level is running."""
 
     async def restore(self, level: SteadyLevel) -> None:
-        """Keep `level` down for as long as the other brokers do. Raises MetadataError."""
+        """Apply the stored level of the last old broker to `level`, unless its hold has expired.
+
+        Raises MetadataError.
+        """
         if (found := await self._read()) is not None:
             held, gone_ms, _ = found
             self._old_broker_runs = not gone_ms
@@ -76,7 +79,10 @@ class HeldLevel:
         self._old_broker_runs = level < LEVEL
 
     async def _read(self) -> tuple[int, int, int] | None:
-        """Return the level, when its last broker went (0: not yet), and the record's version."""
+        """Return the stored (level, stop time, record version), or None.
+
+        The stop time is 0 while a broker of that level is running.
+        """
         try:
             record = await self._store.get(paths.HELD_LEVEL)
         except NotFound:

@@ -33,7 +33,7 @@ from metadata.store import MetadataStore, child_names
 
 POLL_S: Final = 0.2
 IN_FLIGHT_S: Final = 2.0
-"""How long the old key is still accepted after the last process has stopped using it."""
+"""The time for which the old key is still accepted after the last process stops using it."""
 
 _log = logging.getLogger(__name__)
 
@@ -42,7 +42,10 @@ _log = logging.getLogger(__name__)
 async def following_keys(
     store: MetadataStore, keys: ClusterKeys, process: str, clock: Clock
 ) -> AsyncIterator[None]:
-    """Keep `keys` up to date. `process` is `bookie ID` or `broker ID`."""
+    """Keep `keys` up to date inside the block, and confirm each stage of a rotation.
+
+    `process` is `bookie ID` or `broker ID`.
+    """
     cluster_id = (await read_cluster(store)).cluster_id
     stale = asyncio.Event()
 
@@ -71,8 +74,10 @@ async def following_keys(
 
 
 async def rotate_key(store: MetadataStore, new_key: bytes, clock: Clock, timeout_s: float) -> None:
-    """Rotate to `new_key`, after finishing a rotation that was interrupted. Raises
-    OperationTimeout if a process does not confirm a stage within `timeout_s`."""
+    """Rotate to `new_key`, after finishing any interrupted rotation.
+
+    Raises OperationTimeout if a process does not confirm a stage within `timeout_s`.
+    """
     await read_cluster(store)
     begun = False
     while True:

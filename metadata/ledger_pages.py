@@ -1,20 +1,20 @@
-"""The oldest ledgers of a topic that has very many, in nodes of their own.
+"""Stores the oldest ledgers of a topic with very many ledgers in separate nodes, called pages.
 
-A record is one node, and ZooKeeper takes a megabyte. So a long list is cut: the record keeps the
-newest ledgers and names the pages that hold the others. Only `metadata.topics` knows of this.
+A topic's record is one node, which ZooKeeper limits to a megabyte. So the record keeps the newest
+ledgers and names the pages that hold the others. Only `metadata.topics` uses this module.
 
 A page is never changed. It is written for one change of the record, and its name begins with the
-version that this change replaces. The order is
+version that this change replaces. A change has four steps:
 
-    list the pages that are there
-    write the new ones
-    put the record                  this alone decides
-    delete what was listed, is not named by the record, and was written for this change or an
-    earlier one
+1. List the existing pages.
+2. Write the new pages.
+3. Write the record. This step commits the change.
+4. Delete each listed page that the record does not name and that was written for this change or an
+   earlier one.
 
-No such change can succeed any more, so nobody will ever name these pages: the topic has trimmed
-them, or a crash or a lost race left them. They are listed first because a topic that is deleted and
-made again counts its versions from 0.
+Those changes can no longer succeed, so no record will ever name the deleted pages. They were
+trimmed, or left behind by a crash or a lost race. Listing comes first because the versions of a
+recreated topic start at 0 again.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from metadata.records import Json, RecordReader, encode_record
 from metadata.store import MetadataStore, child_names
 
 PAGE_LEDGERS: Final = 500
-"""Number of ledgers in a page. A record has fewer than twice as many, which take 72 KB at most."""
+"""Number of ledgers in a page. A record holds fewer than twice as many, at most 72 KB."""
 NAME_BYTES: Final = 8
 AT_ONCE: Final = 16
 """Number of pages that are read, written or deleted at the same time."""
@@ -43,7 +43,7 @@ AT_ONCE: Final = 16
 
 @dataclass(frozen=True, slots=True)
 class LedgerInfo:
-    """One ledger of the chain. `entries` is -1 while unknown (open or not recovered yet)."""
+    """One ledger of a topic's log. `entries` is -1 until the ledger is closed or recovered."""
 
     ledger_id: LedgerId
     entries: int = -1
@@ -55,7 +55,7 @@ class LedgerInfo:
 
 @dataclass(frozen=True, slots=True)
 class PageName:
-    """A page in the topic's record. Its ledgers before `first_ledger` were trimmed."""
+    """A reference from a topic's record to a page. Ledgers before `first_ledger` were trimmed."""
 
     name: str
     first_ledger: LedgerId
@@ -75,8 +75,10 @@ class LedgerPage:
 
 @dataclass(frozen=True, slots=True)
 class Cut:
-    """A topic's ledgers: those in pages, of which `new` must be written, and the rest in the
-    record."""
+    """A topic's ledgers, split between `pages` and the `rest` that stays in the record.
+
+    `new` has the encoded pages that must still be written, by name.
+    """
 
     pages: tuple[LedgerPage, ...]
     new: Mapping[str, bytes]
@@ -90,8 +92,11 @@ def cut(
     digest: bytes,
     page_ledgers: int | None,
 ) -> Cut:
-    """Keep the existing pages as far as they are still correct. No page is added when
-    `page_ledgers` is None. `version` and `digest` belong to the record that is being changed."""
+    """Split a topic's ledgers into pages and a remainder, reusing `former` pages where possible.
+
+    The remainder is not paged if `page_ledgers` is None. `version` and `digest` identify the record
+    that is being changed.
+    """
     pages: list[LedgerPage] = []
     new: dict[str, bytes] = {}
 
@@ -118,24 +123,28 @@ def cut(
 
 
 def is_obsolete(name: str, version: int) -> bool:
-    """Whether a page that the record does not name was written for a change that can no longer
-    succeed, because this version is replaced."""
+    """Return whether an unreferenced page can be deleted now that `version` has been replaced.
+
+    That is so if the page was written for a change of this or an earlier version.
+    """
     written_for = name.partition("-")[0]
     return written_for.isdecimal() and int(written_for) <= version
 
 
 def encode_page(ledgers: Iterable[LedgerInfo]) -> bytes:
-    """The stored form."""
     return encode_record({"ledgers": [encode_info(info) for info in ledgers]})
 
 
 def decode_page(value: bytes) -> tuple[LedgerInfo, ...]:
-    """Raises InvalidFrame for a malformed page, NotSupported for a newer format."""
+    """Decode a stored page.
+
+    Raises InvalidFrame if it is malformed, and NotSupported if its format is newer.
+    """
     return tuple(map(decode_info, RecordReader("page of ledgers", value).items("ledgers")))
 
 
 def encode_info(info: LedgerInfo) -> Json:
-    """An array, because a topic may have thousands of ledgers."""
+    """Encode a ledger as an array, which saves space in topics with thousands of ledgers."""
     return [
         info.ledger_id,
         info.entries,
@@ -147,21 +156,24 @@ def encode_info(info: LedgerInfo) -> Json:
 
 
 def decode_info(part: Any) -> LedgerInfo:
-    """Raises InvalidFrame."""
+    """Decode a ledger from its array. Raises InvalidFrame if it is malformed."""
     if not isinstance(part, list) or len(part) < 6 or not all(type(n) is int for n in part):
-        raise InvalidFrame("a ledger of the stored topic is malformed")
+        raise InvalidFrame("malformed ledger in a stored topic record")
     return LedgerInfo(LedgerId(part[0]), *part[1:6])
 
 
 class LedgerPages:
-    """The nodes of pages, by the topic's full name."""
+    """Reads, writes and deletes the pages of topics, by full topic name."""
 
     def __init__(self, store: MetadataStore) -> None:
         self._store = store
 
     async def read(self, topic: str, names: Sequence[PageName]) -> tuple[LedgerPage, ...]:
-        """Read a page. Raises NotFound when it is deleted, which happens after the record stopped
-        naming it."""
+        """Read the named pages.
+
+        Raises NotFound if one was deleted, which happens only after the topic's record has stopped
+        naming it.
+        """
         pages: list[LedgerPage] = []
         for start in range(0, len(names), AT_ONCE):
             some = names[start : start + AT_ONCE]
@@ -173,17 +185,17 @@ class LedgerPages:
         ledgers = tuple(info for info in decode_page(value) if info.ledger_id >= named.first_ledger)
         if not ledgers or ledgers[0].ledger_id != named.first_ledger:
             raise InvalidFrame(
-                f"page {named.name} of {topic} lacks ledger {named.first_ledger}, which the topic's"
-                " record says it has"
+                f"page {named.name} of {topic} lacks ledger {named.first_ledger}, although the"
+                " topic's record lists it there"
             )
         return LedgerPage(named.name, ledgers)
 
     async def names(self, topic: str) -> list[str]:
-        """All existing pages, whether the record names them or not."""
+        """Return the names of all existing pages of a topic, including unreferenced ones."""
         return await child_names(self._store, paths.ledger_pages_of(topic))
 
     async def write(self, topic: str, new: Mapping[str, bytes]) -> None:
-        """Write a page. An existing one has the same ledgers."""
+        """Write new pages. A page that already exists has the same content, and is skipped."""
 
         async def one(name: str) -> None:
             with contextlib.suppress(AlreadyExists):
@@ -194,7 +206,7 @@ class LedgerPages:
             await asyncio.gather(*map(one, names[start : start + AT_ONCE]))
 
     async def delete(self, topic: str, names: Sequence[str]) -> None:
-        """Delete a page; it may be absent already."""
+        """Delete the named pages, ignoring missing ones."""
 
         async def one(name: str) -> None:
             with contextlib.suppress(NotFound):
@@ -204,8 +216,7 @@ class LedgerPages:
             await asyncio.gather(*map(one, names[start : start + AT_ONCE]))
 
     async def forget(self, topic: str) -> None:
-        """Delete the remaining pages of a deleted topic, unless a topic of the same name was
-        created again."""
+        """Delete the remaining pages of a deleted topic, unless the topic has been recreated."""
         folder = paths.ledger_pages_of(topic)
         try:
             left = await self._store.children(folder)

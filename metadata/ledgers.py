@@ -25,14 +25,17 @@ from metadata.store import Cancel, MetadataStore, child_names
 
 MAX_ALLOCATION_ATTEMPTS: Final = 1000
 STATE_PROPERTIES: Final = (("use", "state"),)
-"""Marks a ledger with the state of a topic. Bookies reserve space for it, because consuming needs
-it."""
+"""The properties that mark a topic's state ledger.
+
+Bookies reserve space for such ledgers, because consumers cannot acknowledge without them.
+"""
 ADOPTED_PROPERTIES: Final = (("use", "adopted"),)
-"""Marks a ledger that restored metadata did not contain, and that an operator gave to a topic."""
+"""The properties that mark a ledger which restored metadata lacked and an operator assigned to a
+topic."""
 
 
 class LedgerState(Enum):
-    """The state of a ledger; it only changes downwards in this list."""
+    """The state of a ledger. It only moves forward, in the order listed here."""
 
     OPEN = "open"
     IN_RECOVERY = "in_recovery"
@@ -52,8 +55,8 @@ class Fragment:
 class LedgerMetadata:
     """A ledger's record.
 
-    `last_entry` and `length_bytes` are valid only when CLOSED. The wanted sizes are those of the
-    policy, if too few bookies were available.
+    `last_entry` and `length_bytes` are valid only when the ledger is CLOSED. The `wanted_*` fields
+    hold the sizes that the policy asked for, in case too few bookies were available.
     """
 
     ledger_id: LedgerId
@@ -70,9 +73,12 @@ class LedgerMetadata:
     properties: tuple[tuple[str, str], ...] = ()
     unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
     close_requested: bool = False
-    """Repair asks the writer to continue in a new ledger (R18)."""
+    """Whether repair has asked the writer to continue in a new ledger (R18)."""
     creator_session: str = ""
-    """The only session that may add it to a topic (R21), in hexadecimal; empty in release 0.1.0."""
+    """The hexadecimal id of the only session that may add the ledger to a topic (R21).
+
+    It is empty in records of release 0.1.0.
+    """
 
     @property
     def bookies(self) -> frozenset[BookieId]:
@@ -81,22 +87,27 @@ class LedgerMetadata:
 
     @property
     def is_state(self) -> bool:
-        """Whether the ledger has the state of a topic."""
+        """Whether this is a topic's state ledger."""
         return STATE_PROPERTIES[0] in self.properties
 
     def fragment_for(self, entry_id: EntryId) -> Fragment:
-        """The fragment of an entry (R3); raises InvalidArgument below 0."""
+        """Return the fragment that holds an entry (R3).
+
+        Raises InvalidArgument for a negative id.
+        """
         if entry_id < 0:
-            raise InvalidArgument(f"no fragment holds entry {entry_id}")
+            raise InvalidArgument(f"invalid entry id {entry_id}: it must not be negative")
         for fragment in reversed(self.fragments):
             if fragment.first_entry <= entry_id:
                 return fragment
         raise InvalidArgument(f"ledger {self.ledger_id} has no fragment for entry {entry_id}")
 
     def validate(self) -> None:
-        """Raise InvalidArgument unless the protocol can have created the record (R1, I14): quorums
-        in order, fragments ascending from 0, complete ensembles of different bookies, and no
-        fragment after the end."""
+        """Raise InvalidArgument unless the record satisfies the protocol's invariants (R1, I14).
+
+        The quorums must be in order, fragments must ascend from entry 0, each ensemble must be
+        complete and free of duplicates, and no fragment may start after the ledger's end.
+        """
         if not self.ensemble_size >= self.write_quorum >= self.ack_quorum >= 1:
             raise self._invalid("needs ensemble >= write quorum >= ack quorum >= 1")
         if not self.fragments or self.fragments[0].first_entry != 0:
@@ -121,7 +132,7 @@ class LedgerMetadata:
 
 
 def encode_ledger(metadata: LedgerMetadata) -> bytes:
-    """The stored form; raises InvalidArgument for a record that `validate` refuses."""
+    """Validate and encode a ledger's record. Raises InvalidArgument if it is invalid."""
     metadata.validate()
     fragments: list[Json] = [_encode_fragment(fragment) for fragment in metadata.fragments]
     return encode_record(
@@ -153,7 +164,10 @@ def _encode_fragment(fragment: Fragment) -> Json:
 
 
 def decode_ledger(value: bytes) -> LedgerMetadata:
-    """Raises InvalidFrame for a malformed record, NotSupported for a newer format."""
+    """Decode a ledger's record.
+
+    Raises InvalidFrame if it is malformed, and NotSupported if its format is newer.
+    """
     reader = RecordReader("ledger", value)
     state_text = reader.text("state")
     try:
@@ -180,7 +194,7 @@ def decode_ledger(value: bytes) -> LedgerMetadata:
     try:
         metadata.validate()
     except InvalidArgument as error:
-        raise InvalidFrame(f"the stored record of {error}") from error
+        raise InvalidFrame(f"invalid ledger record: {error}") from error
     return metadata
 
 
@@ -194,9 +208,9 @@ def _decode_fragment(part: Any) -> Fragment:
 
 
 class LedgerRepository:
-    """Records of ledgers under compare-and-set.
+    """Stores the records of ledgers under compare-and-set.
 
-    The outcome of its own writes is known even after lost answers. Any call may still raise
+    Writes are retried after a lost response to find out their outcome. Any call may still raise
     ConnectionLoss or SessionExpired.
     """
 
@@ -206,8 +220,11 @@ class LedgerRepository:
         self._callers: dict[object, LedgerId | None] = {}
 
     async def allocate(self) -> LedgerId:
-        """A new ledger id, higher than all from before this call (R1). Concurrent callers share one
-        write, since n of them would otherwise conflict n * n / 2 times."""
+        """Return a new ledger id, higher than all ids allocated before this call (R1).
+
+        Concurrent callers share one write, since n of them would otherwise conflict n * n / 2
+        times.
+        """
         self._callers[me := object()] = None
         try:
             async with self._allocating:
@@ -221,7 +238,10 @@ class LedgerRepository:
             del self._callers[me]
 
     async def _reserve(self, count: int) -> LedgerId:
-        """The first of so many new ids. Those whose write got no answer are skipped."""
+        """Reserve `count` consecutive ids, and return the first.
+
+        Ids whose reservation got no response are never used.
+        """
         for _ in range(MAX_ALLOCATION_ATTEMPTS):
             try:
                 record = await self.store.get(paths.NEXT_LEDGER)
@@ -237,14 +257,17 @@ class LedgerRepository:
         raise ConnectionLoss("no ledger id could be allocated; the metadata service is overloaded")
 
     async def next_id(self) -> LedgerId:
-        """All existing ledgers have lower ids, unless the metadata was set back."""
+        """Return the next free ledger id.
+
+        All existing ledgers have lower ids, unless the metadata was restored from a backup.
+        """
         try:
             return LedgerId(_decode_next((await self.store.get(paths.NEXT_LEDGER)).value))
         except NotFound:
             return LedgerId(0)
 
     async def skip_to(self, ledger_id: LedgerId) -> None:
-        """Allocate no lower ids from now on."""
+        """Advance the id counter so that no id below `ledger_id` is allocated from now on."""
         for _ in range(MAX_ALLOCATION_ATTEMPTS):
             try:
                 record = await self.store.get(paths.NEXT_LEDGER)
@@ -256,7 +279,7 @@ class LedgerRepository:
             except (BadVersion, ConnectionLoss):
                 continue
         raise ConnectionLoss(
-            "the next ledger id could not be raised; the metadata service is overloaded"
+            "cannot advance the next ledger id; the metadata service is overloaded"
         )
 
     async def _begin_allocation(self) -> None:
@@ -266,13 +289,16 @@ class LedgerRepository:
             return
 
     async def create(self, metadata: LedgerMetadata) -> int:
-        """Store a new ledger; returns its version. Raises AlreadyExists."""
+        """Store a new ledger's record, and return its version. Raises AlreadyExists."""
         return await create_settled(
             self.store, paths.ledger(metadata.ledger_id), encode_ledger(metadata)
         )
 
     async def get(self, ledger_id: LedgerId) -> tuple[LedgerMetadata, int]:
-        """The record and its version. Raises LedgerNotFound only when it is provably absent."""
+        """Return a ledger's record and version.
+
+        Raises LedgerNotFound only if it is certainly absent.
+        """
         try:
             record = await self.store.get(paths.ledger(ledger_id))
         except NotFound:
@@ -280,8 +306,10 @@ class LedgerRepository:
         return decode_ledger(record.value), record.version
 
     async def update(self, metadata: LedgerMetadata, version: int) -> int:
-        """Replace the record if `version` is current; returns the new version. Raises BadVersion,
-        and LedgerNotFound when the ledger was deleted."""
+        """Replace the record if `version` is current, and return the new version.
+
+        Raises BadVersion otherwise, and LedgerNotFound if the ledger was deleted.
+        """
         path = paths.ledger(metadata.ledger_id)
         try:
             return await put_settled(self.store, path, encode_ledger(metadata), version)
@@ -289,14 +317,17 @@ class LedgerRepository:
             raise LedgerNotFound(f"ledger {metadata.ledger_id} was deleted") from None
 
     async def delete(self, ledger_id: LedgerId) -> None:
-        """Delete the ledger; bookies then free its space. It may be absent already."""
+        """Delete a ledger's record, if it exists. Bookies then free the ledger's space."""
         try:
             await delete_settled(self.store, paths.ledger(ledger_id))
         except NotFound:
             return
 
     async def exists(self, ledger_id: LedgerId) -> bool:
-        """Whether it exists, with certainty (R19). Raises ConnectionLoss or SessionExpired."""
+        """Return whether a ledger exists, never from a stale replica (R19).
+
+        Raises ConnectionLoss or SessionExpired.
+        """
         try:
             await self.store.get(paths.ledger(ledger_id))
         except NotFound:
@@ -304,14 +335,14 @@ class LedgerRepository:
         return True
 
     async def list(self) -> AsyncIterator[LedgerId]:
-        """All ledgers in order of id, read in parts; not a snapshot."""
+        """Yield all ledger ids in ascending order. The result is not a consistent snapshot."""
         for high in await child_names(self.store, paths.LEDGERS):
             for middle in await child_names(self.store, f"{paths.LEDGERS}/{high}"):
                 for low in await child_names(self.store, f"{paths.LEDGERS}/{high}/{middle}"):
                     yield paths.ledger_id_of(high, middle, low)
 
     async def read_all(self) -> AsyncIterator[LedgerMetadata]:
-        """The records of `list`, without those that are deleted meanwhile."""
+        """Yield the records of all ledgers, skipping those that are deleted meanwhile."""
         async for ledger_id in self.list():
             try:
                 metadata, _ = await self.get(ledger_id)
@@ -320,14 +351,16 @@ class LedgerRepository:
             yield metadata
 
     async def list_bucket(self, ledger_id: LedgerId) -> frozenset[LedgerId]:
-        """The ledgers whose ids differ from this one in the lowest 12 bits only, including itself,
-        read with one call. A missing one is only a hint: `exists` is certain (R19)."""
+        """Return the existing ledgers in the same block of 4096 ids as `ledger_id`, with one call.
+
+        The list may be stale, so confirm with `exists` that a missing ledger is absent (R19).
+        """
         names = await child_names(self.store, paths.ledger_bucket(ledger_id))
         base = ledger_id >> 12 << 12
         return frozenset(LedgerId(base | int(name, 16)) for name in names)
 
     def watch(self, ledger_id: LedgerId, callback: Callable[[], None]) -> Cancel:
-        """Call back after changes of the record, and after a reconnect."""
+        """Call `callback` after the record changes, and after a reconnect."""
         return self.store.watch(paths.ledger(ledger_id), callback)
 
 

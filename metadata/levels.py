@@ -18,7 +18,7 @@ SUSPECTS: Final = 2
 LEDGER_PAGES: Final = 3
 """Adds topic records with the oldest ledgers in separate pages."""
 STORED_ROLES: Final = 4
-"""Adds to a subscription's options the roles of whoever named its dead-letter topic."""
+"""Adds to a subscription's options the roles of the client that chose its dead-letter topic."""
 REPAIR: Final = 5
 """Adds bookies that repair ledgers, and that can be decommissioned while they run."""
 HAND_OFF: Final = 6
@@ -28,7 +28,7 @@ REPLICATION: Final = 7
 TOPIC_SUBSCRIPTIONS: Final = 8
 """Adds subscriptions that are stored once for all partitions of a topic."""
 SOURCE_DETAILS: Final = 8
-"""Adds to deduplication the sizes of batches, and the partitions that a producer name uses."""
+"""Adds batch sizes, and the partitions that each producer uses, to the deduplication state."""
 VERIFIED_REPLICATION: Final = 9
 """Adds the state with which a replication link compares what its two ends hold."""
 EVEN_PLACEMENT: Final = 9
@@ -38,24 +38,27 @@ LEVEL: Final = VERIFIED_REPLICATION
 
 NO_BOUND: Final = 1 << 30
 GONE_S: Final = 600.0
-"""A process that has been gone for this long does not return with its old release."""
+"""The time after which a stopped process is assumed not to return with its old release."""
 
 
 class HasLevel(Protocol):
-    """The common fields of the registrations of bookies and brokers."""
+    """A registration of a bookie or broker, which states the level that the process reads."""
 
     @property
     def level(self) -> int: ...
 
 
 def common_level(processes: Iterable[HasLevel]) -> int:
-    """The level that all of them read; the first level when none is registered."""
+    """Return the highest level that all processes read, or FIRST_LEVEL if there are none."""
     return min((process.level for process in processes), default=FIRST_LEVEL)
 
 
 class SteadyLevel:
-    """The common level. It rises only some time after the oldest process has gone, because that may
-    be restarting and must be able to read everything."""
+    """The common level of the cluster, with a delay before it rises.
+
+    It rises only `GONE_S` after the oldest process has stopped, because that process may be
+    restarting and must still be able to read everything.
+    """
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -63,12 +66,12 @@ class SteadyLevel:
         self._held_s = 0.0
 
     def hold(self, level: int, gone_s: float) -> None:
-        """Continue as if a process of this level had gone so many seconds ago."""
+        """Hold the level at `level`, as if a process of that level had stopped `gone_s` ago."""
         self._level, self._last = level, NO_BOUND
         self._held_s = self._clock.monotonic_s() - gone_s
 
     def update(self, processes: Collection[HasLevel]) -> int:
-        """The level now. Call it also whenever a process comes or goes."""
+        """Return the current level. Also call this whenever a process registers or stops."""
         if not processes:
             return FIRST_LEVEL
         now_s = self._clock.monotonic_s()
@@ -81,5 +84,5 @@ class SteadyLevel:
 
 
 def level_field(level: int) -> dict[str, int]:
-    """The level in a registration; empty for the first, as in release 0.1.0."""
+    """Return the `level` field for a registration. It is omitted for FIRST_LEVEL, as in 0.1.0."""
     return {} if level == FIRST_LEVEL else {"level": level}

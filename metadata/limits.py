@@ -1,4 +1,4 @@
-"""The limits and times of a process that serves metadata."""
+"""The settings of the metadata server."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from magnetar.setting import setting
 
 @dataclass(frozen=True, slots=True)
 class MetadataLimits:
-    """What the server allows its clients, brokers and bookies."""
+    """The limits and timeouts that the metadata server applies to its clients."""
 
     min_session_timeout_ms: int = setting(
         200,
@@ -26,13 +26,13 @@ class MetadataLimits:
         at_least="min_session_timeout_ms",
     )
     max_requests_in_flight: int = setting(
-        1_024, 64, 1_000_000, "Unanswered requests per connection; further ones are refused."
+        1_024, 64, 1_000_000, "Requests in flight per connection; further ones are refused."
     )
     max_pending_bytes: int = setting(
         64 << 20,
         4 << 20,
         64 << 30,
-        "Bytes of replies that a client has not read; above it, its connection is closed.",
+        "Bytes of replies that a client may leave unread before its connection is closed.",
     )
     handshake_timeout_s: float = setting(
         10.0, 0.001, 600, "Timeout for the first request on a new connection."

@@ -29,9 +29,13 @@ async def open_store(
     logins: ZooKeeperLogins = (),
     tls: Callable[[], ssl.SSLContext] = ssl.create_default_context,
 ) -> MetadataStore:
-    """A session with `zk://host:port[,host:port][/chroot]` or `served://host:port`. `tls` is for
-    `zk+tls://`; the served store has that of `network`. Raises InvalidArgument for any other URL,
-    ConnectionFailed when no server answers, and Unauthorized."""
+    """Open a session with the metadata store at `url`.
+
+    The URL is `zk://host:port[,host:port][/chroot]`, the same with `zk+tls://`, or
+    `served://host:port`. `tls` is used only for `zk+tls://`, while a served store uses the TLS
+    settings of `network`. Raises InvalidArgument for any other URL, ConnectionFailed if no server
+    responds, and Unauthorized if the login is refused.
+    """
     if url.startswith((ZOOKEEPER_PREFIX, ZOOKEEPER_TLS_PREFIX)):
         hosts, separator, chroot = url.partition("://")[2].partition("/")
         servers = [_address(url, host, ZOOKEEPER_PORT) for host in hosts.split(",")]
@@ -54,8 +58,8 @@ async def open_store(
             network, address, clock, session_timeout_s, *passwords_only(logins)[:1]
         )
     raise InvalidArgument(
-        f"not a metadata URL: {url!r}; use zk://host:port[,host:port][/chroot], zk+tls://… or "
-        "served://host:port"
+        f"invalid metadata URL {url!r}; use zk://host:port[,host:port][/chroot], zk+tls://… or"
+        " served://host:port"
     )
 
 
@@ -63,4 +67,4 @@ def _address(url: str, text: str, default_port: int) -> Address:
     try:
         return Address.parse(text, default_port)
     except ValueError as error:
-        raise InvalidArgument(f"in the metadata URL {url!r}: {error}") from None
+        raise InvalidArgument(f"invalid metadata URL {url!r}: {error}") from None

@@ -1,6 +1,6 @@
-"""Operations on all partitions of a topic that have begun and are not finished.
+"""The records of unfinished operations on all partitions of a topic.
 
-A record is first a lock, held while the partitions are checked. Once it has `targets`, the
+A record first acts as a lock, held while the partitions are checked. Once it has `targets`, the
 operation is decided, and any broker can finish it.
 """
 
@@ -19,8 +19,11 @@ from metadata.store import MetadataStore, child_names
 from metadata.subscriptions import SubscriptionRecord, read_subscription, subscription_fields
 
 Targets = Mapping[str, int]
-"""How far an operation goes in one partition: an ordinal, a time or a ledger id. The key is a
-member of a broadcast group, or empty for everything. Without a key there is nothing to do."""
+"""The limit of an operation in one partition: an ordinal, a time or a ledger id.
+
+Each key is a member of a broadcast group, or empty for an operation that is not about one member.
+An empty mapping means that there is nothing to do.
+"""
 
 
 class OperationKind(StrEnum):
@@ -35,7 +38,7 @@ class OperationKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """`broker_id` and `incarnation` name the broker that runs it."""
+    """An operation in progress. `broker_id` and `incarnation` identify the broker that runs it."""
 
     id: str
     kind: OperationKind
@@ -45,13 +48,13 @@ class Operation:
     broker_id: str
     incarnation: str
     targets: tuple[Targets, ...] | None = None
-    """By partition; None until the operation is decided."""
+    """The targets for each partition, or None until the operation is decided."""
     record: SubscriptionRecord | None = None
-    """What SUBSCRIBE stores."""
+    """The subscription that a SUBSCRIBE operation stores."""
 
     @property
     def key(self) -> str:
-        """Operations with the same key run one after the other."""
+        """The lock key. Operations with the same key run one after the other."""
         scope = "" if self.subscription else self.kind.value
         return paths.key_of(self.topic, str(self.topic_created_ms), self.subscription, scope)
 
@@ -74,7 +77,10 @@ def encode_operation(operation: Operation) -> bytes:
 
 
 def decode_operation(value: bytes) -> Operation:
-    """Raises InvalidFrame or NotSupported."""
+    """Decode a stored operation.
+
+    Raises InvalidFrame if it is malformed, and NotSupported if its format is newer.
+    """
     reader = RecordReader("operation", value)
     kind, targets, record = reader.text("kind"), reader.take("targets"), reader.take("record")
     if kind not in set(OperationKind):
@@ -104,13 +110,16 @@ class OperationRepository:
         return None if found is None else found[0]
 
     async def create(self, operation: Operation) -> None:
-        """Raises AlreadyExists while another operation has the key."""
+        """Store a new operation. Raises AlreadyExists while another operation has the same key."""
         await create_settled(
             self._store, paths.operation(operation.key), encode_operation(operation)
         )
 
     async def replace(self, before: Operation, after: Operation) -> None:
-        """Raises NotFound or BadVersion if another broker has changed it."""
+        """Replace `before` with `after`.
+
+        Raises NotFound or BadVersion if another broker changed it.
+        """
         found = await self._get(before.key)
         if found is None or found[0] != before:
             raise NotFound(f"another broker took over the {before.kind} of {before.topic}")

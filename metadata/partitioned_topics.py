@@ -26,7 +26,7 @@ from metadata.topics import TOPIC_FORMAT_VERSION, TopicRecord, decode_topic, nam
 
 MAX_PARTITIONS: Final = 10_000
 MAX_CONFLICTS: Final = 10
-"""How often a change is repeated because another process was faster."""
+"""The maximum number of attempts for a change that conflicts with other writers."""
 READ_AT_ONCE: Final = 32
 
 INDEX_ENTRY: Final = encode_record({})
@@ -34,7 +34,7 @@ INDEX_ENTRY: Final = encode_record({})
 
 @dataclass(frozen=True, slots=True)
 class PartitionedTopicRecord:
-    """A base topic. While `deleting`, no partition can be created."""
+    """The record of a partitioned topic. While `deleting` is set, no partition can be created."""
 
     name: str
     partitions: int
@@ -51,12 +51,11 @@ def check_partitions(partitions: int) -> None:
     """Raise InvalidArgument unless a topic may have this many partitions."""
     if not 1 <= partitions <= MAX_PARTITIONS:
         raise InvalidArgument(
-            f"a partitioned topic has 1 to {MAX_PARTITIONS:,} partitions, not {partitions}"
+            f"the number of partitions must be 1 to {MAX_PARTITIONS:,}, not {partitions}"
         )
 
 
 def encode_partitioned_topic(record: PartitionedTopicRecord) -> bytes:
-    """The stored form."""
     return encode_record(
         {
             "name": record.name,
@@ -70,8 +69,10 @@ def encode_partitioned_topic(record: PartitionedTopicRecord) -> bytes:
 
 
 def decode_any_topic(value: bytes) -> AnyTopicRecord:
-    """A plain or a partitioned topic's record. Raises InvalidFrame for a malformed record,
-    NotSupported for a newer format."""
+    """Decode the record of a plain or partitioned topic.
+
+    Raises InvalidFrame if it is malformed, and NotSupported if its format is newer.
+    """
     reader = RecordReader("topic", value, TOPIC_FORMAT_VERSION)
     partitions = reader.take("partitions")
     if partitions is None:
@@ -89,15 +90,17 @@ def decode_any_topic(value: bytes) -> AnyTopicRecord:
 
 
 class PartitionedTopicRepository:
-    """Base topics under compare-and-set; the outcome of its own writes is known even after lost
-    answers."""
+    """Stores the records of partitioned topics under compare-and-set.
+
+    Writes are retried after a lost response to find out their outcome.
+    """
 
     def __init__(self, store: MetadataStore) -> None:
         self._store = store
         self._nodes = TopicNodes(store)
 
     async def create(self, record: PartitionedTopicRecord) -> None:
-        """Raises AlreadyExists, also when a plain topic has the name."""
+        """Store a new partitioned topic. Raises AlreadyExists if any topic has this name."""
         check_partitions(record.partitions)
         await self._index(record.name)
         try:
@@ -107,12 +110,18 @@ class PartitionedTopicRepository:
             await self._index(record.name)
 
     async def read(self, name: str) -> AnyTopicRecord:
-        """The record of this name, plain or partitioned, the former as returned by
-        `TopicRepository.peek`. Raises NotFound."""
+        """Return the record of a plain or partitioned topic.
+
+        A plain topic's record lacks its paged ledgers, as with `TopicRepository.peek`. Raises
+        NotFound.
+        """
         return decode_any_topic((await self._store.get(paths.topic(name))).value)
 
     async def get(self, name: str) -> tuple[PartitionedTopicRecord, TopicVersion]:
-        """The record and its version, by full name; raises NotFound, also for a plain topic."""
+        """Return a topic's record and version.
+
+        Raises NotFound if it is missing or not partitioned.
+        """
         value, version = await self._nodes.get(name)
         record = decode_any_topic(value)
         if not isinstance(record, PartitionedTopicRecord):
@@ -120,8 +129,11 @@ class PartitionedTopicRepository:
         return record, version
 
     async def grow(self, name: str, partitions: int) -> PartitionedTopicRecord:
-        """Set the number of partitions. Raises InvalidArgument when the topic has more already,
-        NotFound, and BadVersion when others keep changing it."""
+        """Raise the number of partitions, and return the new record.
+
+        Raises InvalidArgument if the topic already has more, NotFound if it is missing or being
+        deleted, and BadVersion after too many conflicts.
+        """
         check_partitions(partitions)
 
         def grown(record: PartitionedTopicRecord) -> PartitionedTopicRecord:
@@ -136,14 +148,17 @@ class PartitionedTopicRepository:
         return await self._change(name, grown)
 
     async def mark_deleting(self, name: str) -> PartitionedTopicRecord:
-        """From now on no partition can be created. Raises NotFound, BadVersion."""
+        """Mark a topic as being deleted, so that no partition can be created any more.
+
+        Raises NotFound or BadVersion.
+        """
         return await self._change(name, lambda record: replace(record, deleting=True))
 
     async def delete(self, name: str) -> None:
-        """Delete the record, which is marked as deleting; the caller deletes the partitions before.
+        """Delete the record of a topic that is marked as being deleted.
 
-        Raises NotFound, also for a plain topic and for one that was created again, and BadVersion
-        when the topic changed meanwhile.
+        The caller must delete the partitions first. Raises NotFound if the topic is missing, plain
+        or not marked, as after a recreation, and BadVersion if it changed meanwhile.
         """
         record, version = await self.get(name)
         if not record.deleting:
@@ -152,8 +167,11 @@ class PartitionedTopicRepository:
         await self._leave_index(name)
 
     async def list(self, tenant: str, namespace: str) -> dict[str, PartitionedTopicRecord | None]:
-        """The partitioned topics of the namespace by full name, sorted; None for one that was
-        deleted during the read. Not a snapshot."""
+        """Return a namespace's partitioned topics by full name, sorted.
+
+        The value is None for a topic that was deleted during the read. The result is not a
+        consistent snapshot.
+        """
         folder = paths.partitioned_topics_of(tenant, namespace)
         names = await names_in_buckets(self._store, folder, tenant, namespace)
         found: dict[str, PartitionedTopicRecord | None] = {}
@@ -168,7 +186,7 @@ class PartitionedTopicRepository:
         return found
 
     def watch(self, name: str, callback: Callable[[], None]) -> Cancel:
-        """Call back after changes of the record, and after a reconnect."""
+        """Call `callback` after the record changes, and after a reconnect."""
         return self._store.watch(paths.topic(name), callback)
 
     async def _seen(self, name: str) -> AnyTopicRecord | None:
@@ -190,7 +208,7 @@ class PartitionedTopicRepository:
             except BadVersion:
                 continue
             return wanted
-        raise BadVersion(f"others keep changing {name}; try again")
+        raise BadVersion(f"too many concurrent changes of {name}; try again")
 
     async def _index(self, name: str) -> None:
         """Create the index entry, or give it a new version, which prevents its deletion."""
@@ -207,7 +225,7 @@ class PartitionedTopicRepository:
                 return
             except (NotFound, BadVersion):
                 continue
-        raise BadVersion(f"others keep creating and deleting {name}; try again")
+        raise BadVersion(f"too many concurrent creations and deletions of {name}; try again")
 
     async def _leave_index(self, name: str) -> None:
         path = paths.partitioned_topic(name)

@@ -1,39 +1,39 @@
 """Every path of the metadata, built here and nowhere else.
 
-    /cluster                                    who the cluster is
+    /cluster                                    the cluster's id and key
     /key-confirmations/STAGE-PROCESS            a process knows this stage of a key rotation
-    /held-level                                 the level of the last old broker, and when it went
-    /peers                                      its name, and the clusters at other sites
+    /held-level                                 the last old broker's level, and when it stopped
+    /peers                                      this cluster's name, and its peers
     /policies/cluster                           policies of the whole cluster
     /policies/revoked-tokens                    the ids of revoked tokens
     /policies/topics/TENANT/NAMESPACE/BB/TOPIC  policies of one topic
     /tenants/TENANT/NAMESPACE                   tenants and their namespaces
     /topics/TENANT/NAMESPACE/BB/TOPIC           a topic: owner, ledgers, state ledgers; or a
                                                 partitioned topic: its number of partitions
-    /partitioned/TENANT/NAMESPACE/BB/TOPIC      which of them are partitioned
+    /partitioned/TENANT/NAMESPACE/BB/TOPIC      the index of partitioned topics
     /subscriptions/TENANT/NAMESPACE/BB/TOPIC-MS/KEY  a subscription of all partitions of the
                                                 topic that was created at that time
     /patterns/TENANT/NAMESPACE/KEY              when a pattern subscription began
     /operations/KEY                             an unfinished operation on all partitions
     /pages/TENANT/NAMESPACE/BB/TOPIC/PAGE       oldest ledgers of a topic that has very many
     /deleted/TENANT/NAMESPACE/BB/TOPIC          a topic of this name was deleted; only with peers
-    /deleted-shared/NAME                        so was a tenant or namespace that peers have
+    /deleted-shared/NAME                        a shared tenant or namespace was deleted
     /generations/TENANT/NAMESPACE               changes when a namespace's topics do
     /scheduled/BB/LEDGER-TOPIC                  a topic has this ledger in its schedule
     /ledgers/next                               the next free ledger id
-    /ledgers/restored                           when the metadata were set back
-    /ledgers/unclaimed/LEDGER                   a ledger that the metadata were too old to have
+    /ledgers/restored                           when the metadata was restored from a backup
+    /ledgers/unclaimed/LEDGER                   a ledger that restored metadata lacks
     /ledgers/by-id/HHHHHHHHHH/MMM/LLL           a ledger, by its id in hexadecimal
     /bookies/registered/BOOKIE  (ephemeral)     a live bookie
     /bookies/cookies/BOOKIE                     the identity of a bookie's disks
     /bookies/marks/BOOKIE                       how far a bookie's log is synced
-    /bookies/reported/BOOKIE                    below which id it has listed its unclaimed ledgers
+    /bookies/reported/BOOKIE                    how far a bookie has reported unclaimed ledgers
     /bookies/leaving/BOOKIE                     a bookie that is being decommissioned
     /brokers/BROKER             (ephemeral)     a live broker
-    /replication/BROKER         (ephemeral)     how far its peers lag
+    /replication/BROKER         (ephemeral)     a broker's replication backlog
 
-Names that people choose are percent-encoded. BB is a hash of the topic's name (256 buckets),
-and a ledger's id is cut in three, so that no list of children comes near the 1 MB of a packet.
+User-chosen names are percent-encoded. BB is a hash of the topic's name (256 buckets), and a ledger
+id is split into three parts, so that no list of children approaches the packet limit of 1 MB.
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ _SAFE: Final = "~:@!$&'()*+,;="
 
 
 def encode_name(name: str) -> str:
-    """A name chosen by a user as one part of a path; raises InvalidArgument when it is empty."""
+    """Encode a user-chosen name as one path component. Raises InvalidArgument if it is empty."""
     if not name:
         raise InvalidArgument("a name must not be empty")
     encoded = quote(name, safe=_SAFE)
@@ -82,17 +82,20 @@ def encode_name(name: str) -> str:
 
 
 def decode_name(part: str) -> str:
-    """The inverse of `encode_name`."""
+    """Decode a path component that `encode_name` produced."""
     return unquote(part)
 
 
 def split_topic(name: str) -> tuple[str, str, str]:
-    """(tenant, namespace, local name) of a full persistent name; raises InvalidTopicName."""
+    """Split a full persistent topic name into (tenant, namespace, local name).
+
+    Raises InvalidTopicName for any other name.
+    """
     tenant, _, rest = name.removeprefix(PERSISTENT).partition("/")
     namespace, _, local = rest.partition("/")
     if not name.startswith(PERSISTENT) or not (tenant and namespace and local):
         raise InvalidTopicName(
-            f"only topics named {PERSISTENT}tenant/namespace/topic are recorded, not {name!r}"
+            f"invalid persistent topic name {name!r}: expected {PERSISTENT}tenant/namespace/topic"
         )
     return tenant, namespace, local
 
@@ -106,57 +109,56 @@ def namespace(tenant_name: str, name: str) -> str:
 
 
 def topics_of(tenant_name: str, namespace_name: str) -> str:
-    """The folder of the topic buckets of a namespace."""
+    """Return the folder that contains a namespace's buckets of topics."""
     return f"/topics/{encode_name(tenant_name)}/{encode_name(namespace_name)}"
 
 
 def topic(name: str) -> str:
-    """The node of a topic, by its full name; raises InvalidTopicName."""
+    """Return the path of a topic's record, by full name. Raises InvalidTopicName."""
     return f"/topics/{_topic_part(name)}"
 
 
 def topic_bucket(name: str) -> str:
-    """The folder of a topic's node; raises InvalidTopicName."""
+    """Return the bucket that contains a topic's record. Raises InvalidTopicName."""
     return topic(name).rpartition("/")[0]
 
 
 def ledger_pages_of(name: str) -> str:
-    """The folder of a topic's pages of ledgers, by its full name; raises InvalidTopicName."""
+    """Return the folder of a topic's ledger pages, by full name. Raises InvalidTopicName."""
     return f"{LEDGER_PAGES}/{_topic_part(name)}"
 
 
 def ledger_page(name: str, page: str) -> str:
-    """One page."""
     return f"{ledger_pages_of(name)}/{page}"
 
 
 def partitioned_topics_of(tenant_name: str, namespace_name: str) -> str:
-    """The folder of the buckets in which the partitioned topics of a namespace are listed."""
+    """Return the folder that contains a namespace's index of partitioned topics."""
     return f"/partitioned/{encode_name(tenant_name)}/{encode_name(namespace_name)}"
 
 
 def partitioned_topic(name: str) -> str:
-    """The entry that lists a topic as partitioned, by its full name; raises InvalidTopicName."""
+    """Return the path of a partitioned topic's index entry. Raises InvalidTopicName."""
     return f"/partitioned/{_topic_part(name)}"
 
 
 def deleted_topic(name: str) -> str:
-    """The node of a topic's deletion mark; raises InvalidTopicName."""
+    """Return the path of a topic's deletion mark. Raises InvalidTopicName."""
     return f"/deleted/{_topic_part(name)}"
 
 
 def key_of(*names: str) -> str:
-    """Return a short part of a path for these names, which may be long."""
+    """Hash names of any length into one short path component."""
     return blake2b("\0".join(names).encode(), digest_size=16).hexdigest()
 
 
 def subscriptions_of(name: str, created_ms: int) -> str:
-    """The folder of a partitioned topic's subscriptions; raises InvalidTopicName."""
+    """Return the folder of a partitioned topic's subscriptions. Raises InvalidTopicName."""
     return f"/subscriptions/{_topic_part(name)}-{created_ms}"
 
 
 def pattern_subscriptions_of(tenant_name: str, namespace_name: str) -> str:
-    """The folder of a namespace's pattern subscriptions."""
+    """Return the folder of a namespace's pattern subscriptions."""
     return f"/patterns/{encode_name(tenant_name)}/{encode_name(namespace_name)}"
 
 
@@ -165,36 +167,38 @@ def operation(key: str) -> str:
 
 
 def deleted_shared(name: str) -> str:
-    """The node of the deletion mark of a tenant or a tenant/namespace."""
+    """Return the path of the deletion mark of a tenant or a tenant/namespace."""
     return f"/deleted-shared/{encode_name(name)}"
 
 
 def topic_generation(tenant_name: str, namespace_name: str) -> str:
-    """Written after a change of the topics of a namespace."""
+    """Return the path of the node that is written whenever a namespace's topics change."""
     return f"/generations/{encode_name(tenant_name)}/{encode_name(namespace_name)}"
 
 
 def scheduled_topic(name: str, ledger_id: LedgerId) -> str:
-    """The node which says that this topic has this ledger in its schedule. The names in a bucket
-    sort by ledger."""
+    """Return the path of the node that marks a ledger as part of a topic's schedule.
+
+    The names in a bucket sort by ledger id.
+    """
     bucket = zlib.crc32(name.encode()) & 0xFF
     local = encode_name(name.removeprefix(PERSISTENT))
     return f"{SCHEDULED}/{bucket:02x}/{_ledger_number(ledger_id):016x}-{local}"
 
 
 def scheduled_topic_of(part: str) -> tuple[str, LedgerId]:
-    """The topic's full name and the ledger, from the last part of a `scheduled_topic` path."""
+    """Parse the last component of a `scheduled_topic` path into (full topic name, ledger id)."""
     number, _, local = part.partition("-")
     return PERSISTENT + decode_name(local), LedgerId(int(number, 16))
 
 
 def topic_policies_of(tenant_name: str, namespace_name: str) -> str:
-    """The folder of the buckets of policies of a namespace's topics."""
+    """Return the folder that contains a namespace's buckets of topic policies."""
     return f"/policies/topics/{encode_name(tenant_name)}/{encode_name(namespace_name)}"
 
 
 def topic_policies(name: str) -> str:
-    """The node of a topic's own policies; raises InvalidTopicName."""
+    """Return the path of a topic's own policies. Raises InvalidTopicName."""
     return f"/policies/topics/{_topic_part(name)}"
 
 
@@ -208,29 +212,29 @@ def _topic_part(name: str) -> str:
 
 
 def ledger(ledger_id: LedgerId) -> str:
-    """Raises InvalidArgument for a negative id or one above 63 bits."""
+    """Return the path of a ledger's record. Raises InvalidArgument unless 0 <= id < 2**63."""
     number = _ledger_number(ledger_id)
     return f"{LEDGERS}/{number >> 24:010x}/{number >> 12 & 0xFFF:03x}/{number & 0xFFF:03x}"
 
 
 def _ledger_number(ledger_id: LedgerId) -> int:
     if not 0 <= ledger_id < 1 << 63:
-        raise InvalidArgument(f"not a ledger id: {ledger_id}")
+        raise InvalidArgument(f"invalid ledger id {ledger_id}")
     return ledger_id
 
 
 def unclaimed_ledger(ledger_id: LedgerId) -> str:
-    """Names sort by id."""
+    """Return the path of an unclaimed ledger's record. These paths sort by ledger id."""
     return f"{UNCLAIMED_LEDGERS}/{_ledger_number(ledger_id):016x}"
 
 
 def ledger_bucket(ledger_id: LedgerId) -> str:
-    """The folder of a ledger's node, common to 4096 consecutive ids."""
+    """Return the folder of a ledger's record, which 4096 consecutive ids share."""
     return ledger(ledger_id).rpartition("/")[0]
 
 
 def ledger_id_of(high: str, middle: str, low: str) -> LedgerId:
-    """The id whose `ledger` path ends in these three parts; raises ValueError."""
+    """Return the ledger id for the last three components of its path. Raises ValueError."""
     return LedgerId(int(high, 16) << 24 | int(middle, 16) << 12 | int(low, 16))
 
 

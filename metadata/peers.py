@@ -1,4 +1,4 @@
-"""This cluster's name and its peers, in one record so that one watch tells of every change."""
+"""This cluster's name and its peers, in one record so that one watch covers every change."""
 
 from __future__ import annotations
 
@@ -25,8 +25,10 @@ PEER_FIELDS: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Peer:
-    """How brokers reach another cluster. The `tls_` fields name files on each broker. The token is
-    secret: never log or show it."""
+    """The addresses and credentials for reaching another cluster.
+
+    The `tls_` fields name files on each broker. The token is secret: never log or show it.
+    """
 
     service_url: str = ""
     admin_url: str = ""
@@ -39,7 +41,11 @@ class Peer:
 
 @dataclass(frozen=True, slots=True)
 class PeersRecord:
-    """`name_fixed` is set with the first peer, because copied entries keep their origin's name."""
+    """This cluster's name and its peers.
+
+    `name_fixed` is set when the first peer is added, because replicated entries keep their origin's
+    name.
+    """
 
     own_name: str = DEFAULT_CLUSTER
     name_fixed: bool = False
@@ -59,7 +65,10 @@ def encode_peers(record: PeersRecord) -> bytes:
 
 
 def decode_peers(value: bytes) -> PeersRecord:
-    """Raises InvalidFrame, NotSupported."""
+    """Decode the record of peers.
+
+    Raises InvalidFrame if it is malformed, and NotSupported if its format is newer.
+    """
     reader = RecordReader("peers", value)
     peers = {name: _peer(fields) for name, fields in reader.mapping("peers").items()}
     return PeersRecord(reader.text("own_name"), reader.flag("name_fixed"), peers, reader.rest())
@@ -71,7 +80,7 @@ def _peer(fields: Any) -> Peer:
 
 
 class PeerRepository:
-    """The version is None until the cluster is named or has a peer."""
+    """Stores the record of peers. Its version is None until the record is first written."""
 
     def __init__(self, store: MetadataStore) -> None:
         self._store = store
@@ -84,7 +93,10 @@ class PeerRepository:
         return decode_peers(stored.value), stored.version
 
     async def put(self, record: PeersRecord, version: int | None) -> None:
-        """Raises AlreadyExists, BadVersion."""
+        """Create the record if `version` is None, or replace it.
+
+        Raises AlreadyExists or BadVersion.
+        """
         if version is None:
             await create_settled(self._store, paths.PEERS, encode_peers(record))
         else:

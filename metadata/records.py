@@ -22,7 +22,7 @@ def encode_record(
     unknown: Mapping[str, Json] | None = None,
     version: int = FORMAT_VERSION,
 ) -> bytes:
-    """The bytes of a record: always the same for the same fields."""
+    """Encode fields as a record. The same fields always give the same bytes."""
     whole = {**(unknown or {}), **fields, "v": version}
     return json.dumps(whole, sort_keys=True, separators=(",", ":"), ensure_ascii=False).encode()
 
@@ -45,14 +45,14 @@ class RecordReader:
             raise InvalidFrame(f"the stored {kind} record has no format version")
         if version > newest:
             raise NotSupported(
-                f"the stored {kind} record has format {version}, this release reads up to "
-                f"{newest}: upgrade this process"
+                f"the stored {kind} record has format {version}, but this release reads only up to"
+                f" {newest}; upgrade this process"
             )
         self._fields: dict[str, Any] = {k: v for k, v in parsed.items() if k != "v"}
 
     @classmethod
     def nested(cls, kind: str, fields: Any) -> RecordReader:
-        """A reader of an object inside a record, which has no version of its own."""
+        """Return a reader for an object inside a record. Such an object has no format version."""
         reader = cls.__new__(cls)
         reader._kind = kind
         if not isinstance(fields, dict):
@@ -61,7 +61,7 @@ class RecordReader:
         return reader
 
     def take(self, name: str) -> Any:
-        """Any value, or None when absent."""
+        """Remove and return a field of any type, or None if it is absent."""
         return self._fields.pop(name, None)
 
     def text(self, name: str, default: str | None = None) -> str:
@@ -83,7 +83,7 @@ class RecordReader:
         return value
 
     def items(self, name: str) -> list[Any]:
-        """A list; empty when absent."""
+        """Remove and return a list field, or an empty list if it is absent."""
         value = self._fields.pop(name, [])
         if not isinstance(value, list):
             raise self.malformed(name)
@@ -108,15 +108,15 @@ class RecordReader:
         return value
 
     def properties(self, name: str = "properties") -> tuple[tuple[str, str], ...]:
-        """Text pairs, sorted by key."""
+        """Remove a field that maps strings to strings, and return its pairs sorted by key."""
         value = self.mapping(name)
         if not all(isinstance(text, str) for text in value.values()):
             raise self.malformed(name)
         return tuple(sorted(value.items()))
 
     def rest(self) -> dict[str, Any]:
-        """The fields that were not read, to be kept and written back."""
+        """Return the fields that were not read, so that they can be written back unchanged."""
         return dict(self._fields)
 
     def malformed(self, name: str) -> InvalidFrame:
-        return InvalidFrame(f"{name!r} of the stored {self._kind} is missing or malformed")
+        return InvalidFrame(f"field {name!r} of the stored {self._kind} is missing or malformed")

@@ -1,8 +1,8 @@
-"""Registrations: ephemeral nodes of live processes.
+"""The ephemeral nodes with which running processes register.
 
-The value contains the session that created the node. So a process that finds its own name taken can
-distinguish its own create, whose answer was lost, from the node of an earlier session, which will
-vanish soon and must be replaced.
+Each value contains the session that created the node. A process that finds its name taken can
+therefore distinguish two cases: its own create succeeded but the response was lost, or the node
+belongs to an earlier session and must be replaced.
 """
 
 from __future__ import annotations
@@ -23,8 +23,11 @@ class Registrations:
         self._store = store
 
     async def announce(self, path: str, encode: Callable[[int], bytes]) -> None:
-        """Make sure that `path` has an ephemeral node of the present session, with the value that
-        `encode` returns for it. Raises ConnectionLoss when that stays uncertain."""
+        """Create or replace the ephemeral node at `path` for the current session.
+
+        `encode` returns the node's value for a session id. Raises ConnectionLoss if the outcome
+        stays unknown.
+        """
         for attempt in range(MAX_ATTEMPTS):
             session_id = self._store.session_id
             value = encode(session_id)
@@ -40,11 +43,14 @@ class Registrations:
             if done and self._store.session_id == session_id:
                 return
         raise ConnectionLoss(
-            f"could not register {path}; try again when the metadata service answers"
+            f"could not register {path}; try again when the metadata service is reachable"
         )
 
     async def _take_over(self, path: str, value: bytes, session_id: int) -> bool:
-        """Replace the existing node with ours; False to start again."""
+        """Update an existing node of our session, or delete one of another session.
+
+        Returns True if the node now has our value, and False if the caller must try again.
+        """
         try:
             record = await self._store.get(path)
             if record.value == value:
@@ -58,7 +64,7 @@ class Registrations:
         return False
 
     async def withdraw(self, path: str) -> None:
-        """Remove a registration of the present session; one of another session stays."""
+        """Remove the registration at `path` if it belongs to the current session."""
         try:
             record = await self._store.get(path)
             if session_of(record.value) == f"{self._store.session_id:x}":
@@ -67,18 +73,18 @@ class Registrations:
             return
 
     async def names(self, folder: str) -> list[str]:
-        """The encoded names, sorted; none when the folder does not exist."""
+        """Return the sorted, encoded names in a folder, or an empty list if it does not exist."""
         return await child_names(self._store, folder)
 
     async def value(self, path: str) -> bytes | None:
-        """None when the registration is gone."""
+        """Return a registration's value, or None if it is gone."""
         try:
             return (await self._store.get(path)).value
         except NotFound:
             return None
 
     async def values(self, folder: str) -> dict[str, bytes]:
-        """Encoded name to value, in order of name."""
+        """Return the values in a folder by encoded name, sorted by name."""
         values: dict[str, bytes] = {}
         for name in await self.names(folder):
             value = await self.value(f"{folder}/{name}")
@@ -91,5 +97,5 @@ class Registrations:
 
 
 def session_of(value: bytes) -> str:
-    """The session that created a registration, in hexadecimal; empty when it is not stored."""
+    """Return the hexadecimal id of the session that created a registration, or "" if not stored."""
     return RecordReader("announcement", value).text("session", "")

@@ -1,4 +1,4 @@
-"""What each running broker reports about its peers, for tools that read only the metadata."""
+"""The replication backlog that each broker reports, for tools that read only the metadata."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ from metadata.store import MetadataStore, child_names
 
 @dataclass(frozen=True, slots=True)
 class PeerLag:
-    """Summed over topics; `age_s` and `waiting` are those of the worst one."""
+    """The backlog for one peer, summed over topics.
+
+    `age_s` and `waiting` describe the topic that lags most.
+    """
 
     peer: str
     messages: int
@@ -48,7 +51,10 @@ def encode_lags(lags: Sequence[PeerLag]) -> bytes:
 
 
 def decode_lags(value: bytes) -> list[PeerLag]:
-    """Raises InvalidFrame, NotSupported."""
+    """Decode a broker's report.
+
+    Raises InvalidFrame if it is malformed, and NotSupported if its format is newer.
+    """
     return [*map(_lag, RecordReader("replication lag", value).items("peers"))]
 
 
@@ -65,7 +71,7 @@ def _lag(fields: Any) -> PeerLag:
 
 
 class LagReports:
-    """A report ends with its broker's session."""
+    """Stores each broker's report in an ephemeral node, which ends with the broker's session."""
 
     def __init__(self, store: MetadataStore) -> None:
         self._store = store
@@ -81,7 +87,7 @@ class LagReports:
                 await self._store.put(path, value, stored.version)
 
     async def read(self) -> list[PeerLag]:
-        """Summed over all brokers."""
+        """Return the backlog for each peer, summed over all brokers."""
         found: list[PeerLag] = []
         for name in await child_names(self._store, paths.REPLICATION_LAG):
             with suppress(NotFound):

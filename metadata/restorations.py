@@ -1,9 +1,9 @@
-"""Records that the metadata were restored from a backup (R1, R19).
+"""Records that the metadata was restored from a backup (R1, R19).
 
-Restored metadata lack the ledgers that were created after the backup, though bookies still hold
-them. Whoever notices this records the range of their ids, so that no bookie deletes them, and
-allocation continues above the range, so that no id is used twice. An operator decides for each such
-ledger whether it is deleted, or which topic gets it.
+Restored metadata lacks the ledgers that were created after the backup, although bookies still hold
+them. The process that notices this records the range of their ids, so that no bookie deletes them.
+Allocation continues above the range, so that no id is used twice. For each such ledger, an operator
+decides whether to delete it or assign it to a topic.
 """
 
 from __future__ import annotations
@@ -21,20 +21,26 @@ from metadata.records import RecordReader, encode_record
 from metadata.store import MetadataStore
 
 ID_GAP: Final = 1 << 32
-"""More ledgers than can have been created after the known ones."""
+"""The number of ledger ids skipped after a restore.
+
+It exceeds the number of ledgers that can have been created since the backup.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Restoration:
-    """Ledgers from `first` to before `end` may exist without metadata. Those that are open in the
-    metadata may continue on bookies that the metadata does not contain."""
+    """One restore of the metadata from a backup.
+
+    Ledgers with `first` <= id < `end` may exist on bookies without a record. Ledgers that the
+    backup shows as open may continue on bookies that their records do not list.
+    """
 
     first: LedgerId
     end: LedgerId
     noticed_ms: int
 
     def may_lack(self, ledger_id: LedgerId) -> bool:
-        """Whether the ledger may have been created after the backup."""
+        """Return whether the ledger may have been created after the backup."""
         return self.first <= ledger_id < self.end
 
 
@@ -47,16 +53,15 @@ class RestorationsRecord:
 
     @property
     def end(self) -> LedgerId:
-        """Every ledger from here on was created after the newest restoration."""
+        """The lowest id that is certain to have been allocated after the latest restore."""
         return max((one.end for one in self.restorations), default=LedgerId(0))
 
     def may_lack(self, ledger_id: LedgerId) -> bool:
-        """See `Restoration`."""
+        """Return whether any restore may have lost the ledger's record."""
         return any(one.may_lack(ledger_id) for one in self.restorations)
 
 
 def encode_restorations(record: RestorationsRecord) -> bytes:
-    """The stored form."""
     return encode_record(
         {"restorations": [[one.first, one.end, one.noticed_ms] for one in record.restorations]},
         record.unknown_fields,
@@ -64,36 +69,40 @@ def encode_restorations(record: RestorationsRecord) -> bytes:
 
 
 def decode_restorations(value: bytes) -> RestorationsRecord:
-    """Raises InvalidFrame, NotSupported."""
+    """Decode the record of restorations.
+
+    Raises InvalidFrame if it is malformed, and NotSupported if its format is newer.
+    """
     reader = RecordReader("restorations", value)
     found = []
     for part in reader.items("restorations"):
         if not isinstance(part, list) or len(part) < 3 or not all(type(n) is int for n in part):
-            raise InvalidFrame("a stored restoration of the metadata is malformed")
+            raise InvalidFrame("malformed entry in the stored restorations record")
         found.append(Restoration(LedgerId(part[0]), LedgerId(part[1]), part[2]))
     return RestorationsRecord(tuple(found), reader.rest())
 
 
 class Restorations:
-    """Any call may raise ConnectionLoss or SessionExpired."""
+    """Stores the record of restorations. Any call may raise ConnectionLoss or SessionExpired."""
 
     def __init__(self, store: MetadataStore) -> None:
         self._store = store
         self._ledgers = LedgerRepository(store)
 
     async def read(self) -> RestorationsRecord:
-        """All restorations that were noticed."""
+        """Return all restorations that have been recorded."""
         try:
             return decode_restorations((await self._store.get(paths.RESTORATIONS)).value)
         except NotFound:
             return RestorationsRecord()
 
     async def note(self, first: LedgerId, seen: LedgerId, now_ms: int) -> RestorationsRecord:
-        """Record that the metadata was set back: ledgers from `first` on may be missing, and the
-        caller has seen ledgers below `seen`.
+        """Record that the metadata was restored, and return the updated record.
 
-        The range is recorded before new ids skip it, so that a crash in between is noticed again. A
-        recorded range beyond `seen` belongs to the same event.
+        Ledgers from `first` on may be missing, and the caller has seen ledger ids below `seen`. The
+        range is recorded before the id counter skips it, so that the restore is noticed again after
+        a crash in between. An existing range that ends beyond `seen` describes the same restore,
+        and is reused.
         """
         for _ in range(MAX_ATTEMPTS):
             try:
@@ -115,7 +124,7 @@ class Restorations:
             await self._ledgers.skip_to(end)
             return noted
         raise ConnectionLoss(
-            "too many processes are recording at once that the metadata was set back"
+            "cannot record that the metadata was restored: too many concurrent writers"
         )
 
     async def _stored(self) -> tuple[bytes, int]:

@@ -1,4 +1,4 @@
-"""The tokens that were revoked, in one record so that one watch tells of every change."""
+"""The ids of revoked tokens, in one record so that one watch covers every change."""
 
 from __future__ import annotations
 
@@ -14,7 +14,11 @@ from metadata.store import Cancel, MetadataStore
 
 @dataclass(frozen=True, slots=True)
 class RevokedTokensRecord:
-    """`tokens` maps an id to when its token expires, in ms since 1970; 0 is never or unknown."""
+    """The revoked tokens.
+
+    `tokens` maps each id to the token's expiry in ms since the epoch, or to 0 if it never expires
+    or the expiry is unknown.
+    """
 
     tokens: Mapping[str, int] = field(default_factory=dict)
     unknown: Mapping[str, Json] = field(default_factory=dict)
@@ -25,7 +29,10 @@ def encode_revoked_tokens(record: RevokedTokensRecord) -> bytes:
 
 
 def decode_revoked_tokens(value: bytes) -> RevokedTokensRecord:
-    """Raises InvalidFrame, NotSupported."""
+    """Decode the record of revoked tokens.
+
+    Raises InvalidFrame if it is malformed, and NotSupported if its format is newer.
+    """
     reader = RecordReader("revoked tokens", value)
     tokens = reader.mapping("tokens")
     if not all(isinstance(expires_ms, int) for expires_ms in tokens.values()):
@@ -34,7 +41,10 @@ def decode_revoked_tokens(value: bytes) -> RevokedTokensRecord:
 
 
 class RevokedTokenRepository:
-    """The version is None until the first token is revoked."""
+    """Stores the record of revoked tokens.
+
+    Its version is None until the record is first written.
+    """
 
     def __init__(self, store: MetadataStore) -> None:
         self._store = store
@@ -47,7 +57,10 @@ class RevokedTokenRepository:
         return decode_revoked_tokens(stored.value), stored.version
 
     async def put(self, record: RevokedTokensRecord, version: int | None) -> None:
-        """Raises AlreadyExists, BadVersion."""
+        """Create the record if `version` is None, or replace it.
+
+        Raises AlreadyExists or BadVersion.
+        """
         value = encode_revoked_tokens(record)
         if version is None:
             await create_settled(self._store, paths.REVOKED_TOKENS, value)

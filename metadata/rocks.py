@@ -1,8 +1,8 @@
 """A RocksDB with raw bytes in its own folder, for the embedded store and the index of a bookie.
 
-It reports errors that the library hides: an iterator that ends because a block cannot be read
-raises, and errors are distinguished by what helps. The library is opened in raw mode only, because
-its other mode unpickles the stored data.
+It reports errors that the library hides, such as an iterator that ends at an unreadable block, and
+classifies errors by their remedy. The library is opened in raw mode only, because its other mode
+unpickles the stored data.
 
 The library's build for macOS syncs without `F_FULLFSYNC`, so the drive's cache is flushed here
 wherever a caller relies on durability.
@@ -34,11 +34,15 @@ _HOST_PROBLEMS: Final = {
     "Permission denied": "the folder must belong to the user of this process",
     "Read-only file system": "mount it writable",
 }
-"""These errors are not damage, and end with their cause."""
+"""Error texts that indicate a problem of the host instead of damaged data, with their remedies."""
 
 
 class _Cursor:
-    """An iterator keeps the database locked, even from a traceback, so `close` takes it away."""
+    """A revocable reference to an iterator.
+
+    An iterator keeps the database locked, even when only a traceback refers to it, so
+    `RocksFolder.close` clears the reference.
+    """
 
     def __init__(self, iterator: RdictIter) -> None:
         self.iterator: RdictIter | None = iterator
@@ -50,7 +54,11 @@ class _Cursor:
 
 
 class RocksFolder:
-    """Errors: DiskFull and OutOfResources may be temporary, CorruptRecord is damage."""
+    """A RocksDB database in one folder.
+
+    Methods raise DiskFull or OutOfResources for problems that may be temporary, and CorruptRecord
+    for damaged data.
+    """
 
     def __init__(
         self,
@@ -60,8 +68,11 @@ class RocksFolder:
         write_buffers: int = 2,
         on_damage: Callable[[], None] = lambda: None,
     ) -> None:
-        """Open or create it. Also raises DiskFailure when another process has it. `on_damage` is
-        called when data cannot be read."""
+        """Open or create the database.
+
+        Raises DiskFailure if another process is using it. `on_damage` is called whenever data turns
+        out to be unreadable.
+        """
         self._folder = folder
         self._on_damage = on_damage
         self._options = _options(write_buffer_bytes, write_buffers)
@@ -80,8 +91,10 @@ class RocksFolder:
             raise self._translate("cannot be opened", error) from error
 
     def reopen(self) -> None:
-        """Open it again. After a failed write, the library refuses all writes, even if the cause is
-        gone. Data that was neither flushed nor written with `sync` is lost."""
+        """Close and reopen the database, which is needed to write again after a failed write.
+
+        Data that was neither flushed nor written with `sync` is lost.
+        """
         with contextlib.suppress(StorageError):
             self.close()
         self._open()
@@ -94,7 +107,7 @@ class RocksFolder:
         return value
 
     def scan(self, prefix: bytes = b"", start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        """Keys with this prefix from `start` on, with their values, ascending."""
+        """Yield the (key, value) pairs that have `prefix`, in ascending order from `start`."""
         cursor = self._cursor()
         cursor().seek(max(start, prefix))
         while (key := self._key(cursor)) is not None and key.startswith(prefix):
@@ -102,20 +115,22 @@ class RocksFolder:
             cursor().next()
 
     def first_key_from(self, start: bytes) -> bytes | None:
-        """The lowest key that is not lower than this one, or None."""
+        """Return the lowest key >= `start`, or None."""
         cursor = self._cursor()
         cursor().seek(start)
         return self._key(cursor)
 
     def last_key_to(self, end: bytes) -> bytes | None:
-        """The highest key that is not higher than this one, or None."""
+        """Return the highest key <= `end`, or None."""
         cursor = self._cursor()
         cursor().seek_for_prev(end)
         return self._key(cursor)
 
     def verify(self) -> Iterator[int]:
-        """Read all files as the next start would, past the caches of the open database. Yields
-        the size of each record."""
+        """Read all files as the next start would, bypassing the caches of the open database.
+
+        Yields the size of each record.
+        """
         cursor = _Cursor(self._second_reader().iter(ReadOptions()))
         cursor().seek_to_first()
         while (key := self._key(cursor)) is not None:
@@ -139,7 +154,10 @@ class RocksFolder:
         return cursor
 
     def _key(self, cursor: _Cursor) -> bytes | None:
-        """None only at a real end, because an iterator also ends at an unreadable block."""
+        """Return the cursor's key, or None at the end.
+
+        Raises if the iterator stopped at an unreadable block.
+        """
         if cursor().valid():
             key: bytes = cursor().key()
             return key
@@ -150,14 +168,14 @@ class RocksFolder:
         return None
 
     def write(self, changes: WriteBatch, options: WriteOptions) -> None:
-        """Write all changes together, or none."""
+        """Write a batch atomically."""
         try:
             self._opened().write(changes, options)
         except Exception as error:
             raise self._translate("cannot be written", error) from error
 
     def write_durably(self, changes: WriteBatch) -> None:
-        """Write all changes together, or none, and sync them."""
+        """Write a batch atomically, and sync it to disk."""
         options = WriteOptions()
         options.sync = True
         self.write(changes, options)
@@ -167,7 +185,7 @@ class RocksFolder:
             raise self._translate("cannot be synced", error) from error
 
     def flush(self, *, wait: bool = True) -> None:
-        """Make everything durable that was written without `sync`."""
+        """Make all writes durable that were made without `sync`."""
         try:
             self._opened().flush(wait)
             if wait:
@@ -176,7 +194,7 @@ class RocksFolder:
             raise self._translate("cannot be flushed", error) from error
 
     def close(self) -> None:
-        """Close the files, even if that raises."""
+        """Close the database. It counts as closed even if this raises."""
         db, self._db = self._db, None
         for cursor in self._cursors:
             cursor.iterator = None

@@ -1,4 +1,4 @@
-"""Lets a process stop soon even if the metadata service does not answer."""
+"""Lets a process stop promptly even if the metadata service is unreachable."""
 
 from __future__ import annotations
 
@@ -17,8 +17,10 @@ _log = logging.getLogger(__name__)
 
 
 async def run_while_reachable(store: MetadataStore, work: Coroutine[Any, Any, None]) -> bool:
-    """Do work that a clean stop needs. False: it was cancelled because the metadata service did not
-    answer for `SILENT_S`. Raises the errors of the work."""
+    """Run `work`, but cancel it once the store has been silent for `MAX_SILENCE_S`.
+
+    Returns whether the work completed. Its errors propagate.
+    """
     task = asyncio.ensure_future(work)
     try:
         while not task.done():
@@ -33,8 +35,8 @@ async def run_while_reachable(store: MetadataStore, work: Coroutine[Any, Any, No
 
 
 async def unregister_on_stop(store: MetadataStore, work: Coroutine[Any, Any, None]) -> None:
-    """Remove a registration, or log that it stays until the session ends."""
-    why = "the metadata service does not answer"
+    """Run `work`, which removes a registration, and log a warning if it cannot complete."""
+    why = "the metadata service does not respond"
     try:
         if await run_while_reachable(store, work):
             return

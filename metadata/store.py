@@ -1,17 +1,17 @@
-"""The seam between Magnetar and whatever keeps its metadata.
+"""The interface that every metadata store implements.
 
-Paths look like `/a/b`; parents are made as needed and stay. Versions start at 0 and grow by one
-with each `put`. A session stands for the life of a process: when it ends, its ephemeral nodes
-vanish. Its states:
+Paths look like `/a/b`. Parents are created as needed and are not deleted automatically. Versions
+start at 0 and grow by one with each `put`. A session represents a running process, and its
+ephemeral nodes are deleted when it ends. A session has these states:
 
     CONNECTED ──link or server silent──▶ SUSPENDED ──server says it ended──▶ LOST
         ▲────────reached in time────────────┘                                 │
         └──────────a new session, with another `session_id`───────────────────┘
 
-LOST is told by the server only, so that an outage of the metadata servers (which give their
-sessions a fresh timeout when they come back) costs no session. Whoever must let go sooner looks
-at `silence_s`. After LOST the store opens a new session by itself, says CONNECTED, and fires
-every watch; whoever had ephemeral nodes makes them anew.
+Only the server declares a session LOST. An outage of the metadata servers therefore ends no
+session, since they give each a fresh timeout when they return. A caller that must react sooner
+checks `silence_s`. After LOST the store opens a new session by itself, reports CONNECTED, and fires
+every watch. Callers must then recreate their ephemeral nodes.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ MAX_VALUE_BYTES: Final = 1_000_000
 """Maximum size of a node's value; ZooKeeper refuses packets above 1 MiB."""
 
 Cancel = Callable[[], None]
-"""Cancels the call that returned it; calling it again does nothing."""
+"""A function that removes a watch or callback. Calling it again does nothing."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,14 +40,14 @@ class Record:
 
 @dataclass(frozen=True, slots=True)
 class Guard:
-    """Another node, a folder without a value, and the version that it must also have."""
+    """A condition for a write: the empty folder node at `path` must have `version`."""
 
     path: str
     version: int
 
 
 class SessionState(Enum):
-    """What is known about the session; see the diagram in the module."""
+    """The state of a session, as the client knows it. The module docstring has a diagram."""
 
     CONNECTED = "connected"
     SUSPENDED = "suspended"
@@ -55,15 +55,15 @@ class SessionState(Enum):
 
 
 class MetadataStore(Protocol):
-    """One session.
+    """One session with a metadata store.
 
-    Any call may raise ConnectionLoss (outcome unknown, also after the deadline) or SessionExpired
-    (the session ended before the answer; outcome also unknown).
+    Any call may raise ConnectionLoss if no response arrives in time, or SessionExpired if the
+    session ends first. In both cases the outcome of a write is unknown.
     """
 
     @property
     def session_id(self) -> int:
-        """Number of the present session. It changes after LOST."""
+        """The id of the current session. It changes after LOST."""
 
     @property
     def session_timeout_s(self) -> float:
@@ -73,40 +73,56 @@ class MetadataStore(Protocol):
     def state(self) -> SessionState: ...
 
     def silence_s(self) -> float:
-        """Monotonic seconds since the last proof that the session is alive, which is the sending
-        time of the newest answered request. 0 while CONNECTED and newer than a third of the
-        timeout."""
+        """Return the seconds since the session was last known to be alive.
+
+        That moment is the send time of the latest request that got a response. The result is 0
+        while the session is CONNECTED and that moment is less than a third of the timeout ago.
+        """
 
     def on_session(self, callback: Callable[[SessionState], None]) -> Cancel:
-        """Call back at each change of `state`, in the event loop, in order."""
+        """Call `callback` for each change of `state`, in order, on the event loop."""
 
     async def get(self, path: str) -> Record:
-        """Read a node. Raises NotFound, which is certain: an outdated replica is not trusted."""
+        """Read a node.
+
+        Raises NotFound only if it is certainly absent, never from a stale replica.
+        """
 
     async def create(self, path: str, value: bytes, *, ephemeral: bool = False) -> int:
-        """Create a node and its parents; returns version 0. Raises AlreadyExists, and
-        InvalidArgument below an ephemeral node."""
+        """Create a node and its missing parents, and return version 0.
+
+        Raises AlreadyExists, or InvalidArgument if the parent is ephemeral.
+        """
 
     async def put(self, path: str, value: bytes, version: int, guard: Guard | None = None) -> int:
-        """Replace the value if `version` and the version of the guard are current; returns
-        `version` + 1. Raises BadVersion, NotFound."""
+        """Replace a node's value if `version` and the guard's version are current.
+
+        Returns `version` + 1. Raises BadVersion or NotFound.
+        """
 
     async def delete(
         self, path: str, version: int | None = None, guard: Guard | None = None
     ) -> None:
-        """Delete the node, and increase the version of the guard in the same step. Raises NotFound,
-        BadVersion, NotEmpty."""
+        """Delete a node, and atomically increase the guard's version.
+
+        Raises NotFound, BadVersion or NotEmpty.
+        """
 
     async def children(self, path: str) -> list[str]:
-        """Sorted names of the children. Raises NotFound (certain, as for `get`)."""
+        """Return the sorted names of a node's children.
+
+        Raises NotFound only if the node is certainly absent.
+        """
 
     def watch(self, path: str, callback: Callable[[], None]) -> Cancel:
-        """Call back after any change of the node (created, changed, deleted) or of its list of
-        children, once for several changes, after a reconnect, and perhaps once when the watch is
-        set. The node may be absent. No change after this call is missed."""
+        """Call `callback` after a node is created, changed or deleted, or its children change.
+
+        The node need not exist. No change after this call is missed, but several changes may cause
+        one call. The callback also runs after a reconnect, and possibly once when the watch is set.
+        """
 
     async def close(self) -> None:
-        """End the session; its ephemeral nodes vanish. Later calls raise AlreadyClosed."""
+        """End the session, which deletes its ephemeral nodes. Later calls raise AlreadyClosed."""
 
 
 def check_path(path: str) -> None:
@@ -115,28 +131,30 @@ def check_path(path: str) -> None:
         return
     parts = path.split("/")
     if parts[0] or len(parts) < 2 or any(part in ("", ".", "..") for part in parts[1:]):
-        raise InvalidArgument(f"not a metadata path of the form /a/b: {path!r}")
+        raise InvalidArgument(f"invalid metadata path {path!r}: expected the form /a/b")
     if any(ord(letter) < 0x20 or 0x7F <= ord(letter) <= 0x9F for letter in path):
-        raise InvalidArgument(f"control characters in the metadata path {path!r}")
+        raise InvalidArgument(f"invalid metadata path {path!r}: it contains control characters")
     if any(0xD800 <= ord(letter) <= 0xF8FF or ord(letter) >= 0xFFF0 for letter in path):
-        raise InvalidArgument(f"characters that metadata servers refuse in the path {path!r}")
+        raise InvalidArgument(
+            f"invalid metadata path {path!r}: it contains characters that ZooKeeper refuses"
+        )
 
 
 def check_value(path: str, value: bytes) -> None:
-    """Raise InvalidArgument above MAX_VALUE_BYTES."""
+    """Raise InvalidArgument if `value` is larger than MAX_VALUE_BYTES."""
     if len(value) > MAX_VALUE_BYTES:
         raise InvalidArgument(
-            f"the record at {path} would take {len(value)} bytes, above {MAX_VALUE_BYTES}"
+            f"the record at {path} is too large: {len(value)} bytes, the limit is {MAX_VALUE_BYTES}"
         )
 
 
 def parent_of(path: str) -> str:
-    """`/a` of `/a/b`, and `/` of `/a`."""
+    """Return the parent of a path, such as `/a` for `/a/b` and `/` for `/a`."""
     return path.rpartition("/")[0] or "/"
 
 
 async def child_names(store: MetadataStore, path: str) -> list[str]:
-    """Sorted names of the children; none when the node does not exist."""
+    """Return the sorted names of a node's children, or an empty list if it does not exist."""
     try:
         return await store.children(path)
     except NotFound:

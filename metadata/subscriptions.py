@@ -38,7 +38,10 @@ class SubscriptionRecord:
 
     name: str
     partitions: int
-    """How many the topic had when this was stored. Later ones start at their first message."""
+    """The topic's number of partitions when the record was stored.
+
+    On partitions added later, the subscription starts at the first message.
+    """
     type: int
     settings: SubscriptionSettings
     replicated: bool = False
@@ -46,7 +49,7 @@ class SubscriptionRecord:
 
 
 def subscription_fields(record: SubscriptionRecord) -> dict[str, Json]:
-    """Return the stored fields."""
+    """Convert a subscription to the fields of its stored record."""
     settings = record.settings
     return {
         **record.unknown_fields,
@@ -64,7 +67,7 @@ def subscription_fields(record: SubscriptionRecord) -> dict[str, Json]:
 
 
 def read_subscription(reader: RecordReader) -> SubscriptionRecord:
-    """Read what `subscription_fields` returned. Raises InvalidFrame."""
+    """Read a subscription from its stored fields. Raises InvalidFrame if they are malformed."""
     settings = SubscriptionSettings(
         reader.text("tags"),
         reader.text("filter"),
@@ -84,13 +87,13 @@ def read_subscription(reader: RecordReader) -> SubscriptionRecord:
 
 
 class SubscriptionRepository:
-    """The subscriptions of partitioned topics. A re-created topic has none of its predecessor's."""
+    """Stores the subscriptions of partitioned topics. A recreated topic starts without any."""
 
     def __init__(self, store: MetadataStore) -> None:
         self._store = store
 
     async def keys(self, topic: PartitionedTopicRecord) -> list[str]:
-        """Return `paths.key_of` each subscription's name."""
+        """Return the key of each subscription, which is `paths.key_of` its name."""
         return await child_names(self._store, _folder(topic))
 
     async def find(self, topic: PartitionedTopicRecord, key: str) -> SubscriptionRecord | None:
@@ -101,7 +104,7 @@ class SubscriptionRepository:
         return read_subscription(RecordReader("subscription", value))
 
     async def put(self, topic: PartitionedTopicRecord, record: SubscriptionRecord) -> None:
-        """Create or replace the record. Callers take turns through `metadata.operations`."""
+        """Create or replace a record. Callers must hold the lock from `metadata.operations`."""
         path = f"{_folder(topic)}/{paths.key_of(record.name)}"
         value = encode_record(subscription_fields(record))
         try:
@@ -119,14 +122,17 @@ class SubscriptionRepository:
 
 
 class PatternSubscriptions:
-    """When each pattern subscription began. Topics created since then are consumed from their first
-    message, also if the consumer was not running."""
+    """Stores the start time of each pattern subscription.
+
+    Topics created after that time are consumed from their first message, even if the consumer was
+    not running.
+    """
 
     def __init__(self, store: MetadataStore) -> None:
         self._store = store
 
     async def begin(self, tenant: str, namespace: str, key: str, now_ms: int) -> int:
-        """Record the time unless there is one, and return the recorded time."""
+        """Store `now_ms` as the start time unless one exists, and return the stored time."""
         path = f"{paths.pattern_subscriptions_of(tenant, namespace)}/{key}"
         with contextlib.suppress(AlreadyExists):
             await create_settled(self._store, path, encode_record({"created_ms": now_ms}))

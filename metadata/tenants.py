@@ -15,7 +15,7 @@ from metadata.topics import names_in_buckets
 
 @dataclass(frozen=True, slots=True)
 class TenantRecord:
-    """Who may administer the tenant, and which clusters it may use (all, if none is named)."""
+    """A tenant with its admin roles and allowed clusters. An empty list allows all clusters."""
 
     name: str
     admin_roles: tuple[str, ...] = ()
@@ -26,8 +26,10 @@ class TenantRecord:
 
 @dataclass(frozen=True, slots=True)
 class Grant:
-    """What a role may do with the topics of a namespace, or with one of them: `produce`, `consume`.
-    A prefix limits it to subscriptions whose names begin so."""
+    """A role's permission to `produce` or `consume` in a namespace, or on one `topic` in it.
+
+    `subscription_prefix` limits the grant to subscriptions whose names start with it.
+    """
 
     role: str
     actions: tuple[str, ...]
@@ -37,7 +39,7 @@ class Grant:
 
 @dataclass(frozen=True, slots=True)
 class NamespaceRecord:
-    """A namespace, its policies, by name, as JSON values, and who may use it."""
+    """A namespace with its grants and its policies, which are JSON values by name."""
 
     tenant: str
     name: str
@@ -45,7 +47,7 @@ class NamespaceRecord:
     grants: tuple[Grant, ...] = ()
     unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
     created_ms: int = 0
-    """Tells it from earlier namespaces of its name; 0 if unknown."""
+    """The creation time, which distinguishes a recreated namespace, or 0 if unknown."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +71,10 @@ def encode_tenant(record: TenantRecord) -> bytes:
 
 
 def decode_tenant(value: bytes) -> TenantRecord:
-    """Raises InvalidFrame for a malformed record, NotSupported for a newer format."""
+    """Decode a tenant's record.
+
+    Raises InvalidFrame if it is malformed, and NotSupported if its format is newer.
+    """
     reader = RecordReader("tenant", value)
     return TenantRecord(
         reader.text("name"),
@@ -95,7 +100,7 @@ def encode_namespace(record: NamespaceRecord) -> bytes:
             "tenant": record.tenant,
             "name": record.name,
             "policies": dict(record.policies),
-            **({"grants": grants} if grants else {}),  # which release 0.1.0 keeps as it is
+            **({"grants": grants} if grants else {}),  # release 0.1.0 preserves this field
             **({"created_ms": record.created_ms} if record.created_ms else {}),
         },
         record.unknown_fields,
@@ -103,7 +108,10 @@ def encode_namespace(record: NamespaceRecord) -> bytes:
 
 
 def decode_namespace(value: bytes) -> NamespaceRecord:
-    """Raises InvalidFrame for a malformed record, NotSupported for a newer format."""
+    """Decode a namespace's record.
+
+    Raises InvalidFrame if it is malformed, and NotSupported if its format is newer.
+    """
     reader = RecordReader("namespace", value)
     created_ms = reader.number("created_ms", 0)
     return NamespaceRecord(
@@ -131,111 +139,131 @@ def encode_policies(record: PoliciesRecord) -> bytes:
 
 
 def decode_policies(value: bytes) -> PoliciesRecord:
-    """Raises InvalidFrame for a malformed record, NotSupported for a newer format."""
+    """Decode a record of policies.
+
+    Raises InvalidFrame if it is malformed, and NotSupported if its format is newer.
+    """
     reader = RecordReader("policies", value)
     return PoliciesRecord(reader.mapping("policies"), reader.rest())
 
 
 class TenantRepository:
-    """Tenants under compare-and-set."""
+    """Stores the records of tenants under compare-and-set."""
 
     def __init__(self, store: MetadataStore) -> None:
         self._store = store
 
     async def create(self, record: TenantRecord) -> int:
-        """Returns the version; raises AlreadyExists."""
+        """Store a new tenant, and return its version. Raises AlreadyExists."""
         return await create_settled(self._store, paths.tenant(record.name), encode_tenant(record))
 
     async def get(self, name: str) -> tuple[TenantRecord, int]:
-        """Raises NotFound."""
+        """Return a tenant's record and version. Raises NotFound."""
         record = await self._store.get(paths.tenant(name))
         return decode_tenant(record.value), record.version
 
     async def update(self, record: TenantRecord, version: int) -> int:
-        """Raises BadVersion, NotFound."""
+        """Replace a tenant's record, and return the new version. Raises BadVersion or NotFound."""
         path = paths.tenant(record.name)
         return await put_settled(self._store, path, encode_tenant(record), version)
 
     async def delete(self, name: str, version: int | None = None) -> None:
-        """Raises NotEmpty while it has namespaces, BadVersion, NotFound."""
+        """Delete a tenant. Raises NotEmpty if it has namespaces, BadVersion or NotFound."""
         await delete_settled(self._store, paths.tenant(name), version)
 
     async def list(self) -> list[str]:
-        """Names, sorted."""
+        """Return the sorted names of all tenants."""
         return await _names(self._store, paths.TENANTS)
 
     def watch(self, name: str, callback: Callable[[], None]) -> Cancel:
-        """Call back after changes of the record, and after a reconnect."""
+        """Call `callback` after the record changes, and after a reconnect."""
         return self._store.watch(paths.tenant(name), callback)
 
 
 class NamespaceRepository:
-    """Namespaces under compare-and-set."""
+    """Stores the records of namespaces under compare-and-set."""
 
     def __init__(self, store: MetadataStore) -> None:
         self._store = store
 
     async def create(self, record: NamespaceRecord) -> int:
-        """Returns the version; raises AlreadyExists, and NotFound without its tenant."""
+        """Store a new namespace, and return its version.
+
+        Raises AlreadyExists, or NotFound if the tenant does not exist.
+        """
         await self._store.get(paths.tenant(record.tenant))
         path = paths.namespace(record.tenant, record.name)
         return await create_settled(self._store, path, encode_namespace(record))
 
     async def get(self, tenant: str, name: str) -> tuple[NamespaceRecord, int]:
-        """Raises NotFound."""
+        """Return a namespace's record and version. Raises NotFound."""
         record = await self._store.get(paths.namespace(tenant, name))
         return decode_namespace(record.value), record.version
 
     async def update(self, record: NamespaceRecord, version: int) -> int:
-        """Raises BadVersion, NotFound."""
+        """Replace a namespace's record, and return the new version.
+
+        Raises BadVersion or NotFound.
+        """
         path = paths.namespace(record.tenant, record.name)
         return await put_settled(self._store, path, encode_namespace(record), version)
 
     async def delete(self, tenant: str, name: str, version: int | None = None) -> None:
-        """Raises BadVersion, NotFound. The caller makes sure that the namespace has no topics."""
+        """Delete a namespace.
+
+        The caller must ensure that it has no topics. Raises BadVersion or NotFound.
+        """
         await delete_settled(self._store, paths.namespace(tenant, name), version)
 
     async def list(self, tenant: str) -> list[str]:
-        """Names of the tenant's namespaces, sorted."""
+        """Return the sorted names of a tenant's namespaces."""
         return await _names(self._store, paths.tenant(tenant))
 
     def watch(self, tenant: str, name: str, callback: Callable[[], None]) -> Cancel:
-        """Call back after changes of the record, and after a reconnect."""
+        """Call `callback` after the record changes, and after a reconnect."""
         return self._store.watch(paths.namespace(tenant, name), callback)
 
 
 class PolicyRepository:
-    """Policies of the whole cluster and of single topics. Those of namespaces are in their
-    records."""
+    """Stores the policies of the cluster and of single topics.
+
+    A namespace's policies are part of its own record.
+    """
 
     def __init__(self, store: MetadataStore) -> None:
         self._store = store
 
     async def get_cluster(self) -> tuple[PoliciesRecord, int]:
-        """Raises NotFound when none are set."""
+        """Return the cluster's policies and their version. Raises NotFound if none are set."""
         return await self._get(paths.CLUSTER_POLICIES)
 
     async def put_cluster(self, record: PoliciesRecord, version: int | None) -> int:
-        """Create them (`version` None; raises AlreadyExists) or replace them."""
+        """Store the cluster's policies, and return the new version.
+
+        A `version` of None creates the record, and raises AlreadyExists if there is one.
+        """
         return await self._put(paths.CLUSTER_POLICIES, record, version)
 
     def watch_cluster(self, callback: Callable[[], None]) -> Cancel:
         return self._store.watch(paths.CLUSTER_POLICIES, callback)
 
     async def get_topic(self, name: str) -> tuple[PoliciesRecord, int]:
-        """By full name; raises NotFound when none are set."""
+        """Return a topic's own policies and their version. Raises NotFound if none are set."""
         return await self._get(paths.topic_policies(name))
 
     async def put_topic(self, name: str, record: PoliciesRecord, version: int | None) -> int:
-        """Create them (`version` None; raises AlreadyExists) or replace them."""
+        """Store a topic's own policies, and return the new version.
+
+        A `version` of None creates the record, and raises AlreadyExists if there is one.
+        """
         return await self._put(paths.topic_policies(name), record, version)
 
     async def delete_topic(self, name: str, version: int | None = None) -> None:
-        """Raises BadVersion, NotFound."""
+        """Delete a topic's own policies. Raises BadVersion or NotFound."""
         await delete_settled(self._store, paths.topic_policies(name), version)
 
     async def topics(self, tenant: str, namespace: str) -> list[str]:
-        """Full names of the topics of a namespace that have their own policies, sorted."""
+        """Return the sorted full names of a namespace's topics that have their own policies."""
         folder = paths.topic_policies_of(tenant, namespace)
         return await names_in_buckets(self._store, folder, tenant, namespace)
 

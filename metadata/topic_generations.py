@@ -1,8 +1,8 @@
-"""A node for each namespace that tells watchers to read again: topics were created, deleted or got
-more partitions.
+"""Signals to watchers that a namespace's topics were created, deleted or given more partitions.
 
-It is written after the change, so whoever reads the topics after the callback sees the change. If
-it could not be written, the regular re-reading of the watchers makes up for it.
+Each namespace has one node, which is written after the change. So a watcher that reads the topics
+in its callback sees the change. If the node cannot be written, watchers notice the change at their
+next periodic read.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from metadata.records import encode_record
 from metadata.store import Cancel, MetadataStore
 
 GENERATION: Final = encode_record({})
-"""The version of the node contains all information."""
+"""The value of every generation node. It has no fields, because only the version matters."""
 
 
 class _Writes:
-    """The writes of one process to one node."""
+    """Serializes and counts this process's writes to one node."""
 
     def __init__(self) -> None:
         self.turn = asyncio.Lock()
@@ -38,7 +38,7 @@ class TopicGenerations:
         self._writes: WeakValueDictionary[str, _Writes] = WeakValueDictionary()
 
     async def advance(self, tenant: str, namespace: str) -> None:
-        """Call every watcher. Raises ConnectionLoss, SessionExpired."""
+        """Notify all watchers of a namespace. Raises ConnectionLoss or SessionExpired."""
         path = paths.topic_generation(tenant, namespace)
         writes = self._writes.setdefault(path, _Writes())
         too_early = writes.begun
@@ -63,5 +63,5 @@ class TopicGenerations:
             return  # as above
 
     def watch(self, tenant: str, namespace: str, callback: Callable[[], None]) -> Cancel:
-        """Call back after changes, and after a reconnect."""
+        """Call `callback` after a namespace's topics change, and after a reconnect."""
         return self._store.watch(paths.topic_generation(tenant, namespace), callback)

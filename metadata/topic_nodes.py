@@ -19,13 +19,16 @@ from metadata.ledger_pages import LedgerPage
 from metadata.store import Guard, MetadataStore
 
 MAX_CONFLICTS: Final = 10
-"""How often a write is repeated because of deletions of other topics."""
+"""The maximum number of attempts for a write that conflicts with deletions of other topics."""
 DIGEST_BYTES: Final = 16
 
 
 class TopicVersion(NamedTuple):
-    """What was read, for `put` and `delete`: the version of the node, the earlier version of the
-    bucket, a digest of the value, and the pages of ledgers that `metadata.topics` read with it."""
+    """The version of a topic's record, which `put` and `delete` compare.
+
+    It consists of the node's version, the bucket's version from before the node was read, and a
+    digest of the value. `pages` are the ledger pages that were read with the record.
+    """
 
     node: int
     bucket: int
@@ -34,24 +37,30 @@ class TopicVersion(NamedTuple):
 
 
 class TopicNodes:
-    """By full name, for plain and partitioned topics alike."""
+    """Reads and writes the nodes of plain and partitioned topics, by full name."""
 
     def __init__(self, store: MetadataStore) -> None:
         self._store = store
 
     async def get(self, name: str, bucket: int | None = None) -> tuple[bytes, TopicVersion]:
-        """The `bucket` of any earlier version saves a request. Raises NotFound."""
+        """Return a topic's value and version.
+
+        Passing the `bucket` of an earlier version saves one request. Raises NotFound.
+        """
         if bucket is None:
             bucket = (await self._store.get(paths.topic_bucket(name))).version
         record = await self._store.get(paths.topic(name))
         return record.value, TopicVersion(record.version, bucket, _digest(record.value))
 
     async def create(self, name: str, value: bytes) -> None:
-        """Raises AlreadyExists."""
+        """Create a topic's node. Raises AlreadyExists."""
         await create_settled(self._store, paths.topic(name), value)
 
     async def put(self, name: str, value: bytes, version: TopicVersion) -> TopicVersion:
-        """Replace the value that was read; returns the new state. Raises BadVersion, NotFound."""
+        """Replace the value if `version` is current, and return the new version.
+
+        Raises BadVersion or NotFound.
+        """
         for _ in range(MAX_CONFLICTS):
             guard = Guard(paths.topic_bucket(name), version.bucket)
             try:
@@ -60,24 +69,32 @@ class TopicNodes:
                 version = await self._unchanged(name, version)
             else:
                 return TopicVersion(node, version.bucket, _digest(value))
-        raise ConnectionLoss(f"too many topics are being deleted beside {name}; try again")
+        raise ConnectionLoss(
+            f"cannot change {name}: too many other topics are being deleted at the same time; try"
+            " again"
+        )
 
     async def delete(self, name: str, version: TopicVersion) -> None:
-        """Delete the node that was read. Raises BadVersion, NotFound."""
+        """Delete the node if `version` is current. Raises BadVersion or NotFound."""
         for _ in range(MAX_CONFLICTS):
             guard = Guard(paths.topic_bucket(name), version.bucket)
             try:
                 return await delete_settled(self._store, paths.topic(name), version.node, guard)
             except BadVersion:
                 version = await self._unchanged(name, version)
-        raise ConnectionLoss(f"too many topics are being deleted beside {name}; try again")
+        raise ConnectionLoss(
+            f"cannot change {name}: too many other topics are being deleted at the same time; try"
+            " again"
+        )
 
     async def _unchanged(self, name: str, version: TopicVersion) -> TopicVersion:
-        """The current version if only the version of the bucket changed; raises BadVersion
-        otherwise."""
+        """Return the current version if only the bucket has changed.
+
+        Raises BadVersion otherwise.
+        """
         _, fresh = await self.get(name)
         if (fresh.node, fresh.digest) != (version.node, version.digest):
-            raise BadVersion(f"{name} was changed, or deleted and made again")
+            raise BadVersion(f"{name} was changed or recreated since it was read")
         return fresh
 
 

@@ -29,10 +29,12 @@ from metadata.store import Cancel, MetadataStore, child_names
 from metadata.topic_nodes import TopicNodes, TopicVersion
 
 TOPIC_FORMAT_VERSION: Final = 2
-"""Format version of records that name pages. An older release would treat the ledgers in them as
-trimmed."""
+"""The format version of records that name pages.
+
+Older releases must refuse such records, or they would treat the paged ledgers as trimmed.
+"""
 NO_LEDGER_ID: Final = LedgerId(-1)
-"""`last_ledger_id` of a topic that never had a ledger."""
+"""The `last_ledger_id` of a topic that never had a ledger."""
 BUCKETS_AT_ONCE: Final = 16
 """Number of buckets that are listed at the same time."""
 
@@ -52,8 +54,10 @@ class Owner:
 
 @dataclass(frozen=True, slots=True)
 class ScheduleRun:
-    """Delayed messages sorted by due time, in their own closed ledger. `entries` is -1 while it is
-    being written; another owner that finds it like that deletes it."""
+    """A ledger of delayed messages, sorted by due time.
+
+    `entries` is -1 while the run is being written. A new owner deletes such an unfinished run.
+    """
 
     ledger_id: LedgerId
     entries: int = -1
@@ -62,14 +66,18 @@ class ScheduleRun:
 
 @dataclass(frozen=True, slots=True)
 class TopicRecord:
-    """A topic's managed log. `last_ledger_id` is the highest ever taken, so that no ledger at or
-    below it is accepted again; `next_ordinal` follows the last closed ledger;
-    `trimmed_ledgers` counts the ledgers deleted so far, `doomed_ledgers` are those among them that
-    may still be there. A topic that is `deleting` is not there any more: whoever finds it finishes
-    that.
-    The schedule's ledgers hold what comes in; what stands in them up to the entry
-    `schedule_covered` (ledger, entry) is in the runs, as are all messages numbered below
-    `schedule_covered_sequence`."""
+    """A topic's record: its owner and all its ledgers.
+
+    `last_ledger_id` is the highest ledger id ever added, so that no ledger at or below it is
+    accepted again. `next_ordinal` is the ordinal that follows the last closed ledger.
+    `trimmed_ledgers` counts the ledgers removed so far, and `doomed_ledgers` lists removed ledgers
+    that may still exist. A topic with `deleting` set counts as deleted, and any broker that finds
+    it completes the deletion.
+
+    Delayed messages are appended to `schedule_ledgers`. Their entries up to `schedule_covered`
+    (ledger id, entry id) are also in `schedule_runs`, as are all messages numbered below
+    `schedule_covered_sequence`.
+    """
 
     name: str
     owner: Owner | None = None
@@ -88,7 +96,7 @@ class TopicRecord:
     schedule_covered: tuple[int, int] = NOTHING_COVERED
     schedule_covered_sequence: int = 0
     pages: tuple[PageName, ...] = ()
-    """The pages with the ledgers before `ledgers`, in a record that was read without them."""
+    """The pages that hold the ledgers before `ledgers`, if the record was read without them."""
     unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
 
     @property
@@ -105,14 +113,13 @@ class TopicRecord:
 
     @property
     def every_ledger(self) -> tuple[LedgerId, ...]:
-        """All ledgers of the topic, for any use. They are deleted with it."""
+        """The ids of all ledgers of any kind that are deleted with the topic."""
         named = (info.ledger_id for info in self.ledgers)
         runs = (run.ledger_id for run in self.schedule_runs)
         return (*named, *self.state_ledgers, *self.schedule_ledgers, *runs, *self.doomed_ledgers)
 
 
 def encode_topic(record: TopicRecord) -> bytes:
-    """The stored form."""
     owner: Json = None
     if record.owner is not None:
         owner = {
@@ -144,7 +151,7 @@ def encode_topic(record: TopicRecord) -> bytes:
 
 
 def _encode_schedule(record: TopicRecord) -> dict[str, Json]:
-    """Missing in the record of a topic that never had a delayed message."""
+    """Return the schedule's fields, which are omitted if the topic never had a delayed message."""
     fields: dict[str, Json] = {}
     if record.schedule_ledgers:
         fields["schedule_ledgers"] = [*record.schedule_ledgers]
@@ -160,8 +167,11 @@ def _encode_schedule(record: TopicRecord) -> dict[str, Json]:
 
 
 def decode_topic(value: bytes) -> TopicRecord:
-    """Raises InvalidFrame for a malformed record, NotSupported for a newer format, and
-    InvalidArgument for a partitioned topic's, which has no log of its own."""
+    """Decode a plain topic's record.
+
+    Raises InvalidFrame if it is malformed, NotSupported if its format is newer, and InvalidArgument
+    if the topic is partitioned.
+    """
     reader = RecordReader("topic", value, TOPIC_FORMAT_VERSION)
     if reader.take("partitions") is not None:
         name = reader.text("name")
@@ -192,12 +202,12 @@ def _decode_page_name(part: Any) -> PageName:
     match part:
         case [str(name), int(first_ledger)] if name:
             return PageName(name, LedgerId(first_ledger))
-    raise InvalidFrame("the name of a page of the stored topic's ledgers is malformed")
+    raise InvalidFrame("malformed page name in a stored topic record")
 
 
 def _decode_run(part: Any) -> ScheduleRun:
     if not isinstance(part, list) or len(part) < 3 or not all(type(n) is int for n in part):
-        raise InvalidFrame("a run of the stored topic's schedule is malformed")
+        raise InvalidFrame("malformed schedule run in a stored topic record")
     return ScheduleRun(LedgerId(part[0]), *part[1:3])
 
 
@@ -205,7 +215,7 @@ def _decode_covered(numbers: tuple[int, ...]) -> tuple[int, int]:
     if not numbers:
         return NOTHING_COVERED
     if len(numbers) != 2:
-        raise InvalidFrame("what the stored topic's runs cover is malformed")
+        raise InvalidFrame("malformed schedule_covered in a stored topic record")
     return numbers[0], numbers[1]
 
 
@@ -219,10 +229,10 @@ def _decode_owner(part: Any) -> Owner | None:
 
 
 class TopicRepository:
-    """Topic records under compare-and-set.
+    """Stores the records of topics under compare-and-set.
 
-    The outcome of its own writes is known even after lost answers. `level` returns which formats
-    all brokers read: a record gets its first page only when all can read pages.
+    Writes are retried after a lost response to find out their outcome. `level` returns the format
+    level that all brokers read. A record gets its first page only when all brokers can read pages.
     """
 
     def __init__(
@@ -239,11 +249,14 @@ class TopicRepository:
         self.scheduled = ScheduledTopics(store)
 
     async def create(self, record: TopicRecord) -> None:
-        """Raises AlreadyExists."""
+        """Store a new topic's record. Raises AlreadyExists."""
         await self._nodes.create(record.name, encode_topic(record))
 
     async def get(self, name: str, bucket: int | None = None) -> tuple[TopicRecord, TopicVersion]:
-        """The record and its version, by full name; see `TopicNodes.get`. Raises NotFound."""
+        """Return a topic's complete record and its version.
+
+        Passing the `bucket` of an earlier version saves one request. Raises NotFound.
+        """
         incomplete = b""
         while True:
             value, version = await self._nodes.get(name, bucket)
@@ -255,7 +268,7 @@ class TopicRepository:
             except NotFound as error:
                 if value == incomplete:
                     raise InvalidFrame(
-                        f"a part of the list of ledgers of {name} is lost: {error}; restore the"
+                        f"a page of the ledger list of {name} is lost: {error}; restore the"
                         " metadata from a backup"
                     ) from error
                 incomplete = value  # it may have changed meanwhile, and no longer name the page
@@ -264,15 +277,23 @@ class TopicRepository:
             return replace(record, ledgers=ledgers, pages=()), version._replace(pages=pages)
 
     async def peek(self, name: str) -> TopicRecord:
-        """The record alone. It may lack all but the newest ledgers; then it has `pages` and cannot
-        be written. Raises NotFound."""
+        """Return a topic's record without reading its pages.
+
+        If the result has `pages`, it lacks the older ledgers and cannot be written back. Raises
+        NotFound.
+        """
         return decode_topic((await self._store.get(paths.topic(name))).value)
 
     async def update(self, record: TopicRecord, version: TopicVersion) -> TopicVersion:
-        """Replace the record if `version` is current; returns the new version. BadVersion means
-        that another broker acted as owner: fence the log permanently (M2)."""
+        """Replace the record if `version` is current, and return the new version.
+
+        BadVersion means that another broker has acted as owner, so the caller must fence the log
+        permanently (M2).
+        """
         if record.pages:
-            raise InvalidArgument(f"the record of {record.name} was read without its old ledgers")
+            raise InvalidArgument(
+                f"cannot write the record of {record.name}: it was read without its old ledgers"
+            )
         may_add = version.pages or self._level() >= LEDGER_PAGES
         parts = cut(
             record.ledgers,
@@ -302,7 +323,10 @@ class TopicRepository:
             raise
 
     async def delete(self, name: str, version: TopicVersion) -> None:
-        """Delete the record. Its ledgers must be deleted before. Raises BadVersion, NotFound."""
+        """Delete a topic's record.
+
+        Its ledgers must be deleted first. Raises BadVersion or NotFound.
+        """
         if version.pages:
             # First, so that a broker that continues an interrupted deletion finds the topic and its
             # pages.
@@ -312,28 +336,34 @@ class TopicRepository:
         await self._clean(self._pages.forget(name))
 
     async def _clean(self, deletion: Awaitable[None]) -> None:
-        """Delete unused pages. If that fails, they do no harm, and the next page or the topic's
-        deletion finds them."""
+        """Run a deletion of unused pages, and only log a failure.
+
+        Leftover pages do no harm, and are deleted when the next page is written or the topic is
+        deleted.
+        """
         try:
             await deletion
         except (AlreadyClosed, MetadataError) as error:
             _log.info("unused pages of ledgers will be deleted later: %s", error)
 
     async def list(self, tenant: str, namespace: str) -> list[str]:
-        """Full names of the namespace's topics, sorted, including partitions and their base topics.
-        They are read bucket by bucket, not as a snapshot."""
+        """Return the sorted full names of a namespace's topics.
+
+        The list includes both partitioned topics and their partitions. It is not a consistent
+        snapshot.
+        """
         folder = paths.topics_of(tenant, namespace)
         return await names_in_buckets(self._store, folder, tenant, namespace)
 
     def watch(self, name: str, callback: Callable[[], None]) -> Cancel:
-        """Call back after changes of the record, and after a reconnect."""
+        """Call `callback` after the record changes, and after a reconnect."""
         return self._store.watch(paths.topic(name), callback)
 
 
 async def names_in_buckets(
     store: MetadataStore, folder: str, tenant: str, namespace: str
 ) -> list[str]:
-    """Full names, sorted, of the topics that have a node in one of the folder's buckets."""
+    """Return the sorted full names of the topics that have a node in one of a folder's buckets."""
     buckets = await child_names(store, folder)
     names: list[str] = []
     for start in range(0, len(buckets), BUCKETS_AT_ONCE):

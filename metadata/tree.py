@@ -10,12 +10,12 @@ from magnetar.errors import AlreadyExists, BadVersion, InvalidArgument, NotEmpty
 from metadata.store import Guard, Record, check_path, check_value, parent_of
 
 NO_SESSION: Final = 0
-"""`Node.session_id` of a permanent node."""
+"""The `Node.session_id` of a permanent node."""
 
 
 @dataclass(slots=True)
 class Node:
-    """An ephemeral node has the `session_id` of its session."""
+    """One node of the tree. `session_id` identifies the owner if the node is ephemeral."""
 
     value: bytes
     version: int = 0
@@ -25,8 +25,11 @@ class Node:
 
 @dataclass(slots=True)
 class Changes:
-    """The result of one operation: the nodes written (None: removed), in order, and the paths whose
-    watchers must be called."""
+    """The effects of one operation.
+
+    `written` has the changed nodes in order, with None for a removed one. `touched` has the paths
+    whose watchers must be notified.
+    """
 
     written: dict[str, Node | None] = field(default_factory=dict)
     touched: dict[str, None] = field(default_factory=dict)
@@ -40,7 +43,7 @@ class Tree:
         self._ephemerals: dict[int, dict[str, None]] = {}
 
     def load(self, nodes: Iterable[tuple[str, Node]]) -> None:
-        """Fill an empty tree, parents in any order."""
+        """Fill an empty tree. Children may come before their parents."""
         for path, node in nodes:
             self._nodes[path] = node
             if node.session_id != NO_SESSION:
@@ -66,11 +69,14 @@ class Tree:
         return sorted(self._node(path).children)
 
     def create(self, path: str, value: bytes, session_id: int = NO_SESSION) -> Changes:
-        """Raises AlreadyExists, and InvalidArgument below an ephemeral node."""
+        """Create a node and its missing parents.
+
+        Raises AlreadyExists, or InvalidArgument if the parent is ephemeral.
+        """
         check_path(path)
         check_value(path, value)
         if path in self._nodes:
-            raise AlreadyExists(f"{path} exists already")
+            raise AlreadyExists(f"{path} already exists")
         missing = self._missing_parents(path)
         changes = Changes()
         for parent in missing:
@@ -87,7 +93,7 @@ class Tree:
             missing.append(parent)
             parent = parent_of(parent)
         if self._nodes[parent].session_id != NO_SESSION:
-            raise InvalidArgument(f"{path} would be a child of the ephemeral node {parent}")
+            raise InvalidArgument(f"cannot create {path} below the ephemeral node {parent}")
         missing.reverse()
         return missing
 
@@ -100,7 +106,7 @@ class Tree:
         changes.touched[parent] = None
 
     def put(self, path: str, value: bytes, version: int, guard: Guard | None = None) -> Changes:
-        """Raises NotFound, BadVersion."""
+        """Replace a node's value if `version` is current. Raises NotFound or BadVersion."""
         check_value(path, value)
         check_version(version)
         if guard is not None:
@@ -112,7 +118,10 @@ class Tree:
         return Changes({path: node}, {path: None})
 
     def delete(self, path: str, version: int | None, guard: Guard | None = None) -> Changes:
-        """Raises NotFound, BadVersion, NotEmpty."""
+        """Delete a node, and increase the guard's version.
+
+        Raises NotFound, BadVersion or NotEmpty.
+        """
         if guard is not None:
             self._check_current(guard.path, self._node(guard.path), guard.version)
         node = self._node(path)
@@ -156,7 +165,7 @@ class Tree:
         check_path(path)
         node = self._nodes.get(path)
         if node is None:
-            raise NotFound(f"there is no {path}")
+            raise NotFound(f"{path} does not exist")
         return node
 
     def _check_current(self, path: str, node: Node, version: int) -> None:
@@ -165,6 +174,6 @@ class Tree:
 
 
 def check_version(version: int) -> None:
-    """Raise InvalidArgument for an impossible version; there is no "any version"."""
+    """Raise InvalidArgument if `version` is negative. Unlike in ZooKeeper, -1 is not a wildcard."""
     if version < 0:
-        raise InvalidArgument(f"not a version: {version}")
+        raise InvalidArgument(f"invalid version {version}: it must not be negative")

@@ -14,22 +14,22 @@ from metadata.store import MetadataStore, child_names
 
 
 class Claim(Enum):
-    """The decision about such a ledger."""
+    """An operator's decision about an unclaimed ledger."""
 
     OPEN = "open"
-    """No decision yet, so bookies keep it."""
+    """There is no decision yet, so bookies keep the ledger."""
     DROPPED = "dropped"
-    """An operator gave it up, so bookies delete it."""
+    """An operator dropped the ledger, so bookies delete it."""
 
 
 class UnclaimedLedgers:
-    """The list of these ledgers, with the decisions of operators."""
+    """Stores the list of unclaimed ledgers, with the operator's decision about each."""
 
     def __init__(self, store: MetadataStore) -> None:
         self._store = store
 
     async def report(self, ledger_id: LedgerId) -> Claim:
-        """List a ledger that a bookie has; returns the decision."""
+        """Add a ledger to the list unless it is there, and return the decision about it."""
         path = paths.unclaimed_ledger(ledger_id)
         try:
             return _decode_claim((await self._store.get(path)).value)
@@ -42,7 +42,7 @@ class UnclaimedLedgers:
         return Claim.OPEN
 
     async def finish_reporting(self, bookie_id: BookieId, below: LedgerId) -> None:
-        """Record that the bookie has reported all its ledgers below this id."""
+        """Record that a bookie has reported all its unclaimed ledgers with ids below `below`."""
         path, value = paths.bookie_report(bookie_id), encode_record({"below": below})
         try:
             await put_settled(self._store, path, value, (await self._store.get(path)).version)
@@ -50,7 +50,7 @@ class UnclaimedLedgers:
             await create_settled(self._store, path, value)
 
     async def reported_below(self, bookie_id: BookieId) -> int:
-        """See `finish_reporting`; 0 if it never has."""
+        """Return the id below which a bookie has reported all its unclaimed ledgers, or 0."""
         try:
             record = await self._store.get(paths.bookie_report(bookie_id))
         except NotFound:
@@ -58,7 +58,7 @@ class UnclaimedLedgers:
         return RecordReader("bookie report", record.value).number("below")
 
     async def list(self) -> list[LedgerId]:
-        """Ledgers without a decision, ascending."""
+        """Return the ledgers without a decision, in ascending order."""
         found = []
         for name in await child_names(self._store, paths.UNCLAIMED_LEDGERS):
             ledger_id = LedgerId(int(name, 16))
@@ -68,26 +68,30 @@ class UnclaimedLedgers:
         return found
 
     async def drop(self, ledger_id: LedgerId) -> None:
-        """Let bookies delete the ledger once it has no metadata. Raises NotFound when somebody else
-        decided first."""
+        """Let bookies delete a ledger once it has no metadata.
+
+        Raises NotFound if another caller has already decided about it.
+        """
         path = paths.unclaimed_ledger(ledger_id)
         record = await self._store.get(path)
         if _decode_claim(record.value) is not Claim.OPEN:
-            raise NotFound(f"ledger {ledger_id} is not unclaimed any more")
+            raise NotFound(f"ledger {ledger_id} is no longer unclaimed")
         try:
             await put_settled(self._store, path, _encode_claim(Claim.DROPPED), record.version)
         except BadVersion:
-            raise NotFound(f"ledger {ledger_id} is not unclaimed any more") from None
+            raise NotFound(f"ledger {ledger_id} is no longer unclaimed") from None
 
     async def undo_drop(self, ledger_id: LedgerId) -> None:
-        """Undo `drop`, whose caller does not need the ledger after all."""
+        """Make a dropped ledger undecided again."""
         path = paths.unclaimed_ledger(ledger_id)
         version = (await self._store.get(path)).version
         await put_settled(self._store, path, _encode_claim(Claim.OPEN), version)
 
     async def give_up(self, ledger_id: LedgerId) -> None:
-        """Like `drop`, for a ledger that still has metadata, so that nobody claims it once they are
-        deleted."""
+        """Mark a ledger as dropped while it still has metadata.
+
+        It then does not become unclaimed when its metadata is deleted.
+        """
         try:
             await create_settled(
                 self._store, paths.unclaimed_ledger(ledger_id), _encode_claim(Claim.DROPPED)

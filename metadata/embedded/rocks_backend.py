@@ -28,7 +28,11 @@ _COUNTER: Final = struct.Struct(">BQ")
 
 
 class RocksBackend:
-    """Opens it at once. Raises StorageError, also when another process has the directory."""
+    """Stores the tree in RocksDB.
+
+    The constructor opens the database, and raises StorageError if that fails or another process is
+    using the directory.
+    """
 
     def __init__(self, directory: Path) -> None:
         self._files = RocksFolder(directory, write_buffer_bytes=16 << 20)
@@ -36,11 +40,16 @@ class RocksBackend:
         self._thread = ThreadPoolExecutor(1, "metadata-disk")
 
     def load(self) -> StoredState:
-        """Raises NotSupported for files of a newer release, CorruptRecord for malformed ones."""
+        """Read the whole stored state.
+
+        Raises NotSupported for files of a newer release, and CorruptRecord for malformed ones.
+        """
         state = StoredState({}, {}, 1)
         found = self._files.get(b"f")
         if found is not None and found[0] > FORMAT:
-            raise NotSupported(f"the metadata files have format {found[0]}: upgrade this process")
+            raise NotSupported(
+                f"the metadata files have the unsupported format {found[0]}; upgrade this process"
+            )
         for key, value in self._files.scan():
             try:
                 _load_one(state, key, value)

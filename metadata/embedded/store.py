@@ -1,12 +1,12 @@
-"""The embedded store: a tree in memory, and with a directory also a durable copy of it.
+"""The embedded store: a tree in memory, with a durable copy if it is given a directory.
 
-Operations are applied to the tree at once and in order. Each is answered when everything applied
-before its answer is durable, so nobody acts on changes that a crash could undo. While one batch is
-being synced, the next collects. Without a directory nothing suspends, no thread is started, and the
-same calls give the same results in the same order; the simulator and tests use it like that.
+Operations are applied to the tree at once and in order. Each returns only when everything applied
+so far is durable, so no caller acts on changes that a crash could undo. While one batch is being
+synced, the next one collects changes. Without a directory nothing suspends, no thread is started,
+and the same calls give the same results in the same order. The simulator and tests rely on that.
 
-Sessions are local (they last as long as the process) or remote (opened by `MetadataServer` for
-another process: they survive a restart, and end after a timeout without a heartbeat).
+A local session lasts as long as the process. A remote session, which `MetadataServer` opens for
+another process, survives a restart and ends after a timeout without a heartbeat.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from metadata.tree import NO_SESSION, Changes, Node, Tree
 
 DEFAULT_SESSION_TIMEOUT_S: Final = 6.0
 WRITE_RETRY_S: Final = 1.0
-"""Pause before writing to a full disk is tried again."""
+"""The delay before a write to a full disk is retried."""
 
 _log = logging.getLogger(__name__)
 
@@ -43,8 +43,10 @@ T = TypeVar("T")
 
 @dataclass(slots=True)
 class StoredState:
-    """The contents of a backend when it was opened. `sessions` are the remote ones: id to
-    timeout."""
+    """The contents of a backend when it was opened.
+
+    `sessions` maps the id of each remote session to its timeout in seconds.
+    """
 
     nodes: dict[str, Node]
     sessions: dict[int, float]
@@ -53,7 +55,7 @@ class StoredState:
 
 @dataclass(slots=True)
 class Batch:
-    """Writes that become durable together; None removes a node."""
+    """Writes that become durable together. A value of None removes the node or session."""
 
     nodes: dict[str, tuple[bytes, int, int] | None]
     sessions: dict[int, float | None]
@@ -66,8 +68,11 @@ class Backend(Protocol):
     def load(self) -> StoredState: ...
 
     async def write(self, batch: Batch) -> None:
-        """Make the writes durable together. Raises DiskFull or OutOfResources when it may be tried
-        again, and other errors when the contents of the disk are unknown."""
+        """Make a batch durable atomically.
+
+        Raises DiskFull or OutOfResources if the write may be retried. After any other error the
+        contents of the disk are unknown.
+        """
 
     async def close(self) -> None: ...
 
@@ -79,7 +84,7 @@ class _RemoteSession:
 
 
 class EmbeddedStore:
-    """The store itself. Use it through sessions, from one event loop."""
+    """The in-process metadata store. Use it through sessions, from one event loop."""
 
     def __init__(
         self,
@@ -87,12 +92,14 @@ class EmbeddedStore:
         clock: Clock,
         on_fatal: Callable[[BaseException], None] = lambda _error: None,
     ) -> None:
-        """`on_fatal` is called once when nothing can be written any more; it must end the
-        process."""
+        """Create a store.
+
+        `on_fatal` is called once if writing fails permanently, and must end the process.
+        """
         self._on_fatal = on_fatal
         self._closing = False
         self.problem = ""
-        """Why changes wait to be written, for an operator, or empty."""
+        """The reason why changes cannot be written now, for an operator, or empty."""
         self.clock: Final = clock
         self.watches: Final = Watches()
         self.session_ended: Final[Callbacks[[int]]] = Callbacks()
@@ -117,8 +124,11 @@ class EmbeddedStore:
         clock: Clock | None = None,
         on_fatal: Callable[[BaseException], None] = lambda _error: None,
     ) -> EmbeddedStore:
-        """In memory only, or durable in `directory`, which is created if missing and belongs to one
-        process at a time. Local sessions of an earlier process have ended. Raises StorageError."""
+        """Open a store in `directory`, or in memory if it is None.
+
+        The directory is created if missing, and only one process can use it at a time. The local
+        sessions of an earlier process are ended. Raises StorageError.
+        """
         clock = clock or SystemClock()
         if directory is None:
             return cls(None, clock)
@@ -140,8 +150,11 @@ class EmbeddedStore:
                 self._record(self._tree.end_session(session_id))
 
     def open_session(self, session_timeout_s: float = DEFAULT_SESSION_TIMEOUT_S) -> EmbeddedSession:
-        """A session of this process. It ends with `close` or `expire`, and is never lost otherwise;
-        the timeout is only reported."""
+        """Open a local session.
+
+        It ends only with `close` or `expire`. The timeout is reported by the session but not
+        enforced.
+        """
         session = EmbeddedSession(self, session_timeout_s)
         self.arm_expiry()
         return session
@@ -153,7 +166,7 @@ class EmbeddedStore:
 
     @property
     def remote_session_count(self) -> int:
-        """Sessions of other processes."""
+        """Number of sessions that belong to other processes."""
         return len(self._remote)
 
     async def close(self) -> None:
@@ -162,7 +175,9 @@ class EmbeddedStore:
             return
         self._closing = True
         for session in [*self._local.values()]:
-            with contextlib.suppress(ConnectionLoss, DiskFailure):  # the end of the process ends it
+            with contextlib.suppress(
+                ConnectionLoss, DiskFailure
+            ):  # it ends with the process anyway
                 await session.close()
         self._closed = True
         if self._expiry is not None:
@@ -172,10 +187,13 @@ class EmbeddedStore:
         if self._backend is not None:
             await self._backend.close()
 
-    # Operations: applied at once, answered when durable.
+    # Operations: applied at once, completed when durable.
 
     async def run(self, operation: Callable[[Tree], T]) -> T:
-        """Answer a read or a refusal once everything that it has seen is durable."""
+        """Run an operation on the tree.
+
+        Its result or error is returned only once everything that it has seen is durable.
+        """
         self._check_open()
         try:
             outcome = operation(self._tree)
@@ -186,7 +204,7 @@ class EmbeddedStore:
         return outcome
 
     async def change(self, operation: Callable[[Tree], Changes]) -> None:
-        """Apply changes, answer once they are durable, and then call the watchers."""
+        """Apply a change, and wait until it is durable. Watchers are notified at that point too."""
 
         def apply(tree: Tree) -> None:
             self._record(operation(tree))
@@ -266,8 +284,10 @@ class EmbeddedStore:
             self._writer = None
 
     async def _write_with_retry(self, backend: Backend, batch: Batch) -> None:
-        """On a full disk, repeat the write. Meanwhile callers are told that the outcome is unknown,
-        and no more changes are accepted."""
+        """Write a batch, retrying while the disk is full.
+
+        Meanwhile waiting callers get ConnectionLoss, and no new changes are accepted.
+        """
         while True:
             try:
                 await backend.write(batch)
@@ -298,7 +318,7 @@ class EmbeddedStore:
         return session_id
 
     def adopt(self, session: EmbeddedSession, previous_id: int | None = None) -> int:
-        """Give an id to a local session."""
+        """Register a local session under a new id, and return the id."""
         if previous_id is not None:
             self._local.pop(previous_id, None)
         session_id = self.new_session_id()
@@ -306,8 +326,10 @@ class EmbeddedStore:
         return session_id
 
     def open_remote_session(self, timeout_s: float) -> int:
-        """Open a session of another process. It survives restarts, and ends when it is silent for
-        too long."""
+        """Open a session for another process, and return its id.
+
+        The session survives restarts, and ends after `timeout_s` without a heartbeat.
+        """
         session_id = self.new_session_id()
         self._remote[session_id] = _RemoteSession(timeout_s, self.clock.monotonic_s())
         self._record_session(session_id, timeout_s)
@@ -315,8 +337,7 @@ class EmbeddedStore:
         return session_id
 
     def touch(self, session_id: int) -> float | None:
-        """Record a heartbeat of a remote session; returns its timeout, or None when it has
-        ended."""
+        """Record a heartbeat of a remote session. Return its timeout, or None if it has ended."""
         session = self._remote.get(session_id)
         if session is None:
             return None
@@ -327,7 +348,7 @@ class EmbeddedStore:
         return session_id in self._remote or session_id in self._local
 
     def end_session_now(self, session_id: int) -> None:
-        """End any session and remove its ephemeral nodes. This is durable by the next answer."""
+        """End a session and remove its ephemeral nodes, without waiting until that is durable."""
         local = self._local.pop(session_id, None)
         if self._remote.pop(session_id, None) is not None:
             self._record_session(session_id, None)
@@ -337,13 +358,13 @@ class EmbeddedStore:
         self.session_ended.fire(session_id)
 
     async def end_session(self, session_id: int) -> None:
-        """Like `end_session_now`, answered when durable."""
+        """End a session, remove its ephemeral nodes, and wait until that is durable."""
         self._check_open()
         self.end_session_now(session_id)
         await self._wait_durable()
 
     def arm_expiry(self) -> None:
-        """Wait for the timeout of the remote session that ends first, if a loop is running."""
+        """Set a timer for the earliest timeout of a remote session, if an event loop is running."""
         if self._expiry is not None or not self._remote or self._closed:
             return
         try:
@@ -368,7 +389,7 @@ class EmbeddedStore:
 
 
 class EmbeddedSession:
-    """A session of the process that has the store."""
+    """A `MetadataStore` session in the process that owns the embedded store."""
 
     def __init__(self, store: EmbeddedStore, session_timeout_s: float) -> None:
         self._store = store
@@ -451,20 +472,24 @@ class EmbeddedSession:
         await self._store.end_session(self._session_id)
 
     def suspend(self) -> None:
-        """Simulate a silent metadata service: SUSPENDED, and calls raise ConnectionLoss without
-        being applied."""
+        """Simulate an unreachable metadata service.
+
+        The state becomes SUSPENDED, and calls raise ConnectionLoss without being applied.
+        """
         if self._state is SessionState.CONNECTED and not self._closed:
             self._disconnect(SessionState.SUSPENDED)
 
     def resume(self) -> None:
-        """End `suspend`: the session continues, and every watch is fired."""
+        """Reconnect a suspended session, and fire all its watches."""
         if self._state is SessionState.SUSPENDED and not self._closed:
             self._enter(SessionState.CONNECTED)
             self._own_watches.all_changed()
 
     def expire(self) -> None:
-        """End the session as after its timeout: LOST, and in a later turn of the loop a new one,
-        CONNECTED."""
+        """Simulate a session timeout.
+
+        The state becomes LOST, and a new session is CONNECTED in a later turn of the loop.
+        """
         if self._closed or self._state is SessionState.LOST:
             return
         self._store.end_session_now(self._session_id)
@@ -492,4 +517,4 @@ class EmbeddedSession:
         if self._state is SessionState.LOST:
             raise SessionExpired("the metadata session ended; a new one is being opened")
         if self._state is SessionState.SUSPENDED:
-            raise ConnectionLoss("the metadata service does not answer")
+            raise ConnectionLoss("the metadata service does not respond")

@@ -1,9 +1,9 @@
 """A session with a served metadata store, over a framed connection.
 
-One task keeps the connection. It connects, sends HELLO with its previous session, sends heartbeats,
-and starts again when the connection breaks or two thirds of the timeout pass without an answer.
-Calls wait for the connection and then for their answer, up to their deadline. If the connection
-breaks in between, they raise ConnectionLoss, because the server may have applied them.
+One task maintains the connection. It connects, sends HELLO with the previous session id, and sends
+heartbeats. It reconnects when the connection breaks or two thirds of the timeout pass without a
+response. Calls wait for the connection and then for their response, up to their deadline. If the
+connection breaks in between, they raise ConnectionLoss, because the server may have applied them.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ MIN_CALL_TIMEOUT_S: Final = 2.0
 
 
 class ServedStore:
-    """The client's side; `connect` creates it."""
+    """A `MetadataStore` session with a metadata server. Create it with `connect`."""
 
     def __init__(
         self,
@@ -88,8 +88,12 @@ class ServedStore:
         session_timeout_s: float = DEFAULT_SESSION_TIMEOUT_S,
         login: Login | None = None,
     ) -> ServedStore:
-        """Open a session. Raises ConnectionFailed when no server answers within the session
-        timeout, Unauthorized, and InvalidFrame or NotSupported for another kind of server."""
+        """Open a session.
+
+        Raises ConnectionFailed if no server responds within the session timeout, Unauthorized if
+        the login is refused, and InvalidFrame or NotSupported if the server speaks another
+        protocol.
+        """
         store = cls(network, address, clock, session_timeout_s, login)
         store._session_task = asyncio.create_task(
             store._maintain_session(), name="metadata session"
@@ -213,7 +217,7 @@ class ServedStore:
                 return await link.exchange(request)
         except TimeoutError:
             raise ConnectionLoss(
-                f"no answer from the metadata server at {self._address} in {timeout_s:g} s"
+                f"no response from the metadata server at {self._address} in {timeout_s:g} s"
             ) from None
 
     async def _wait_for_link(self) -> ServedLink:
@@ -226,7 +230,7 @@ class ServedStore:
                 return self._link
             await self._ready.wait()
 
-    # The keeper of the link.
+    # Maintaining the session.
 
     async def _maintain_session(self) -> None:
         delay_s = RECONNECT_DELAY_S
@@ -258,7 +262,7 @@ class ServedStore:
             delay_s = min(2 * delay_s, MAX_RECONNECT_DELAY_S)
 
     async def _open(self, link: ServedLink) -> None:
-        """Connect and send HELLO; raises the cause of a failure."""
+        """Connect, log in, and open or resume the session. Raises the cause if that fails."""
         try:
             async with asyncio.timeout(self._timeout_s):
                 await link.open(self._network, self._address, self._timeout_s)
@@ -275,7 +279,7 @@ class ServedStore:
                     )
                 )
         except TimeoutError:
-            raise ConnectionLoss("the metadata server does not answer") from None
+            raise ConnectionLoss("the metadata server does not respond") from None
         self._session_id = welcome.session_id
         self._timeout_s = welcome.timeout_ms / 1000
         self._link = link
@@ -287,7 +291,7 @@ class ServedStore:
         self._watches.all_changed()
 
     async def _heartbeats(self, link: ServedLink) -> None:
-        """Wait until the connection ends or is silent for too long."""
+        """Send heartbeats until the connection closes or the server is silent for too long."""
         while not link.is_closed:
             link.send(RequestKind.HEARTBEAT)
             await link.wait_closed(self._timeout_s / HEARTBEATS_PER_TIMEOUT)

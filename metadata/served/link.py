@@ -24,7 +24,7 @@ from metadata.served.wire import (
 )
 
 _NO_PROOF: Final = (ErrorCode.SESSION_EXPIRED, ErrorCode.CONNECTION_LOSS, ErrorCode.UNAUTHORIZED)
-"""Refusals that do not prove that the session is alive."""
+"""The error codes that do not prove that the session is alive."""
 
 
 @dataclass(slots=True)
@@ -35,12 +35,19 @@ class _PendingRequest:
 
 
 class ServedLink:
-    """Used for one connection only, so that no late frame reaches a new one."""
+    """One connection to the server.
+
+    It is never reopened, so that no late frame is misattributed.
+    """
 
     def __init__(
         self, clock: Clock, on_event: Callable[[str], None], on_proof: Callable[[float], None]
     ) -> None:
-        """`on_proof` is called with the sending time of each request that got an answer."""
+        """Create a link.
+
+        `on_proof` is called with the send time of each request whose response proves that the
+        session is alive.
+        """
         self.refusal: MagnetarError | None = None
         self._clock = clock
         self._on_event = on_event
@@ -51,7 +58,7 @@ class ServedLink:
         self._closed = asyncio.Event()
 
     async def open(self, network: Network, address: Address, timeout_s: float) -> None:
-        """Raises ConnectionFailed."""
+        """Connect to the server. Raises ConnectionFailed."""
         self._link = await network.connect(address, self._on_frame, self._on_closed, timeout_s)
 
     @property
@@ -59,7 +66,7 @@ class ServedLink:
         return self._closed.is_set()
 
     async def wait_closed(self, timeout_s: float) -> None:
-        """Wait until the connection ends, or for this time."""
+        """Wait until the connection closes, but at most `timeout_s`."""
         try:
             async with asyncio.timeout(timeout_s):
                 await self._closed.wait()
@@ -71,21 +78,23 @@ class ServedLink:
         return self._last_request_id
 
     def send(self, kind: RequestKind, path: str = "") -> None:
-        """Send without waiting for the answer, which still proves that the session is alive."""
+        """Send a request without waiting for its response, which still counts as a heartbeat."""
         self._send(Request(kind, self.next_request_id(), path), None)
 
     async def call(self, kind: RequestKind) -> Reply:
         return await self.exchange(Request(kind, self.next_request_id()))
 
     async def exchange(self, request: Request) -> Reply:
-        """Send and wait for the answer; raises the server's refusal, or the error that ended the
-        connection."""
+        """Send a request and return its reply.
+
+        Raises the error that the server returned, or the error that closed the connection.
+        """
         response: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
         self._send(request, response)
         try:
             return await response
         finally:
-            # A later answer still proves that the session is alive.
+            # A late response still proves that the session is alive.
             waiting = self._waiting.get(request.request_id)
             if waiting is not None:
                 waiting.response = None
@@ -106,7 +115,7 @@ class ServedLink:
         try:
             self._handle(decode_reply(frame))
         except (InvalidFrame, UnicodeDecodeError) as error:
-            self.close(InvalidFrame(f"this is not a Magnetar metadata server: {error}"))
+            self.close(InvalidFrame(f"the remote end is not a Magnetar metadata server: {error}"))
 
     def _handle(self, reply: Reply) -> None:
         if reply.kind is ReplyKind.EVENT:
@@ -131,7 +140,7 @@ class ServedLink:
         self.close(ConnectionLoss("the connection to the metadata server was lost"))
 
     def close(self, error: MagnetarError) -> None:
-        """End the connection with an error for all waiting calls. The first error is kept."""
+        """Close the connection, and fail all pending calls with `error`. Later calls do nothing."""
         if self._closed.is_set():
             return
         self._closed.set()

@@ -1,7 +1,7 @@
 """The login at a served store, before HELLO. Both sides prove the password without sending it.
 
-client -- CHALLENGE(nonce) --> server, which answers with its own nonce
-client -- LOGIN(proof)     --> server, which answers with its own proof
+client -- CHALLENGE(nonce) --> server, which replies with its own nonce
+client -- LOGIN(proof)     --> server, which replies with its own proof
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _SAME_FILE: Final = "give it and this process the same --metadata-credentials"
 
 
 async def log_in(link: ServedLink, login: Login) -> None:
-    """The client's side. Raises Unauthorized, and the errors of the link."""
+    """Log in as a client. Raises Unauthorized if either side's proof is wrong."""
 
     async def call(kind: RequestKind, value: bytes) -> bytes:
         return (await link.exchange(Request(kind, link.next_request_id(), value=value))).body
@@ -33,7 +33,7 @@ async def log_in(link: ServedLink, login: Login) -> None:
 
 
 class LoginCheck:
-    """The server's side, for one connection. Without `logins` everybody has `passed`."""
+    """The server's side of the login on one connection. Without `logins`, every client passes."""
 
     def __init__(self, logins: Logins) -> None:
         self._logins = logins
@@ -41,12 +41,15 @@ class LoginCheck:
         self.passed = not logins
 
     def respond(self, request: Request) -> bytes:
-        """The body of the reply. Raises InvalidFrame and Unauthorized."""
+        """Handle a CHALLENGE or LOGIN request, and return the body of the reply.
+
+        Raises InvalidFrame for a malformed request, and Unauthorized for a wrong proof.
+        """
         if request.kind is RequestKind.CHALLENGE and len(request.value) == NONCE_BYTES:
             self._nonces = request.value + SystemRandom().randbytes(NONCE_BYTES)
             return self._nonces[NONCE_BYTES:]
         if request.kind is not RequestKind.LOGIN or not self._nonces:
-            raise InvalidFrame(f"a login begins with a nonce of {NONCE_BYTES} bytes")
+            raise InvalidFrame(f"invalid login: it must begin with a nonce of {NONCE_BYTES} bytes")
         for login in self._logins:
             if hmac.compare_digest(request.value, _proof(login, "client", self._nonces)):
                 self.passed = True

@@ -43,7 +43,7 @@ _log = logging.getLogger(__name__)
 
 
 class MetadataServer:
-    """Accepts connections and acts for remote sessions. The owner of the store closes it."""
+    """Serves an embedded store to remote sessions. It does not close the store."""
 
     def __init__(
         self,
@@ -55,8 +55,11 @@ class MetadataServer:
         logins: Logins = (),
         enforce: bool = True,
     ) -> None:
-        """`on_fatal` is called when the disk failed; it must end the process. With `logins`, a
-        client that does not log in is refused, or only logged unless `enforce`."""
+        """Create a server.
+
+        `on_fatal` is called when the disk has failed, and must end the process. With `logins`, a
+        client that does not log in is refused, or only logged if `enforce` is False.
+        """
         self.logins: Final = logins
         self.enforce: Final = enforce
         self.store: Final = store
@@ -69,15 +72,18 @@ class MetadataServer:
         self._cancel_ended: Cancel | None = None
 
     async def start(self, address: Address) -> Address:
-        """Listen (port 0: any free one) and return the address. Sessions from before a restart get
-        a fresh timeout. Raises OSError when the port is taken."""
+        """Start listening, and return the address.
+
+        Port 0 means any free port. Sessions from before a restart get a fresh timeout. Raises
+        OSError if the port is taken.
+        """
         self.store.arm_expiry()
         self._cancel_ended = self.store.session_ended.add(self._session_ended)
         self._listener = await self._network.listen(address, self._accept)
         return self._listener.address
 
     async def stop(self) -> None:
-        """Close the connections; the sessions continue until their timeout."""
+        """Close all connections. Their sessions continue until they time out."""
         if self._cancel_ended is not None:
             self._cancel_ended()
             self._cancel_ended = None
@@ -93,7 +99,7 @@ class MetadataServer:
         return connection.on_frame, connection.on_closed
 
     def bind(self, connection: _Connection, session_id: int) -> None:
-        """The session uses this connection from now on; an older one is closed."""
+        """Attach a session to a connection, and close the session's previous connection."""
         older = self._by_session.get(session_id)
         self._by_session[session_id] = connection
         if older is not None and older is not connection:
@@ -107,7 +113,7 @@ class MetadataServer:
     def _session_ended(self, session_id: int) -> None:
         connection = self._by_session.get(session_id)
         if connection is not None:
-            connection.refuse(NO_REQUEST, SessionExpired("the session ended after silence"))
+            connection.refuse(NO_REQUEST, SessionExpired("the session timed out"))
 
 
 class _Connection:
@@ -161,8 +167,8 @@ class _Connection:
                 cancel()
         elif len(self._tasks) >= self._limits.max_requests_in_flight:
             error = ConnectionLoss(
-                f"{len(self._tasks):,} requests of this connection are unanswered already"
-                " (setting max_requests_in_flight of the metadata server)"
+                f"too many requests in flight on this connection: {len(self._tasks):,} (setting"
+                " max_requests_in_flight of the metadata server)"
             )
             self._send(error_reply(request.request_id, error))
         else:
@@ -197,7 +203,7 @@ class _Connection:
         task.add_done_callback(self._task_done)
 
     async def _welcome(self, request: Request) -> None:
-        """Resume or open a session; answered once it is durable."""
+        """Resume or open a session, and reply once it is durable."""
         if self._closed:
             return
         session_id = request.session_id
@@ -284,13 +290,16 @@ class _Connection:
         if self._closed:
             return
         if self._link.pending_bytes > self._limits.max_pending_bytes:
-            _log.warning("metadata link of %s dropped: it does not read", self._link.peer)
+            _log.warning(
+                "closing the metadata connection of %s: the client does not read its replies",
+                self._link.peer,
+            )
             self.close()
             return
         self._link.send(encode_reply(reply))
 
     def refuse(self, request_id: int, error: MagnetarError) -> None:
-        """Send the error, and close only this connection."""
+        """Send an error to the client, and close the connection."""
         self._send(error_reply(request_id, error))
         self.close()
 
@@ -299,7 +308,10 @@ class _Connection:
         self.on_closed()
 
     def on_closed(self) -> None:
-        """Pending requests are or will be applied; only their answers are lost."""
+        """Release the connection's resources.
+
+        Pending requests are still applied, but their replies are lost.
+        """
         self._closed = True
         self._handshake_timer.cancel()
         for cancel in self._watches.values():

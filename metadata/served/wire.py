@@ -1,11 +1,11 @@
-"""Frames between a served metadata store and its clients; no I/O here.
+"""Encodes and decodes the frames between a metadata server and its clients.
 
 Big-endian. Request: u8 kind, u64 request id, u8 flag, i64 version, u64 session id, u32 timeout
 in ms, u16 length of the path, path, value; with flag 2 the guard before the value: i64 version,
 u16 length of its path, path. Reply: u8 kind, u64 request id, u8 code, i64 version,
 u64 session id, u32 timeout in ms, body. Each kind uses the fields it needs, the others are 0.
 A link begins with HELLO, whose value is MAGIC and whose version is the protocol's; only
-the requests of `served_login` come before it.
+the login requests come before it.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ MAGIC: Final = b"magnetar metadata"
 PROTOCOL_VERSION: Final = 1
 NO_VERSION: Final = -1
 NO_REQUEST: Final = 0
-"""Request id of messages that the server sends without a request."""
+"""The request id in messages that the server sends on its own initiative."""
 
 _REQUEST: Final = struct.Struct(">BQBqQIH")
 _REPLY: Final = struct.Struct(">BQBqQI")
@@ -48,7 +48,7 @@ MAX_REQUEST_BYTES: Final = (
 
 
 class RequestKind(IntEnum):
-    """Requests of a client."""
+    """The type of a client's request."""
 
     HELLO = 1
     HEARTBEAT = 2
@@ -68,7 +68,7 @@ LOGIN_KINDS: Final = (RequestKind.CHALLENGE, RequestKind.LOGIN)
 
 
 class ReplyKind(IntEnum):
-    """Messages of the server."""
+    """The type of a server's message."""
 
     OK = 64
     ERROR = 65
@@ -76,7 +76,7 @@ class ReplyKind(IntEnum):
 
 
 class ErrorCode(IntEnum):
-    """Refusals, each for one type of error."""
+    """The wire code of each exception class that the server can return."""
 
     INVALID_ARGUMENT = 1
     NOT_FOUND = 2
@@ -107,7 +107,7 @@ _CODES: Final = {kind: code for code, kind in _ERRORS.items()}
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """One frame from a client; `ephemeral` is for CREATE, `guard` for PUT and DELETE."""
+    """One frame from a client. `ephemeral` applies to CREATE, and `guard` to PUT and DELETE."""
 
     kind: RequestKind
     request_id: int
@@ -122,7 +122,7 @@ class Request:
 
 @dataclass(frozen=True, slots=True)
 class Reply:
-    """One frame from the server; the body is a value, names, an error's text or a path."""
+    """One frame from the server. The body is a value, a list of names, an error text or a path."""
 
     kind: ReplyKind
     request_id: int
@@ -134,7 +134,7 @@ class Reply:
 
 
 def encode_request(request: Request) -> bytes:
-    """Raises InvalidArgument for a path above MAX_PATH_BYTES."""
+    """Encode a request. Raises InvalidArgument if a path exceeds MAX_PATH_BYTES."""
     path, guard = _encode_path(request.path), b""
     flags = _EPHEMERAL if request.ephemeral else 0
     if request.guard is not None:
@@ -151,21 +151,23 @@ def encode_request(request: Request) -> bytes:
 def _encode_path(text: str) -> bytes:
     path = text.encode()
     if len(path) > MAX_PATH_BYTES:
-        raise InvalidArgument(f"a metadata path of {len(path)} bytes is above {MAX_PATH_BYTES}")
+        raise InvalidArgument(
+            f"metadata path too long: {len(path)} bytes, the limit is {MAX_PATH_BYTES}"
+        )
     return path
 
 
 def decode_request(frame: memoryview) -> Request:
-    """Raises InvalidFrame."""
+    """Decode a request. Raises InvalidFrame if it is malformed."""
     if not _REQUEST.size <= len(frame) <= MAX_REQUEST_BYTES:
-        raise InvalidFrame(f"a metadata request of {len(frame)} bytes")
+        raise InvalidFrame(f"invalid size of a metadata request: {len(frame)} bytes")
     kind, request_id, flags, version, session_id, timeout_ms, path_length = _REQUEST.unpack_from(
         frame
     )
     guard: Guard | None = None
     try:
         if flags > _EPHEMERAL | _GUARDED:
-            raise ValueError("an unknown flag")
+            raise ValueError("unknown flag")
         path, end = _decode_path(frame, _REQUEST.size, path_length)
         if flags & _GUARDED:
             guard_version, guard_length = _GUARD.unpack_from(frame, end)
@@ -176,14 +178,14 @@ def decode_request(frame: memoryview) -> Request:
             bool(flags & _EPHEMERAL), session_id, timeout_ms, guard,
         )  # fmt: skip
     except (ValueError, struct.error) as error:
-        raise InvalidFrame(f"a malformed metadata request: {error}") from error
+        raise InvalidFrame(f"malformed metadata request: {error}") from error
 
 
 def _decode_path(frame: memoryview, start: int, length: int) -> tuple[str, int]:
-    """A path, and the position after it."""
+    """Decode a path, and return it with the offset that follows it."""
     end = start + length
     if end > len(frame):
-        raise ValueError("a field runs past the end")
+        raise ValueError("a path extends beyond the end of the frame")
     return bytes(frame[start:end]).decode(), end
 
 
@@ -196,20 +198,22 @@ def encode_reply(reply: Reply) -> bytes:
 
 
 def decode_reply(frame: memoryview) -> Reply:
-    """Raises InvalidFrame."""
+    """Decode a reply. Raises InvalidFrame if it is malformed."""
     if len(frame) < _REPLY.size:
-        raise InvalidFrame(f"a metadata reply of {len(frame)} bytes")
+        raise InvalidFrame(
+            f"truncated metadata reply: expected {_REPLY.size} bytes, got {len(frame)}"
+        )
     kind, request_id, code, version, session_id, timeout_ms = _REPLY.unpack_from(frame)
     try:
         known = ReplyKind(kind)
     except ValueError as error:
-        raise InvalidFrame(f"a malformed metadata reply: {error}") from error
+        raise InvalidFrame(f"malformed metadata reply: {error}") from error
     body = bytes(frame[_REPLY.size :])
     return Reply(known, request_id, body, version, code, session_id, timeout_ms)
 
 
 def encode_names(names: list[str]) -> bytes:
-    """Names of nodes contain no `/`."""
+    """Join node names with `/`, which no name can contain."""
     return "/".join(names).encode()
 
 
@@ -218,15 +222,15 @@ def decode_names(body: bytes) -> list[str]:
 
 
 def error_reply(request_id: int, error: MagnetarError) -> Reply:
-    """The reply that raises the same error at the client; errors without a code become unknown."""
+    """Convert an exception to an ERROR reply. A class without a code becomes ConnectionLoss."""
     code = _CODES.get(type(error), ErrorCode.CONNECTION_LOSS)
     return Reply(ReplyKind.ERROR, request_id, str(error).encode(), code=code)
 
 
 def error_of(reply: Reply) -> MagnetarError:
-    """The error for an ERROR reply; an unknown code of a newer server is ConnectionLoss."""
+    """Convert an ERROR reply to an exception. An unknown code becomes ConnectionLoss."""
     text = reply.body.decode(errors="replace")
     try:
         return _ERRORS[ErrorCode(reply.code)](text)
     except ValueError:
-        return ConnectionLoss(f"an unknown refusal {reply.code}: {text}")
+        return ConnectionLoss(f"unknown error code {reply.code} from the metadata server: {text}")

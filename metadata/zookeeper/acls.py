@@ -1,4 +1,4 @@
-"""Changes who may use the nodes that a running cluster has in ZooKeeper."""
+"""Changes the ZooKeeper ACLs of a running cluster's nodes."""
 
 from __future__ import annotations
 
@@ -18,8 +18,10 @@ _ZOOKEEPERS_OWN: Final = "/zookeeper"
 async def restrict_all(
     store: ZooKeeperStore, users: Collection[str | Subject], clock: Clock
 ) -> int:
-    """Give only these SASL users and certificates access to all nodes, or everybody if there are
-    none. Returns the number of nodes changed. It is safe to repeat."""
+    """Restrict all nodes to these SASL users and certificates, or open them if `users` is empty.
+
+    Returns the number of nodes changed. It is safe to repeat.
+    """
     await store.check_admitted(users)
     total = int(await store.restrict("/", users))
     if total:

@@ -17,8 +17,10 @@ from magnetar.runtime.clock import Clock
 from metadata.zookeeper.kazoo_lookups import KazooLookups
 
 CONNECT_FRACTION: Final = 1 / 3
-"""The part of the session timeout in which every server is tried once. The other two thirds are for
-noticing that a server does not answer."""
+"""The fraction of the session timeout in which every server is tried once.
+
+The other two thirds are needed to notice that a server is unresponsive.
+"""
 MIN_CONNECT_TIMEOUT_S: Final = 0.5
 
 _log = logging.getLogger(__name__)
@@ -27,8 +29,11 @@ _log = logging.getLogger(__name__)
 def _select(
     reading: Sequence[Any], writing: Sequence[Any], _errors: object, timeout_s: float
 ) -> tuple[list[Any], list[Any], list[Any]]:
-    """kazoo's own opens and closes an epoll descriptor, five times for each request. kazoo never
-    names a socket in both lists."""
+    """Wait for sockets with `poll`, replacing kazoo's `select`. kazoo's version opens and closes an
+    epoll descriptor five times per request.
+
+    This one assumes that no socket is in both lists, which holds for kazoo.
+    """
     poll = select.poll()
     for sockets, event in ((reading, select.POLLIN), (writing, select.POLLOUT)):
         for one in sockets:
@@ -39,9 +44,11 @@ def _select(
 
 
 class KazooLinks:
-    """Replaces some methods of a kazoo client. `try_again` is the error that makes kazoo try again.
-    `negotiated(timeout_ms, sent_s)` is called in kazoo's thread with the timeout that a server
-    granted."""
+    """Patches the methods with which a kazoo client connects.
+
+    Raising `retry_error` makes kazoo try again. `negotiated(timeout_ms, sent_s)` is called in
+    kazoo's thread with the session timeout that a server granted.
+    """
 
     def __init__(
         self,
@@ -79,7 +86,7 @@ class KazooLinks:
         )
 
     def _expand_and_count(self) -> list[tuple[str, str, int]]:
-        """A name may resolve to several servers."""
+        """Resolve the server names, and count the addresses, since one name may have several."""
         found = self._lookups.resolve()
         self._servers = max(len(found), 1)
         return found

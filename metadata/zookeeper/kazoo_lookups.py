@@ -1,7 +1,7 @@
-"""Resolves the names of the ZooKeeper servers side by side.
+"""Resolves the names of the ZooKeeper servers concurrently.
 
 kazoo resolves all names in turn before it connects to any. The name of a stopped container can take
-ten seconds to fail, which would cost every process its session.
+ten seconds to fail, which would make every process lose its session.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _log = logging.getLogger(__name__)
 
 
 class KazooLookups:
-    """At most one thread runs for each name. They are daemons, so that none delays an exit."""
+    """Resolves each server name in its own daemon thread, so that no lookup delays an exit."""
 
     def __init__(self, client: Any) -> None:
         self._client = client
@@ -29,7 +29,10 @@ class KazooLookups:
         self._known: dict[Server, list[str]] = {}
 
     def resolve(self) -> list[tuple[str, str, int]]:
-        """Name, address and port of each server. A slow name keeps its last addresses."""
+        """Return (name, address, port) for each server.
+
+        A slow lookup yields its previous result.
+        """
         servers: list[Server] = self._client.hosts
         started = [
             self._start(server)

@@ -1,7 +1,8 @@
 """TLS for kazoo's connections.
 
-kazoo's own always trusts the system's authorities as well. It also waits for the socket while
-further replies of the same TLS record are decrypted already, which delays them until the next ping.
+kazoo's own TLS support always trusts the system's certificate authorities as well. It also waits
+for the socket although further replies from the same TLS record are already decrypted, which delays
+them until the next ping.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from magnetar.runtime.tls import explain
 
 
 class KazooTls:
-    """Replaces two methods of a kazoo client. `problem` explains the last failed handshake."""
+    """Patches a kazoo client to use TLS. `problem` explains the last failed handshake."""
 
     def __init__(self, client: Any, context: Callable[[], ssl.SSLContext]) -> None:
         context()  # reports unusable files here, not in kazoo's thread

@@ -1,9 +1,9 @@
 """Passes requests to kazoo without blocking the event loop.
 
-kazoo wakes its thread with a byte through a socket pair that holds some hundred bytes, and then
-blocks the caller. So it gets only a limited number of requests at a time. The others wait here, in
-order, and each answer arrives in the event loop. Background requests (thousands of watches may be
-set again after a reconnect) get one turn for three calls.
+kazoo wakes its thread by writing a byte to a socket pair, and blocks the caller once a few hundred
+bytes are unread. So it is given only a limited number of requests at a time. The others wait here,
+in order, and each response is delivered on the event loop. Background requests, such as the
+thousands of watches that are set again after a reconnect, get one turn for every three calls.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ MAX_OUTSTANDING: Final = 100
 CALLS_PER_BACKGROUND: Final = 3
 
 Settle = Callable[[Any, BaseException | None], None]
-"""Called once, in the event loop, with the answer or the error."""
+"""A callback that receives a request's result or error, once, on the event loop."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,7 +34,10 @@ def _always() -> bool:
 
 
 class KazooWindow:
-    """Two queues and a counter. Use it from the event loop only, except for `to_loop`."""
+    """Limits the number of requests in flight in kazoo, and queues the rest.
+
+    Only `to_loop` may be called from another thread.
+    """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -45,7 +48,10 @@ class KazooWindow:
         self._open = False
 
     def to_loop(self, callback: Callable[..., None], *args: Any) -> None:
-        """Call it from any thread; it does nothing once the loop is closed."""
+        """Schedule a callback on the event loop from any thread.
+
+        This does nothing once it is closed.
+        """
         with contextlib.suppress(RuntimeError):
             self._loop.call_soon_threadsafe(callback, *args)
 
@@ -57,18 +63,21 @@ class KazooWindow:
         is_wanted: Callable[[], bool] = _always,
         in_background: bool = False,
     ) -> None:
-        """`begin` starts a kazoo request and returns its result object. A request that is no longer
-        wanted when its turn comes is dropped without an answer."""
+        """Queue a request.
+
+        `begin` starts it in kazoo and returns the result object. If `is_wanted` returns False when
+        its turn comes, the request is dropped and `settle` is not called.
+        """
         queue = self._background if in_background else self._calls
         queue.append(_Waiting(begin, settle, is_wanted))
         self._pump()
 
     def send_now(self, begin: Callable[[], Any], settle: Settle) -> None:
-        """Bypass the queues: for heartbeats, one at a time."""
+        """Send a request at once, bypassing the queues. Use it only for one heartbeat at a time."""
         self._send(_Waiting(begin, settle, _always))
 
     def open(self) -> None:
-        """The session is connected."""
+        """Start sending queued requests, because the session is connected."""
         self._open = True
         self._pump()
 
@@ -78,7 +87,7 @@ class KazooWindow:
         self._background.clear()
 
     def fail(self, make_error: Callable[[], BaseException]) -> None:
-        """Fail all waiting requests, which were not sent."""
+        """Fail all queued calls, and drop queued background requests."""
         self._background.clear()
         waiting, self._calls = self._calls, deque()
         for one in waiting:

@@ -1,7 +1,7 @@
 """The metadata in ZooKeeper, through kazoo, for clusters.
 
 kazoo has its own threads. Requests go to it from the event loop in order, through a `KazooWindow`,
-and its answers and events return with `call_soon_threadsafe`. Its blocking calls (start, stop) run
+and its results and events return with `call_soon_threadsafe`. Its blocking calls (start, stop) run
 in a thread.
 
 A ZooKeeper watch fires once. It is set again before its callback runs, so a read in the callback
@@ -84,7 +84,7 @@ _WRONG_LOGIN: Final = (
 )
 
 _NOT_THE_CAUSE: Final = (kazoo_errors.RolledBackError, kazoo_errors.RuntimeInconsistency)
-"""Results of the steps of a transaction in which another step failed."""
+"""The errors that a transaction's steps report when a different step has failed."""
 
 _PROOFS: Final = (
     kazoo_errors.NoNodeError,
@@ -92,11 +92,14 @@ _PROOFS: Final = (
     kazoo_errors.BadVersionError,
     kazoo_errors.NotEmptyError,
 )
-"""Refusals that prove that the session is alive."""
+"""The errors that prove that the session is alive."""
 
 
 def translate(error: BaseException, path: str) -> MagnetarError:
-    """The matching error of ours. Anything that is not a certain "no" is ConnectionLoss."""
+    """Convert a kazoo error to a Magnetar error.
+
+    Any error that leaves the outcome unknown becomes ConnectionLoss.
+    """
     for theirs, ours in _ERRORS:
         if isinstance(error, theirs):
             text = f"ZooKeeper refused {path}: {type(error).__name__} {error}".rstrip()
@@ -107,11 +110,13 @@ def translate(error: BaseException, path: str) -> MagnetarError:
 
 
 def _use_sasl(connection: Any, login: Login) -> None:
-    """Log in on each connection. A server without SASL gives empty answers, to which kazoo would
-    reply for ever.
+    """Make kazoo log in with SASL on each connection.
 
-    ZooKeeper refuses a login by closing the connection, as it does when an election begins. So a
-    login that has worked counts as refused only after several failures in a row."""
+    The number of rounds is limited, because a server without SASL sends empty responses, to which
+    kazoo would reply forever. ZooKeeper refuses a login by closing the connection, as it also does
+    when an election begins. So a login that has worked before counts as refused only after several
+    failures in a row.
+    """
     submit, authenticate = connection._submit, connection._authenticate_with_sasl
     retries_left = 0
 
@@ -146,7 +151,7 @@ def _acl(users: Collection[str | Subject]) -> list[Any]:
 
 
 class ZooKeeperStore:
-    """One ZooKeeper session, renewed after LOST; `connect` creates it."""
+    """A `MetadataStore` session with ZooKeeper, renewed after LOST. Create it with `connect`."""
 
     def __init__(self, client: Any, chroot: str, session_timeout_s: float, clock: Clock) -> None:
         self._client = client
@@ -181,9 +186,12 @@ class ZooKeeperStore:
         logins: ZooKeeperLogins = (),
         tls: Callable[[], ssl.SSLContext] | None = None,
     ) -> ZooKeeperStore:
-        """Open a session with `host:port[,host:port]`, with everything below `chroot`, which is
-        created if missing, for the users of `logins` only. Raises ConnectionFailed when no server
-        answers within the session timeout, and Unauthorized."""
+        """Open a session with the servers in `hosts`, given as `host:port[,host:port]`.
+
+        All paths are relative to `chroot`. If that node is missing, it is created with access for
+        the users of `logins` only. Raises ConnectionFailed if no server responds within the session
+        timeout, and Unauthorized if the login is refused.
+        """
         if chroot:
             check_path(chroot)
         if logins and isinstance(logins[0], Subject) and tls is None:
@@ -272,7 +280,7 @@ class ZooKeeperStore:
         check_path(path)
         check_value(path, value)
         if path == "/":
-            raise AlreadyExists("/ exists already")
+            raise AlreadyExists("/ already exists")
 
         def begin(full: str) -> Any:
             return self._client.create_async(full, value, ephemeral=ephemeral, makepath=True)
@@ -317,8 +325,10 @@ class ZooKeeperStore:
         await self._transact(steps, path)
 
     async def restrict(self, path: str, users: Collection[str | Subject]) -> bool:
-        """Give only these users access to one node, or everybody if there are none. Returns
-        whether that changed anything. Raises NotFound."""
+        """Restrict one node to these users, or open it if `users` is empty.
+
+        Returns whether its ACL changed. Raises NotFound.
+        """
         wanted = _acl(users)
         found, _ = await self._call(self._client.get_acls_async, path)
         if found == wanted:
@@ -331,8 +341,11 @@ class ZooKeeperStore:
         await self._check_admitted(users, self.chroot or "/")
 
     async def _check_admitted(self, users: Collection[str | Subject], parent: str) -> None:
-        """ZooKeeper replaces the scheme `auth` with the session's ids, so a temporary node shows
-        how it spells the subject of the certificate."""
+        """Raise Unauthorized unless `users` includes one of this session's identities.
+
+        This is checked only if `users` has a certificate. A temporary node below `parent` with the
+        ACL scheme `auth` reveals how ZooKeeper spells the certificate's subject.
+        """
         if not any(isinstance(user, Subject) for user in users):
             return
         client, wanted = self._client, _acl(users)
@@ -392,7 +405,10 @@ class ZooKeeperStore:
     # Calls.
 
     async def _read(self, begin: Callable[[str], Any], path: str) -> Any:
-        """Read it. A server may lag behind, so absence is trusted only after it has caught up."""
+        """Run a read.
+
+        If the node is missing, sync the server and read again, since it may lag behind.
+        """
         check_path(path)
         try:
             return await self._call(begin, path)
@@ -401,7 +417,7 @@ class ZooKeeperStore:
             return await self._call(begin, path)
 
     async def _transact(self, steps: Callable[[Any, str], None], path: str) -> None:
-        """Apply all steps or none; raises the error of the first one that failed."""
+        """Run `steps` as one transaction. Raises the error of the step that failed."""
 
         def begin(full: str) -> Any:
             transaction = self._client.transaction()
@@ -419,7 +435,7 @@ class ZooKeeperStore:
                 await self._wait_connected()
                 return await self._request(begin, self._full(path))
         except TimeoutError:
-            raise ConnectionLoss(f"no answer from ZooKeeper in {timeout_s:g} s") from None
+            raise ConnectionLoss(f"no response from ZooKeeper in {timeout_s:g} s") from None
 
     async def _wait_connected(self) -> None:
         while not self._closed and self._state is not SessionState.CONNECTED:
@@ -432,8 +448,10 @@ class ZooKeeperStore:
     async def _request(
         self, begin: Callable[[str], Any], full: str, *, is_heartbeat: bool = False
     ) -> Any:
-        """Pass a request to kazoo and wait for its answer. Any answer proves that the session was
-        alive when the request was sent."""
+        """Pass a request to kazoo and return its result.
+
+        A response also proves that the session was alive when the request was sent.
+        """
         response: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         sent_s = 0.0
 
@@ -466,9 +484,11 @@ class ZooKeeperStore:
     def _arm(
         self, path: str, *, node: bool = True, children: bool = True, after_reconnect: bool = False
     ) -> None:
-        """Watch for the next change of the node, of its children, or of both. Callbacks may run
-        once it is set. It fails only if the connection breaks, and everything is set again after a
-        reconnect."""
+        """Set a one-time watch on a node, its children, or both.
+
+        The path's callbacks run once the watch is set. Setting it fails only if the connection
+        breaks, and all watches are set again after a reconnect.
+        """
         fired = self._armed.get(path)
         if fired is None:
 
@@ -497,7 +517,7 @@ class ZooKeeperStore:
             )
 
     def _fired(self, path: str, event: str) -> None:
-        """Set the watches again that this event used up, and only then run the callbacks."""
+        """Renew the one-time watches that an event has consumed, and then run the callbacks."""
         if not self._watches.is_watched(path):
             self._armed.pop(path, None)
         elif self._state is SessionState.CONNECTED:
@@ -510,7 +530,10 @@ class ZooKeeperStore:
     # The session.
 
     def _negotiated(self, timeout_ms: int, sent_s: float) -> None:
-        """Runs in kazoo's thread when a server accepted the session; 0 is a refusal."""
+        """Pass the negotiated session timeout from kazoo's thread to the event loop.
+
+        A timeout of 0 means that the server refused the session.
+        """
         if timeout_ms > 0:
             self._window.to_loop(self._accepted, timeout_ms / 1000, sent_s)
 
@@ -519,7 +542,7 @@ class ZooKeeperStore:
         self._proof_s = max(self._proof_s, sent_s)
 
     def _on_kazoo_state(self, state: str) -> None:
-        """Runs in kazoo's thread, which must not be delayed."""
+        """Pass a state change from kazoo's thread to the event loop, without blocking."""
         session = self._client.client_id
         self._login_refused = self._client.client_state == KeeperState.AUTH_FAILED
         self._window.to_loop(self._follow, state, 0 if session is None else session[0])
@@ -553,7 +576,7 @@ class ZooKeeperStore:
         self._listeners.fire(state)
 
     async def _send_heartbeats(self) -> None:
-        """Send heartbeats, and notice when they are not answered."""
+        """Send heartbeats, and drop the connection if the server stops responding."""
         while True:
             period_s = self._timeout_s / HEARTBEATS_PER_TIMEOUT
             if self._links.ended:
@@ -578,8 +601,7 @@ class ZooKeeperStore:
             await self._request(client.exists_async, root, is_heartbeat=True)
 
     async def _restart_client(self) -> None:
-        """kazoo's thread has ended, which should never happen; without it there is no new
-        session."""
+        """Restart kazoo's thread after it has ended unexpectedly."""
         _log.error("the connection to ZooKeeper ended unexpectedly; opening another session")
         try:
             await asyncio.to_thread(self._client.start_async)
@@ -596,4 +618,4 @@ class ZooKeeperStore:
 
 
 def _ignore(value: Any, error: BaseException | None) -> None:
-    """The later request of a pair counts."""
+    """Ignore the result of the first of two watch requests, since the second one is handled."""

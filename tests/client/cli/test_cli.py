@@ -29,7 +29,7 @@ def test_a_file_gives_options_by_their_names_on_the_command_line(tmp_path: Path)
     done = run("--config", str(file), "bookie")
 
     assert done.returncode == 1
-    assert "not a metadata URL: 'nowhere://x'" in done.stderr
+    assert "invalid metadata URL 'nowhere://x'" in done.stderr
 
 
 def test_the_address_of_a_service_in_kubernetes_is_no_port(monkeypatch: pytest.MonkeyPatch) -> None:

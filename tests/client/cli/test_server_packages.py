@@ -57,7 +57,7 @@ def test_a_server_finds_its_own_parts_before_those_of_the_current_folder(
 
     done = run(foreign_modules, *command, path=foreign_modules)
 
-    assert "not a metadata URL: 'nowhere://x'" in done.stderr
+    assert "invalid metadata URL 'nowhere://x'" in done.stderr
 
 
 def test_a_server_passes_over_what_a_plug_in_imported_under_such_a_name(tmp_path: Path) -> None:
