@@ -1,6 +1,7 @@
-"""A histogram cheap enough for the path of a message: one bisection and two additions.
+"""A histogram that is fast enough to update for every message.
 
-That of `prometheus_client` takes two locks for each observation and searches its buckets in Python.
+An observation costs one bisection and two additions. The histogram of `prometheus_client` takes two
+locks and searches its buckets in Python.
 """
 
 from __future__ import annotations
@@ -37,7 +38,10 @@ SNAPSHOT_PAUSE_S: Final = 5.0
 
 
 class Histogram:
-    """`counts` is not cumulative; its last bucket holds what is above all bounds."""
+    """Counts observations by bucket.
+
+    `counts` is not cumulative, and its last element counts the values above all bounds.
+    """
 
     __slots__ = ("_snapshots", "bounds", "counts", "sum")
 
@@ -52,7 +56,7 @@ class Histogram:
         self.sum += value
 
     def last_minute(self, now_s: float) -> list[float]:
-        """The counts of the last minute, from the difference to an earlier call."""
+        """Estimate the bucket counts of the last minute, from snapshots taken by earlier calls."""
         snapshots = self._snapshots
         if now_s - snapshots[-1][0] >= SNAPSHOT_PAUSE_S:
             snapshots.append((now_s, self.counts[:]))
@@ -64,8 +68,11 @@ class Histogram:
 
 
 def quantiles_ms(counts: Sequence[float]) -> dict[str, float]:
-    """The quantiles that Pulsar and BookKeeper publish, interpolated from counts over `SECONDS`;
-    NaN without observations."""
+    """Return the quantiles that Pulsar and BookKeeper publish, in milliseconds.
+
+    They are interpolated from `counts`, whose bounds must be `SECONDS`. Without observations they
+    are NaN.
+    """
     return {str(one): _quantile_s(counts, one * sum(counts)) * 1000 for one in QUANTILES}
 
 

@@ -19,13 +19,19 @@ from magnetar.runtime.tls_server import TlsServer
 from serverlib.origin_check import Handler, refuse_other_sites
 
 HEALTH_CHECKS: Final = ("/healthz", "/readyz")
-"""Answered without TLS too, since they hold no secret and many probes cannot use it."""
+"""The paths that are also served without TLS.
+
+They reveal no secret, and many probes cannot use TLS.
+"""
 MAX_HEADER_BYTES: Final = MAX_TOKEN_CHARACTERS + 8_192
 
 
 @dataclass(frozen=True, slots=True)
 class PortGuard:
-    """What protects the port. `warning` is for `/readyz`, if others can use it unchecked."""
+    """The TLS settings and middlewares that protect an HTTP port.
+
+    `/readyz` shows `warning` if the port is exposed without access control.
+    """
 
     tls: Tls | None = None
     middlewares: tuple[Any, ...] = ()
@@ -36,8 +42,10 @@ UNGUARDED: Final = PortGuard()
 
 
 class _OneLine(logging.Filter):
-    """aiohttp logs a traceback for each connection that does not use HTTP/1, such as those of gRPC
-    clients."""
+    """Replaces aiohttp's traceback for a malformed request with one throttled line.
+
+    Such requests come from gRPC clients that use the wrong port, for example.
+    """
 
     def __init__(self) -> None:
         super().__init__()
@@ -67,7 +75,7 @@ _one_line = _OneLine()
 
 
 class _TlsSite(web.BaseSite):
-    """HTTPS and HTTP on one port; `_require` decides what each may ask for."""
+    """Serves HTTPS and HTTP on one port. `_require` decides which requests need TLS."""
 
     def __init__(self, runner: web.AppRunner, address: Address, tls: Tls) -> None:
         super().__init__(runner)
@@ -121,8 +129,11 @@ def admin_runner(application: web.Application) -> web.AppRunner:
 async def open_admin_port(
     runner: web.AppRunner, address: Address, names: Collection[str] = (), tls: Tls | None = None
 ) -> Address:
-    """Serve at `address` and say which port it is; raises OSError with what to do. `names` are
-    those that others know it by."""
+    """Start serving at `address`, and return the address with the actual port.
+
+    `names` are further host names that requests may use. Raises OSError if the port cannot be
+    opened.
+    """
     runner.app.middlewares.insert(0, refuse_other_sites(address, names))
     logging.getLogger("aiohttp.server").addFilter(_one_line)
     if tls is not None:

@@ -1,4 +1,4 @@
-"""What the metrics of a process mean: the help texts of `/metrics` and the page for operators."""
+"""The names and help texts of a process's metrics, for `/metrics` and the documentation."""
 
 from __future__ import annotations
 
@@ -14,22 +14,27 @@ from serverlib.histogram import Histogram
 _TOTAL: Final = "_total"
 
 Value = float | Histogram | Mapping[str, float] | Mapping[tuple[str, ...], float | Histogram]
-"""A metric with labels has a mapping from their values."""
+"""The value of a metric. For a metric with labels, it is a mapping keyed by the label values."""
 
 
 @dataclass(frozen=True, slots=True)
 class MetricTable:
-    """`groups` has a text for each metric, by heading and name. A name that ends in `_total` is a
-    counter's, others are gauges' or histograms'. `name{a,b}` has the labels `a` and `b`, and all
-    metrics have the constant `labels`."""
+    """Declares a group of metrics that share a name prefix.
+
+    `groups` maps each heading to the help texts of its metrics, by name. A name that ends in
+    `_total` is a counter, and any other is a gauge or histogram. `name{a,b}` declares the labels
+    `a` and `b`. Every metric also gets the constant `labels`.
+    """
 
     prefix: str
     groups: Mapping[str, Mapping[str, str]]
     labels: Mapping[str, str] = field(default_factory=dict)
 
     def families(self, values: Mapping[str, Value]) -> Iterator[Metric]:
-        """As Prometheus takes them; `values` may leave the labels out of a name. Raises KeyError
-        for a value without a text."""
+        """Convert `values` to Prometheus metric families.
+
+        Their names may omit the `{labels}` part. Raises KeyError for a metric that is not declared.
+        """
         declared = {
             shown.partition("{")[0]: (shown.rstrip("}").partition("{")[2].split(","), text)
             for group in self.groups.values()

@@ -1,4 +1,4 @@
-"""What the HTTP port of every process has: a page at `/` that says what this is, and `/metrics`."""
+"""The pages that every process serves: an index of its routes at `/`, and `/metrics`."""
 
 from __future__ import annotations
 
@@ -40,8 +40,11 @@ class _One(Collector):
 def add_operator_pages(
     application: web.Application, title: Callable[[], str], collector: Collector
 ) -> None:
-    """Add both. `title` says which process this is, such as `bookie b1`. The page lists the routes
-    whose handler has a docstring, with its first line."""
+    """Add the routes `/` and `/metrics`.
+
+    `title` returns the name of the process, such as `bookie b1`. The index lists each route whose
+    handler has a docstring, with the docstring's first line.
+    """
     process = ProcessCollector(registry=None)
 
     async def metrics(_: web.Request) -> web.Response:
@@ -65,7 +68,7 @@ def add_operator_pages(
         return web.Response(text="\n".join([heading, "", *lines, ""]))
 
     async def metrics_with_slash(request: web.Request) -> web.Response:
-        return await metrics(request)  # where Pulsar has them; not listed, for lack of a docstring
+        return await metrics(request)  # Pulsar's path; without a docstring it is not listed
 
     application.add_routes(
         [
@@ -77,7 +80,7 @@ def add_operator_pages(
 
 
 def _routes(application: web.Application) -> Iterator[tuple[str, str, str]]:
-    """Method, path and meaning of each."""
+    """Yield (method, path, description) for each route whose handler has a docstring."""
     for route in application.router.routes():
         text = inspect.getdoc(route.handler)
         if text and route.method != "HEAD" and route.resource is not None:

@@ -1,7 +1,7 @@
-"""Keeps pages of other web sites from using a browser to reach an HTTP port.
+"""Stops other web sites from using a visitor's browser to reach an HTTP port.
 
-A browser sends what any page asks for, to this machine and its network too. A page that gives its
-own name this machine's address even reads the answers, so on loopback the name must be known.
+A browser sends requests for any page, also to the local machine and its network. With DNS rebinding
+a page can even read the responses. So a port on the loopback interface also checks the Host header.
 """
 
 from __future__ import annotations
@@ -17,13 +17,16 @@ from magnetar.runtime.network import Address
 
 LOCALHOST: Final = "localhost"
 _OWN: Final = ("same-origin", "none")
-"""What browsers say of a request from a page of this server, and from the address bar."""
+"""The `Sec-Fetch-Site` values of requests from this server's pages and from the address bar."""
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
 def refuse_other_sites(listen: Address, names: Collection[str] = ()) -> Any:
-    """The middleware for a port at `listen`, which on loopback is known by `names` too."""
+    """Return a middleware that refuses cross-site requests.
+
+    If `listen` is a loopback address, it also refuses host names other than localhost and `names`.
+    """
     known = {LOCALHOST, *(name.lower() for name in names)} if _is_loopback(listen.host) else None
 
     @web.middleware
@@ -43,8 +46,8 @@ def _name_problem(request: web.Request, known: Collection[str] | None) -> str:
     if host.endswith(f".{LOCALHOST}"):
         return ""
     return (
-        f"this port is for this machine only, which is not known as {host}; use localhost, or"
-        " name it with --advertised"
+        f"unknown host name {host} on a port for this machine only; use localhost, or name it with"
+        " --advertised"
     )
 
 
@@ -62,9 +65,7 @@ def _origin_problem(request: web.Request) -> str:
             urlsplit(origin).netloc.lower() == request.headers.get("Host", "").lower()
         )
     return (
-        ""
-        if allowed
-        else ("a browser sent this for a page of another site, which may not use this port")
+        "" if allowed else "cross-site request refused: pages of another site may not use this port"
     )
 
 

@@ -1,4 +1,4 @@
-"""The keys that renamed settings had in 0.2. They stay valid, as do their variables."""
+"""The keys that renamed settings had in 0.2. They and their environment variables stay valid."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ ALIASES: Final = {
     "topics_per_watch": "topics_a_watch",
     "waiting_producers_per_topic": "waiting_producers_a_topic",
 }
-"""Each current key with its former key."""
+"""The former key for each current key."""
 
 
 def alias_of(key: str) -> str | None:
@@ -58,6 +58,6 @@ def alias_of(key: str) -> str | None:
 
 
 def with_aliases(values: Mapping[str, Value]) -> dict[str, Value]:
-    """Return the values under their current and their former keys, for programs to read."""
+    """Return a copy of `values` that has each renamed setting under its former key too."""
     former = {alias: value for key, value in values.items() if (alias := alias_of(key))}
     return {**values, **former}
