@@ -15,7 +15,7 @@ _log = logging.getLogger(__name__)
 
 
 def listening_host(text: str) -> str:
-    """`--host` as sockets take it; raises InvalidArgument."""
+    """Convert `--host` to the form that sockets accept. Raises InvalidArgument if it is invalid."""
     try:
         return bare_host(text.strip())
     except ValueError as error:
@@ -25,9 +25,12 @@ def listening_host(text: str) -> str:
 def advertised_address(
     host: str, advertised: str, own: Callable[..., str] = own_host
 ) -> Address | None:
-    """From `--host` and `--advertised`; None: what is listened on. Port 0 stands for the one
-    listened on. No one can connect to "all interfaces", so an address of this machine takes its
-    place. Raises InvalidArgument."""
+    """Return the address to advertise, given `--host` and `--advertised`.
+
+    None means the listening address, and port 0 means the listening port. A wildcard host such as
+    0.0.0.0 is replaced by an address of this machine, since clients cannot connect to it. Raises
+    InvalidArgument if `--advertised` is invalid.
+    """
     try:
         address = Address.parse(advertised, default_port=0) if advertised else Address(host, 0)
     except ValueError as error:
@@ -36,8 +39,8 @@ def advertised_address(
         return address if advertised else None
     replaced = Address(own(ipv6=":" in address.host), address.port)
     _log.info(
-        "%s stands for all interfaces, and nobody can connect to it: others are told %s;"
-        " --advertised names another address",
+        "clients cannot connect to the wildcard address %s, so %s is advertised; set --advertised"
+        " to use another address",
         address.host,
         replaced.host,
     )
@@ -45,13 +48,19 @@ def advertised_address(
 
 
 def named_listeners(options: Iterable[str]) -> dict[str, Address]:
-    """From each `--listener`, which may be a list with commas. Raises InvalidArgument."""
+    """Parse the `--listener` options, each of which may be a comma-separated list.
+
+    Raises InvalidArgument if one is invalid.
+    """
     listeners: dict[str, Address] = {}
     for text in filter(str.strip, ",".join(options).split(",")):
         try:
             name, address = _listener(text)
             if listeners.setdefault(name, address) != address:
-                raise ValueError(f"{name} is already {listeners[name]}; use another name")
+                raise ValueError(
+                    f"the listener {name} already has the address {listeners[name]}; use another"
+                    " name"
+                )
         except (ValueError, InvalidArgument) as error:
             raise InvalidArgument(f"--listener {text.strip()}: {error}") from None
     return listeners
@@ -60,10 +69,13 @@ def named_listeners(options: Iterable[str]) -> dict[str, Address]:
 def _listener(text: str) -> tuple[str, Address]:
     name, equals, rest = text.partition("=")
     if not equals:
-        raise ValueError("write NAME=HOST:PORT, such as external=broker1.example.com:6650")
+        raise ValueError("expected NAME=HOST:PORT, such as external=broker1.example.com:6650")
     address = Address.parse(rest)
     if _is_wildcard(address.host) or not address.port:
-        raise ValueError("a listener opens no port; give the address that clients connect to")
+        raise ValueError(
+            "a wildcard host or port 0 cannot be advertised; give the address that clients connect"
+            " to"
+        )
     return parse_listener_name(name), address
 
 
@@ -75,13 +87,13 @@ def _is_wildcard(host: str) -> bool:
 
 
 def warn_if_loopback(address: Address, metadata_url: str) -> None:
-    """The default host is the loopback's, which is of no use to a cluster of several machines."""
+    """Log a warning if a loopback address is advertised to a metadata store on another machine."""
     if not is_loopback(address.host):
         return
     servers = metadata_url.partition("://")[2].partition("/")[0].split(",")
     if not all(is_loopback(Address.parse(server, default_port=0).host) for server in servers):
         _log.warning(
-            "others are told %s, which only this machine reaches; for a cluster of several machines"
-            " listen on --host 0.0.0.0, or on one address",
+            "the advertised address %s is reachable only from this machine; for a cluster of"
+            " several machines, set --host to 0.0.0.0 or to an external address",
             address,
         )

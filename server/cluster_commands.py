@@ -1,4 +1,4 @@
-"""What the commands of `magnetar cluster` do, each in a metadata session of its own."""
+"""The `magnetar cluster` commands that change the metadata. Each opens its own session."""
 
 from __future__ import annotations
 
@@ -21,8 +21,10 @@ from tenants.policies import parse_changes
 async def initialize_metadata(
     url: str, security: Security, policies: list[str]
 ) -> tuple[str, dict[str, object]]:
-    """Create the cluster's records if they are missing, and set the named policies. Returns the
-    cluster's id and what was set."""
+    """Create the cluster's records if they are missing, and set the given policies.
+
+    Returns the cluster's id and the policies that were set.
+    """
     changes = parse_changes(policies)
     async with _session(url, security) as store:
         cluster = await initialize_cluster(
@@ -39,12 +41,14 @@ async def rotate_cluster_key(url: str, security: Security, timeout_s: float) -> 
 
 
 async def protect_metadata(url: str, security: Security, *, undo: bool, dedicated: bool) -> int:
-    """Set the ACLs of the cluster's nodes in ZooKeeper. Returns how many changed."""
+    """Set the ACLs of the cluster's nodes in ZooKeeper, and return how many nodes changed."""
     from metadata.zookeeper.acls import restrict_all
     from metadata.zookeeper.store import ZooKeeperStore
 
     if not security.logins:
-        raise InvalidArgument("name the users that keep access with --metadata-credentials FILE")
+        raise InvalidArgument(
+            "no login was given; name the users that keep access with --metadata-credentials FILE"
+        )
     async with _session(url, security) as store:
         if not isinstance(store, ZooKeeperStore):
             raise InvalidArgument(

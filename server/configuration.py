@@ -1,7 +1,7 @@
-"""What an operator set for a process, and where: a flag comes before the environment, that before
-the file, and that before the default.
+"""Combines a process's settings from all sources, and remembers where each value came from.
 
-`PROCESSES` has every setting of every process; the fields of the limits' classes declare them.
+A flag overrides the environment, which overrides the file, which overrides the default. `PROCESSES`
+lists the settings of each process, as declared by the fields of its settings classes.
 """
 
 from __future__ import annotations
@@ -30,14 +30,14 @@ PROCESSES: Final[Mapping[str, tuple[Setting, ...]]] = {
 }
 DEFAULT: Final = "default"
 MIN_SIMILARITY: Final = 0.8
-"""How alike a variable must be to a known one to be a misspelling of it."""
+"""The similarity from which an unknown variable counts as a misspelling of a known one."""
 
 _log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
 class EffectiveSetting:
-    """A setting with the value that holds, and where that comes from."""
+    """A setting with its effective value, and the source of that value."""
 
     setting: Setting
     value: Number
@@ -45,10 +45,10 @@ class EffectiveSetting:
 
 
 def configured(process: str, *sources: Iterable[RawSetting]) -> dict[str, EffectiveSetting]:
-    """All settings of a process by key; later sources come before earlier ones.
+    """Return all settings of a process by key. Later sources override earlier ones.
 
-    Raises InvalidArgument for an unknown key, a value out of bounds, and values that do not fit
-    together."""
+    Raises InvalidArgument for an unknown key, a value out of bounds, or values that conflict.
+    """
     effective = {one.key: EffectiveSetting(one, one.default) for one in PROCESSES[process]}
     keys = _keys(process)
     for source in sources:
@@ -76,38 +76,44 @@ def configured(process: str, *sources: Iterable[RawSetting]) -> dict[str, Effect
 
 
 def values_of(effective: Mapping[str, EffectiveSetting]) -> dict[str, Number]:
-    """Only what somebody set."""
+    """Return the values that were set explicitly, by key."""
     return {key: one.value for key, one in effective.items() if one.where != DEFAULT}
 
 
 def plain_key(text: str) -> str:
-    """Letter case does not count, and `-` is `_`."""
+    """Normalize a key: strip it, lower its case, and replace `-` with `_`."""
     return text.strip().lower().replace("-", "_")
 
 
 def variable(process: str, key: str) -> str:
-    """The environment variable that sets `key`."""
+    """Return the name of the environment variable that sets `key`."""
     return f"MAGNETAR_{process}_{key}".upper().replace(".", "_")
 
 
 def from_flags(changes: Sequence[str], options: Collection[str] = ()) -> Iterator[RawSetting]:
-    """Of `--set KEY=VALUE`; `options` are the names of the command's own. Raises
-    InvalidArgument."""
+    """Parse the `--set KEY=VALUE` flags.
+
+    Raises InvalidArgument if one is malformed, or names one of the command's own `options`.
+    """
     for text in changes:
         key, separator, value = text.partition("=")
         if not key.strip() or not separator:
             raise InvalidArgument(f"--set takes KEY=VALUE, not {text!r}")
         if plain_key(key) in options:
             own = plain_key(key).replace("_", "-")
-            raise InvalidArgument(f"--set: {key} is an option of its own, --{own} {value.strip()}")
+            raise InvalidArgument(f"--set: {key} is a separate option; use --{own} {value.strip()}")
         yield RawSetting(key, value.strip(), "--set")
 
 
 def from_environment(
     process: str, environment: Mapping[str, str], options: Iterable[str]
 ) -> Iterator[RawSetting]:
-    """What variables set; `options` are those that the command line reads itself. Raises
-    InvalidArgument for one that is probably misspelt; others may belong to somebody else."""
+    """Yield the settings that environment variables define.
+
+    `options` are the variables that the command line reads itself. Raises InvalidArgument for a
+    variable that looks like a misspelling. Other unknown variables only cause a warning, since they
+    may belong to another program.
+    """
     keys = {variable(process, key): key for key in _keys(process)}
     others, prefix = {*options}, variable(process, "")
     for name, value in environment.items():
@@ -117,8 +123,10 @@ def from_environment(
         elif name.startswith(prefix) and name not in others:
             known = [one[len(prefix) :] for one in (*keys, *others) if one.startswith(prefix)]
             if near := get_close_matches(name.removeprefix(prefix), known, 1, MIN_SIMILARITY):
-                raise InvalidArgument(f"{name} sets nothing; did you mean {prefix}{near[0]}?")
-            _log.warning("the environment variable %s sets nothing of this process", name)
+                raise InvalidArgument(
+                    f"unknown environment variable {name}; did you mean {prefix}{near[0]}?"
+                )
+            _log.warning("ignoring the unknown environment variable %s", name)
 
 
 def _keys(process: str) -> dict[str, str]:

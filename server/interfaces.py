@@ -1,8 +1,8 @@
-"""This machine's addresses, and an id of its present run.
+"""Finds this machine's network addresses and its boot id.
 
-When a server listens on all interfaces, other machines are told one of these addresses. Only Linux
-tells the default route, the temporary IPv6 addresses and the id; elsewhere the first address is
-taken.
+A server that listens on all interfaces advertises one of these addresses. Only Linux provides the
+default route, the flags of IPv6 addresses and the boot id. On other systems the first address is
+used.
 """
 
 from __future__ import annotations
@@ -19,9 +19,11 @@ _UNSTABLE: Final = 0x01 | 0x08 | 0x20 | 0x40
 
 
 def own_host(*, ipv6: bool) -> str:
-    """An address under which other machines reach this one, that of the default route's interface
-    if there are several; that of the loopback if there is no other. With `ipv6` one of either
-    kind, else an IPv4 one."""
+    """Return an address at which other machines can reach this one.
+
+    The interface of the default route is preferred, and 127.0.0.1 is the last resort. IPv6
+    addresses are considered only if `ipv6` is set.
+    """
     import ifaddr  # importing it runs a program to find the C library, and few starts need it
 
     routed = _default_interface()
@@ -35,7 +37,7 @@ def own_host(*, ipv6: bool) -> str:
 
 
 def boot_id() -> str:
-    """Differs between machines, and changes when one starts anew; empty where it is not told."""
+    """Return an id that differs for each machine and each boot, or "" if it is unavailable."""
     return "".join(_lines(_BOOT_ID))
 
 
@@ -45,7 +47,7 @@ def _is_routable(host: str) -> bool:
 
 
 def _default_interface() -> str:
-    """The interface of the IPv4 route with the lowest metric; empty if there is none."""
+    """Return the interface of the IPv4 default route with the lowest metric, or "" if none."""
     routes = []
     for line in _lines(_ROUTES)[1:]:
         name, destination, _, _, _, _, metric, mask, *_ = line.split()

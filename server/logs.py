@@ -1,4 +1,4 @@
-"""Where a server's log goes: to stderr, one line a record, from a level on."""
+"""Configures a server's log, which goes to stderr as text or JSON."""
 
 from __future__ import annotations
 
@@ -13,12 +13,15 @@ from magnetar.cli.options import LogFormat, LogLevel
 
 DATE_FORMAT: Final = "%Y-%m-%dT%H:%M:%S"
 VERBOSE_LIBRARIES: Final = ("kazoo", "asyncio", "grpc")
-"""Libraries that tell their every step at INFO; they are heard from WARNING on, unless all is."""
+"""The libraries that log too much at INFO.
+
+At that level only their warnings and errors are shown.
+"""
 _STANDARD_ATTRIBUTES: Final = {*vars(logging.makeLogRecord({})), "message", "asctime"}
 
 
 def _fields(record: logging.LogRecord) -> dict[str, object]:
-    """The usual ones, and those given as `extra`."""
+    """Return the standard fields of a log record, plus those passed as `extra`."""
     seconds = time.strftime(DATE_FORMAT, time.gmtime(record.created))
     return {
         "time": f"{seconds}.{int(record.msecs):03d}Z",
@@ -48,7 +51,7 @@ class _Json(logging.Formatter):
 def configure_logging(
     level: LogLevel, stream: TextIO | None = None, log_format: LogFormat = LogFormat.TEXT
 ) -> None:
-    """Replaces what was configured before."""
+    """Configure the root logger, replacing any earlier configuration."""
     handler = logging.StreamHandler(sys.stderr if stream is None else stream)
     handler.setFormatter(_Json() if log_format is LogFormat.JSON else _Text())
     logging.basicConfig(level=level.upper(), handlers=[handler], force=True)

@@ -1,7 +1,7 @@
-"""HTTP for operators of the served metadata: health and metrics.
+"""The HTTP port of the metadata server, for health checks and metrics.
 
-GET  /healthz   200 while the process is worth keeping
-GET  /readyz    200 while it takes sessions and can write, else 503
+GET  /healthz   200 while the process runs
+GET  /readyz    200 while it accepts sessions and can write, otherwise 503
 GET  /metrics   Prometheus text
 """
 
@@ -27,7 +27,7 @@ METADATA_METRICS: Final = MetricTable(
 
 
 class MetadataMetrics(Collector):
-    """Reads the store when asked."""
+    """Collects the embedded store's metrics at each scrape."""
 
     def __init__(self, store: EmbeddedStore) -> None:
         self._store = store
@@ -52,19 +52,18 @@ class MetadataHttp:
         self._runner = admin_runner(application)
 
     async def start(self, address: Address) -> Address:
-        """Open the port and say which it is."""
+        """Open the port, and return its address."""
         return await open_admin_port(self._runner, address, tls=self._guard.tls)
 
     async def stop(self) -> None:
-        """Close the port."""
         await self._runner.cleanup()
 
     async def _healthy(self, _request: web.Request) -> web.Response:
-        """Whether the process runs."""
+        """Report whether the process is running."""
         return web.json_response({"status": "ok"})
 
     async def _readiness(self, _request: web.Request) -> web.Response:
-        """Whether it serves, and if not, why."""
+        """Report whether the server is ready, and if not, why."""
         if self._store.problem:
             return web.json_response({"status": self._store.problem}, status=503)
         warning = {"warning": self._guard.warning} if self._guard.warning else {}

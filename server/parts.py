@@ -1,6 +1,8 @@
-"""The parts of a cluster as processes: each enters started and leaves stopped, in order.
+"""Starts and stops each kind of server process.
 
-`serve_standalone` shows all of them on one screen. A part yields the line that announces it.
+Each `serve_*` function is a context manager that starts the components in order, yields the line
+that announces readiness, and stops them on exit. `serve_standalone` shows a whole cluster on one
+screen.
 """
 
 from __future__ import annotations
@@ -52,17 +54,17 @@ from serverlib.setting_aliases import BOOKIE_IN_STANDALONE
 from tenants.policies import TopicPolicies
 
 STANDALONE_POLICIES: Final = TopicPolicies(ensemble_size=1, write_quorum=1, ack_quorum=1)
-"""One process has one bookie, hence one copy."""
+"""The default policies of a standalone server, which has one bookie and so keeps one copy."""
 
 _ID_FILE: Final = "bookie-id"
 
 Settings = Mapping[str, Number]
-"""What an operator set, by the keys of `server.configuration`."""
+"""The settings that an operator changed, by their keys in `server.configuration`."""
 
 
 @dataclass(frozen=True, slots=True)
 class Standalone:
-    """`data` holds the metadata and the bookie side by side."""
+    """The options of a standalone server. `data` holds both the metadata and the bookie's files."""
 
     data: Path
     listen: Address
@@ -75,7 +77,10 @@ class Standalone:
 
 @dataclass(frozen=True, slots=True)
 class Bookie:
-    """An empty `bookie_id` is drawn once and kept in the data folder."""
+    """The options of a bookie.
+
+    An empty `bookie_id` is generated once and kept in the data folder.
+    """
 
     metadata_url: str
     session_timeout_s: float
@@ -95,7 +100,7 @@ class Bookie:
 
 @dataclass(frozen=True, slots=True)
 class Broker:
-    """An empty `broker_id` becomes the machine's name and the port."""
+    """The options of a broker. An empty `broker_id` defaults to the host name and the port."""
 
     metadata_url: str
     session_timeout_s: float
@@ -117,7 +122,10 @@ def _folder(path: Path) -> Path:
 
 
 async def _bookie_id(data: Path, disk: FileDisk, store: MetadataStore) -> BookieId:
-    """The file and the cookie both have the name, so either one repairs the other."""
+    """Return the bookie's stored id, or generate one.
+
+    The id is in both the id file and the cookie, so either can repair the other.
+    """
     file = data / _ID_FILE
     saved = file.read_text("utf-8-sig", errors="replace").strip() if file.exists() else ""
     if saved:
@@ -203,8 +211,11 @@ async def _running_broker(
     defaults: TopicPolicies | None = None,
     bookie: AbstractAsyncContextManager[BookieNode] | None = None,
 ) -> AsyncIterator[BrokerNode]:
-    """With the `bookie` of its own process, if it has one: while that reads its log, the broker's
-    port for health checks answers."""
+    """Run a broker, together with `bookie` if one is given.
+
+    The broker's HTTP port opens first, so that health checks get a response while the bookie
+    replays its log.
+    """
     own = with_settings(
         BrokerSettings(
             broker_id=_broker_id(settings.broker_id, settings.listen),
@@ -246,7 +257,7 @@ async def serve_metadata(
     settings: Settings | None = None,
     security: Security | None = None,
 ) -> AsyncIterator[str]:
-    """Metadata for the processes of one machine."""
+    """Run a metadata server for the processes of one machine."""
     security, settings = security or Security(), settings or {}
     mode, tls = security.access.mode, security.load_tls()
     logins = passwords_only(security.logins)
@@ -278,7 +289,7 @@ async def serve_metadata(
 
 @asynccontextmanager
 async def serve_bookie(settings: Bookie) -> AsyncIterator[str]:
-    """A storage node."""
+    """Run a bookie."""
     security, clock = settings.security, SystemClock()
     tls = security.load_tls(settings.advertised or settings.listen, calls_peers=True)
     async with _session(settings, tls, clock) as store:
@@ -293,7 +304,7 @@ async def serve_bookie(settings: Bookie) -> AsyncIterator[str]:
 
 @asynccontextmanager
 async def serve_broker(settings: Broker) -> AsyncIterator[str]:
-    """A broker."""
+    """Run a broker."""
     security, clock = settings.security, SystemClock()
     tls = security.load_tls(
         settings.advertised or settings.listen, calls_peers=True, uses_grpc=True
@@ -309,7 +320,10 @@ async def serve_broker(settings: Broker) -> AsyncIterator[str]:
 
 @asynccontextmanager
 async def serve_standalone(settings: Standalone) -> AsyncIterator[str]:
-    """Metadata, a bookie and a broker in this process, over loopback as in a cluster."""
+    """Run a metadata store, a bookie and a broker in one process.
+
+    The broker reaches the bookie over loopback TCP, as in a cluster.
+    """
     network, clock = TcpNetwork(), SystemClock()
     tls = settings.security.load_tls(
         settings.advertised or settings.listen, calls_peers=True, uses_grpc=True

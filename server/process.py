@@ -1,4 +1,4 @@
-"""One event loop a process: start, say so, wait for a signal, stop in order."""
+"""Runs a server on one event loop: start it, announce it, wait for a signal, and stop it."""
 
 from __future__ import annotations
 
@@ -18,26 +18,33 @@ import uvloop
 from magnetar.errors import InvalidArgument
 
 SWITCH_INTERVAL_S: Final = 0.0002
-"""How long a thread may hold the interpreter: at Python's default of 5 ms a log thread that has
-just synced waits that long behind a busy loop before it can acknowledge."""
+"""The longest time that a thread may hold the GIL while another waits.
+
+With Python's default of 5 ms, a busy event loop would delay the log thread's acknowledgement of
+each sync by that long.
+"""
 
 GC_THRESHOLDS: Final = (50_000, 20, 20)
 EXIT_FATAL: Final = 70
 CLEAN_UP_S: Final = 1.5
-"""How long a start that is cancelled may take to clean up."""
+"""The time that a cancelled startup may take to clean up before the process exits."""
 FEW_FILES: Final = 16_384
-"""A lower limit of open files is worth a warning."""
+"""The open-file limit below which a warning is logged."""
 _LOWER_FILE_LIMITS: Final = (61_440, 24_576, 10_240)
-"""macOS starts with 256 and reports no hard limit, but may refuse more than its kernel allows."""
+"""The open-file limits to try if the hard limit is refused. macOS starts with 256 and reports no
+hard limit, but refuses more than its kernel allows."""
 
 _log = logging.getLogger(__name__)
 
 Part = Callable[[], AbstractAsyncContextManager[str]]
-"""What to serve: entering starts it and gives the line that announces it; leaving stops it."""
+"""A factory for a server's context manager.
+
+Entering starts the server and returns the line that announces it, and leaving stops it.
+"""
 
 
 class _Lifecycle:
-    """Starts and serves one process, and stops it at a signal, also while it starts."""
+    """Runs a server until a signal arrives, which may also interrupt its startup."""
 
     def __init__(self, part: Part) -> None:
         self._part = part
@@ -48,7 +55,7 @@ class _Lifecycle:
         self._running = self._loop.create_task(self._run(), name="serving")
 
     async def serve(self) -> None:
-        """Serve until a signal; raises what made the start fail."""
+        """Serve until SIGTERM or SIGINT. Errors of the startup propagate."""
         for signal_number in (signal.SIGTERM, signal.SIGINT):
             self._loop.add_signal_handler(signal_number, self._stop, signal_number)
         try:
@@ -87,7 +94,7 @@ class _Lifecycle:
         try:
             return await stack.enter_async_context(self._part())
         except OSError as error:
-            # A port that is taken, a folder that is not ours: the operator's to mend, in words.
+            # Report a taken port or an inaccessible folder as a message, not as a traceback.
             raise InvalidArgument(f"cannot start: {error}") from error
 
 
@@ -96,8 +103,10 @@ async def _serve(part: Part) -> None:
 
 
 def raise_file_limit() -> None:
-    """Take all descriptors that the process may have: a client costs one, and the usual soft limit
-    of 1,024 is soon reached. Says so when there are few."""
+    """Raise the open-file limit as far as allowed, and log a warning if it stays low.
+
+    Each client needs a file descriptor, so the usual soft limit of 1,024 is soon reached.
+    """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft != hard:
         for wanted in (hard, *(one for one in _LOWER_FILE_LIMITS if soft < one < hard)):
@@ -127,6 +136,6 @@ def run(part: Part) -> None:
 
 
 def end_process(reason: BaseException) -> None:
-    """End at once, without clean-up: what follows a failed sync must not run."""
+    """Exit at once without cleanup, because no code may run after a failed sync."""
     print(f"magnetar: fatal: {reason}", file=sys.stderr, flush=True)
     os._exit(EXIT_FATAL)

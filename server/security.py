@@ -1,4 +1,4 @@
-"""The security options of a process, and what it builds from them."""
+"""Builds TLS, access control and metadata logins from a process's security options."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class Security:
-    """Everything is off by default."""
+    """The security settings of a process. Everything is off by default."""
 
     access: AccessSettings = field(default_factory=AccessSettings)
     tls: TlsSettings = field(default_factory=TlsSettings)
@@ -43,7 +43,10 @@ class Security:
 
     @classmethod
     def of(cls, options: Mapping[str, Any]) -> Security:
-        """From those of the options that a command has. Raises InvalidArgument."""
+        """Build the settings from a command's options, using defaults for those that it lacks.
+
+        Raises InvalidArgument for invalid options.
+        """
         return cls(
             access_settings(options) if "access_control" in options else AccessSettings(),
             _tls_settings(options),
@@ -55,21 +58,21 @@ class Security:
     def load_tls(
         self, known_as: Address | None = None, *, calls_peers: bool = False, uses_grpc: bool = False
     ) -> Tls | None:
-        """None without a certificate. Raises InvalidArgument."""
+        """Load the TLS files, or return None if there is no certificate. Raises InvalidArgument."""
         if not self.tls.certificate:
             return None
         host = "" if known_as is None else known_as.host
         return Tls(self.tls, host, calls_peers=calls_peers, uses_grpc=uses_grpc)
 
     def network(self, tls: Tls | None) -> TcpNetwork:
-        """For links to bookies and the served store."""
+        """Return the network for connections to bookies and to the metadata server."""
         return TcpNetwork(tls=None if self.plain_storage else tls)
 
     @asynccontextmanager
     async def session(
         self, url: str, tls: Tls | None, timeout_s: float = DEFAULT_SESSION_TIMEOUT_S
     ) -> AsyncIterator[MetadataStore]:
-        """A metadata session. ZooKeeper can be reached with TLS even if `tls` is None."""
+        """Open a metadata session for the block. ZooKeeper can use TLS even if `tls` is None."""
         store = await open_store(
             url,
             network=self.network(tls),
@@ -85,7 +88,7 @@ class Security:
 
     @contextmanager
     def guard(self, store: MetadataStore, tls: Tls | None, listen: Address) -> Iterator[PortGuard]:
-        """The brokers' access control, for the HTTP port of another process."""
+        """Yield a guard that applies the brokers' access control to another process's HTTP port."""
         no_brokers = ClusterKeys(secrets.token_bytes(CLUSTER_KEY_BYTES))  # they never call it
         access = access_control(self.access, store, no_brokers, BrokerId(""), SystemClock())
         if warning := exposure_warning(self.access.mode, listen):
@@ -97,7 +100,7 @@ class Security:
 
 
 def access_settings(options: Mapping[str, Any]) -> AccessSettings:
-    """From the values of `magnetar.cli.operating.access_options`."""
+    """Build access settings from the options in `magnetar.cli.operating.access_options`."""
 
     def repeated(name: str) -> tuple[str, ...]:
         return tuple(options[name] or ())

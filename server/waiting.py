@@ -1,4 +1,4 @@
-"""Waits for the metadata store at the start of a process, and answers health checks meanwhile."""
+"""Waits for the metadata store at startup, and serves health checks meanwhile."""
 
 from __future__ import annotations
 
@@ -29,8 +29,11 @@ async def session_when_available(
     advertised: Address | None,
     tls: Tls | None,
 ) -> AsyncIterator[MetadataStore]:
-    """Retry while no server answers. Other errors, such as a refused login, are raised. The HTTP
-    port is free again when the session is open."""
+    """Open a metadata session for the block, retrying until a server responds.
+
+    Other errors, such as a refused login, propagate. Health checks are served on `admin_listen`
+    while waiting, and the port is released once the session is open.
+    """
     reason = "connecting"
 
     async def respond(request: web.Request) -> web.Response:

@@ -1,3 +1,14 @@
-"""What operators' commands do with the metadata and the bookies directly, so that they work while
-no broker does: `health`, `fsck` with `orphans`, `decommission` and `ledgers`, over one
-`connection`. `log_scan` and `metadata_transfer` work on stopped servers."""
+"""Maintenance commands that use the metadata and the bookies directly, and so need no broker.
+
+Modules, in reading order:
+
+- `connection`: connects a command to the metadata and the bookies
+- `health`: lists the problems that the metadata shows
+- `fsck`: reads and checks every copy of every ledger
+- `orphans`: finds and deletes ledgers that no topic uses
+- `decommission`: retires a bookie
+- `ledgers`: inspects and reads one ledger
+- `log_scan`: checks the log files of a stopped bookie
+- `metadata_transfer`: exports and imports the metadata of a stopped cluster
+- `export_file`: the format of an export
+"""

@@ -23,7 +23,10 @@ _LIMITS: Final = RepairLimits(rate_bytes=128 << 20, check_interval_s=2.0)
 
 @asynccontextmanager
 async def connected(options: Mapping[str, Any]) -> AsyncIterator[Cluster]:
-    """Connect as the command's options say. Raises ConnectionFailed, NotFound (no cluster)."""
+    """Connect to the cluster that a command's options name.
+
+    Raises ConnectionFailed, or NotFound if the cluster is not initialized.
+    """
     security, clock, rng = Security.of(options), SystemClock(), random.SystemRandom()
     tls, keys = security.load_tls(), ClusterKeys()
     async with AsyncExitStack() as stack:

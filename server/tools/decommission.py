@@ -1,5 +1,7 @@
-"""Retires a bookie, running or lost. The bookies do the copying, so the command can be interrupted
-and repeated."""
+"""Retires a running or lost bookie.
+
+The bookies do the copying, so the command can be interrupted and repeated.
+"""
 
 from __future__ import annotations
 
@@ -32,8 +34,11 @@ SHOWN_TOPICS: Final = 5
 
 @dataclass(frozen=True, slots=True)
 class Progress:
-    """`left_s` is an estimate; None until a ledger has moved. `waiting` says why some ledgers
-    cannot move, and what to do."""
+    """The progress of a decommission.
+
+    `left_s` is the estimated remaining time, or None if unknown. `waiting` explains why some
+    ledgers cannot move, and what to do.
+    """
 
     moved_ledgers: int
     ledgers: int
@@ -43,7 +48,10 @@ class Progress:
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """`removed` is False while the bookie still runs, or if the report has findings."""
+    """The result of a decommission.
+
+    `removed` is False if the bookie still runs or the report has findings.
+    """
 
     report: Report
     removed: bool
@@ -52,9 +60,11 @@ class Outcome:
 async def decommission(
     parts: RepairParts, bookie: BookieId, on_progress: Callable[[Progress], None]
 ) -> Outcome:
-    """Wait until no ledger names the bookie, then count copies. Raises NotFound, InvalidArgument
-    and NotEnoughBookies before it changes anything, and RepairIncomplete after restored
-    metadata."""
+    """Move all ledgers off a bookie, then verify their copies.
+
+    Raises NotFound, InvalidArgument or NotEnoughBookies before changing anything, and
+    RepairIncomplete if restored metadata has left unclaimed ledgers.
+    """
     await _check_known(parts, bookie)
     held = [one async for one in parts.records.read_all() if bookie in one.bookies]
     _check_possible(parts, bookie, held)
@@ -82,7 +92,10 @@ async def _wait_until_unused(
     seen: set[LedgerId],
     on_progress: Callable[[Progress], None],
 ) -> list[LedgerId]:
-    """Returns the ledgers `seen` on the bookie, with those that came since."""
+    """Wait until no ledger uses the bookie.
+
+    Returns the ledgers in `seen`, plus any others that were found on the bookie meanwhile.
+    """
     restored_below = (await Restorations(parts.store).read()).end
     reads = Throttle(parts.clock, parts.limits.records_per_second)
     obstacles = _Obstacles(parts, bookie)
@@ -149,7 +162,10 @@ class _Obstacles:
         )
 
     async def _topics_of(self, ledger_ids: set[LedgerId]) -> list[str]:
-        """Reads all topics, but only for ledgers that it has not looked up before."""
+        """Return the sorted names of the topics that use these ledgers.
+
+        This reads all topics, so the result is cached for each ledger.
+        """
         if new := ledger_ids - self._topics.keys():
             self._topics.update(dict.fromkeys(new, ""))
             async for topic in all_topics(self._parts.store):
@@ -165,7 +181,7 @@ async def _pause(parts: RepairParts, bookie: BookieId) -> None:
 
 
 async def cancel(parts: RepairParts, bookie: BookieId) -> None:
-    """Let the bookie take entries again. Raises NotFound."""
+    """Cancel a decommission, so that the bookie accepts entries again. Raises NotFound."""
     await _check_known(parts, bookie)
     await parts.bookies.cancel_leaving(bookie)
 
@@ -179,7 +195,9 @@ async def _check_known(parts: RepairParts, bookie: BookieId) -> None:
 def _check_possible(parts: RepairParts, bookie: BookieId, ledgers: list[LedgerMetadata]) -> None:
     roster = parts.roster.now()
     if old := [name for name, one in roster.running.items() if one.level < REPAIR]:
-        raise InvalidArgument(f"upgrade {', '.join(old)} first: their release cannot decommission")
+        raise InvalidArgument(
+            f"some bookies are too old to decommission; upgrade {', '.join(old)} first"
+        )
     if problem := _too_few_bookies(parts, bookie, ledgers):
         raise NotEnoughBookies(problem)
 

@@ -21,7 +21,10 @@ _ANY_BYTES: Final = "surrogateescape"
 
 
 def write_export(file: Path, nodes: Nodes) -> None:
-    """Create the file for its owner alone, since it has keys. Raises InvalidArgument."""
+    """Write a new export file that only its owner can read, since it contains keys.
+
+    Raises InvalidArgument if the file exists or cannot be created.
+    """
     texts = {path: value.decode(errors=_ANY_BYTES) for path, value in sorted(nodes.items())}
     document = {_FORMAT_KEY: _FORMAT, "sha256": _checksum(texts), "nodes": texts}
     try:
@@ -33,7 +36,10 @@ def write_export(file: Path, nodes: Nodes) -> None:
 
 
 def read_export(file: Path) -> Nodes:
-    """Raises InvalidArgument, and NotSupported for a newer format."""
+    """Read and verify an export file.
+
+    Raises InvalidArgument if it is unreadable or damaged, and NotSupported for a newer format.
+    """
     try:
         document = json.loads(file.read_bytes())
     except OSError as error:

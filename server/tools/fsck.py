@@ -1,6 +1,6 @@
 """Checks that each ledger belongs to one topic and has all its copies, by reading them.
 
-The cluster changes meanwhile, so a finding counts only if a second look confirms it.
+The cluster changes meanwhile, so a finding counts only if a second check confirms it.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _GAPS: Final = {**dict.fromkeys(NEGATIVES, "lacks"), Status.DAMAGED: "has a dama
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One thing that is wrong."""
+    """A problem with one ledger."""
 
     ledger_id: LedgerId
     problem: str
@@ -43,7 +43,7 @@ class Finding:
 
 @dataclass(slots=True)
 class Report:
-    """A copy is the share of one bookie in one fragment."""
+    """The result of a check. A "copy" is one bookie's share of the entries of one fragment."""
 
     ledgers: int = 0
     copies: int = 0
@@ -54,8 +54,11 @@ class Report:
 
 
 async def fsck(parts: RepairParts, *, repair: bool = False, discard: bool = False) -> Report:
-    """Check the whole cluster. `repair` adds copies and deletes empty orphans; with `discard`, all
-    orphans. Raises MetadataError."""
+    """Check the whole cluster.
+
+    With `repair`, add missing copies and delete empty orphans. With `discard` as well, delete all
+    orphans. Raises MetadataError.
+    """
     orphans = Orphans(parts, repair=repair, discard=discard)
     ledger_ids = [ledger_id async for ledger_id in parts.records.list()]
     await orphans.note_creators()
@@ -83,7 +86,10 @@ async def fsck(parts: RepairParts, *, repair: bool = False, discard: bool = Fals
 async def count_copies(
     parts: RepairParts, ledger_ids: Iterable[LedgerId], *, repair: bool = False
 ) -> Report:
-    """Read every copy of these ledgers, open ones as far as they are confirmed."""
+    """Read and count every copy of these ledgers.
+
+    Open ones are read up to their last confirmed entry.
+    """
     total = Report()
     for ledger_id in ledger_ids:
         found = await _check(parts, ledger_id)
@@ -128,7 +134,7 @@ async def _problem(parts: RepairParts, ledger_id: LedgerId, copy: Copy) -> str |
 
 
 async def _repair(parts: RepairParts, ledger_id: LedgerId) -> None:
-    """The check that follows reports whatever fails here."""
+    """Try to repair a ledger. Errors are ignored, because the following check reports them."""
     with suppress(LedgerError, InvalidFrame, BadVersion):
         ledger = await parts.ledgers.open(ledger_id)
         with suppress(LedgerError):
@@ -137,7 +143,7 @@ async def _repair(parts: RepairParts, ledger_id: LedgerId) -> None:
 
 
 async def all_topics(store: MetadataStore) -> AsyncIterator[TopicRecord]:
-    """Every topic that has a record, even if its namespace has none."""
+    """Yield every topic that has a record, even if its namespace has none."""
     for tenant in await child_names(store, paths.TOPICS):
         for namespace in await child_names(store, f"{paths.TOPICS}/{tenant}"):
             names = await TopicRepository(store).list(*map(paths.decode_name, (tenant, namespace)))
@@ -155,7 +161,10 @@ async def _topic(store: MetadataStore, name: str) -> TopicRecord | None:
 
 
 async def _is_missing(parts: RepairParts, name: str, ledger_id: LedgerId) -> bool:
-    """A topic gives a ledger up before deleting it (M6), so the topic is read last."""
+    """Return whether a topic lists a ledger whose record does not exist.
+
+    The topic is read last, because it removes a ledger from its list before deleting it (M6).
+    """
     if await parts.records.exists(ledger_id):
         return False
     topic = await _topic(parts.store, name)

@@ -1,4 +1,4 @@
-"""What is wrong with a cluster, as far as its metadata show. `fsck` also reads the entries."""
+"""Lists the problems of a cluster that its metadata shows. Unlike `fsck`, it reads no entries."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _FEWER_COPIES: Final = "its messages have one copy fewer"
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """What is wrong, what it endangers, and what to do."""
+    """A problem of the cluster, with its risk and the recommended action."""
 
     problem: str
     risk: str
@@ -32,7 +32,7 @@ class Problem:
 
 @dataclass(frozen=True, slots=True)
 class Health:
-    """The processes that run, and the problems, worst first."""
+    """The numbers of running processes and of ledgers, and the problems, worst first."""
 
     brokers: int
     bookies: int
@@ -42,7 +42,7 @@ class Health:
 
 
 async def health(parts: RepairParts) -> Health:
-    """Raises MetadataError."""
+    """Assess the cluster's health from its metadata. Raises MetadataError."""
     roster = parts.roster.now()
     brokers = await BrokerRepository(parts.store).list()
     ledgers: Counter[str] = Counter()
@@ -107,7 +107,7 @@ async def health(parts: RepairParts) -> Health:
 
 
 def is_unreadable(ledger: LedgerMetadata, roster: Roster) -> bool:
-    """Whether some of the ledger's entries are on no running bookie."""
+    """Return whether some of the ledger's entries are on no running bookie."""
     return not all(
         any(fragment.ensemble[slot] in roster.running for slot in slots)
         for fragment in ledger.fragments
@@ -132,7 +132,7 @@ def _problems_of(bookie: BookieId, roster: Roster) -> Iterator[Problem]:
         yield Problem(
             f"bookie {bookie} is down",
             f"{_FEWER_COPIES} until they are copied to another bookie",
-            f"start it, or, if it is gone for good, run {retire}",
+            f"start it, or, if it is gone permanently, run {retire}",
         )
     elif running.read_only:
         yield Problem(

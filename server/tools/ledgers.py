@@ -1,4 +1,4 @@
-"""Shows one ledger, without fencing it. Each function raises LedgerNotFound."""
+"""Shows one ledger, without fencing it. A missing ledger raises LedgerNotFound."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _BATCH_BYTES: Final = 4 << 20
 
 @dataclass(frozen=True, slots=True)
 class Description:
-    """`entries` counts the confirmed ones. Unknown values are None."""
+    """The details of one ledger. `entries` counts confirmed entries. Unknown values are None."""
 
     ledger_id: LedgerId
     topic: str | None
@@ -51,7 +51,7 @@ class StoredMessage:
 
 
 async def inspect(parts: RepairParts, ledger_id: LedgerId) -> Description:
-    """A ledger does not name its topic, so this searches all topics."""
+    """Describe a ledger. This searches all topics, because a ledger does not name its topic."""
     record, _ = await parts.records.get(ledger_id)
     try:
         entries = (await parts.ledgers.open(ledger_id)).last_entry + 1
@@ -75,7 +75,7 @@ async def inspect(parts: RepairParts, ledger_id: LedgerId) -> Description:
 
 
 async def verify(parts: RepairParts, ledger_id: LedgerId, *, repair: bool) -> Report:
-    """Read all its copies, as `fsck` does."""
+    """Read and check all copies of a ledger, as `fsck` does."""
     await parts.records.get(ledger_id)
     return await count_copies(parts, [ledger_id], repair=repair)
 
@@ -83,7 +83,7 @@ async def verify(parts: RepairParts, ledger_id: LedgerId, *, repair: bool) -> Re
 async def read(
     parts: RepairParts, ledger_id: LedgerId, first: int = 0, last: int | None = None
 ) -> AsyncIterator[StoredEntry]:
-    """The confirmed entries in this range. Raises EntryUnknown, EntryNotFound."""
+    """Yield the confirmed entries from `first` to `last`. Raises EntryUnknown or EntryNotFound."""
     ledger = await parts.ledgers.open(ledger_id)
     end = 1 + (ledger.last_entry if last is None else min(last, ledger.last_entry))
     while first < end:
@@ -94,7 +94,10 @@ async def read(
 
 
 def messages_in(entry: StoredEntry) -> list[StoredMessage]:
-    """Empty if the entry holds something else, such as the state of a topic."""
+    """Decode the messages of an entry.
+
+    The list is empty if the entry holds something else, such as a topic's state.
+    """
     try:
         prefix, batch = parse_prefix(entry.body)
         view = EntryView(batch)

@@ -17,7 +17,7 @@ from magnetar.runtime.file_disk import FileDisk
 
 @dataclass(slots=True)
 class ScannedLedger:
-    """An entry that the log has twice counts twice."""
+    """The totals for one ledger in the log. An entry that is stored twice counts twice."""
 
     ledger_id: LedgerId
     entries: int = 0
@@ -29,7 +29,7 @@ class ScannedLedger:
 
 @dataclass(frozen=True, slots=True)
 class Flaw:
-    """A place that cannot be read."""
+    """A position in a log file that cannot be read."""
 
     file: str
     offset: int
@@ -38,7 +38,10 @@ class Flaw:
 
 @dataclass(slots=True)
 class ScanReport:
-    """`torn` are writes that are not known to have finished, as a crash leaves them."""
+    """The result of a scan.
+
+    `torn` lists writes that may never have finished, which is normal after a crash.
+    """
 
     files: int
     size_bytes: int
@@ -48,8 +51,11 @@ class ScanReport:
 
 
 async def scan_folder(data: Path) -> ScanReport:
-    """`data` is the folder of a bookie or a standalone server, or its `log`. Raises
-    InvalidArgument, and DiskFailure while the bookie runs."""
+    """Scan a bookie's log files.
+
+    `data` is the folder of a bookie or standalone server, or its `log` folder. Raises
+    InvalidArgument if there is no readable log, and DiskFailure if the bookie is running.
+    """
     places = (data / "log", data / "bookie/log", data)
     try:
         if (folder := next((one for one in places if any(one.glob("log-*"))), None)) is None:

@@ -24,11 +24,11 @@ _AT_ONCE: Final = 64
 
 
 def session(options: Mapping[str, Any]) -> AbstractAsyncContextManager[MetadataStore]:
-    """The store that a command's options name: a folder, or else a server."""
+    """Open the store that a command's options name: the `--data` folder or the `--metadata` URL."""
     if options.get("data"):
         return _in_folder(Path(options["data"]))
     if not options["metadata"]:
-        raise InvalidArgument("name the metadata with --data FOLDER or --metadata URL")
+        raise InvalidArgument("no metadata store was given; use --data FOLDER or --metadata URL")
     security = Security.of(options)
     return security.session(options["metadata"], security.load_tls())
 
@@ -49,8 +49,11 @@ async def _in_folder(data: Path) -> AsyncIterator[MetadataStore]:
 
 
 async def export_nodes(store: MetadataStore) -> Nodes:
-    """Raises NotFound without a cluster, and ResourceInUse unless it is stopped, because the nodes
-    are not read at one moment."""
+    """Read all nodes of a stopped cluster.
+
+    Raises NotFound if there is no cluster, and ResourceInUse if it is running, because the nodes
+    are not read as one snapshot.
+    """
     await read_cluster(store)
     await _require_stopped(store)
     nodes = await _read_all(store)
@@ -59,8 +62,10 @@ async def export_nodes(store: MetadataStore) -> Nodes:
 
 
 async def import_nodes(store: MetadataStore, nodes: Nodes) -> None:
-    """Fill an empty store, or finish an interrupted import. Raises AlreadyExists, before it writes
-    anything, if the store has other content."""
+    """Fill an empty store, or finish an interrupted import.
+
+    Raises AlreadyExists, before writing anything, if the store has other content.
+    """
     present = await _read_all(store)
     if other := [path for path, value in present.items() if nodes.get(path) != value]:
         raise AlreadyExists(
@@ -72,7 +77,10 @@ async def import_nodes(store: MetadataStore, nodes: Nodes) -> None:
         await create_settled(store, path, nodes[path])
 
     def stage(path: str) -> tuple[bool, int]:
-        """Parents first. No server starts without the cluster's record, so that comes last."""
+        """Return a sort key that puts parents first and the cluster's record last.
+
+        No server starts without that record, so none runs on a partial import.
+        """
         return path == paths.CLUSTER, path.count("/")
 
     for _, some in groupby(sorted(nodes.keys() - present.keys(), key=stage), stage):
@@ -80,7 +88,11 @@ async def import_nodes(store: MetadataStore, nodes: Nodes) -> None:
 
 
 def with_copies(nodes: Nodes, copies: int) -> Nodes:
-    """Have repair raise the ledgers to this many copies. It cannot widen striped ones (R18)."""
+    """Return the nodes with each ledger's wanted number of copies raised to `copies`.
+
+    Repair then adds the copies. Striped ledgers are left unchanged, because repair cannot widen
+    them (R18).
+    """
     changed = dict(nodes)
     for path, value in nodes.items():
         if value and path.startswith(f"{paths.LEDGERS}/"):
@@ -96,8 +108,9 @@ async def _require_stopped(store: MetadataStore) -> None:
     running = [*await child_names(store, paths.BROKERS), *await child_names(store, paths.BOOKIES)]
     if running:
         raise ResourceInUse(
-            f"still registered: {', '.join(map(paths.decode_name, running))}; stop all brokers and"
-            " bookies, and let the metadata service run until their sessions have ended"
+            "the cluster is still running (registered:"
+            f" {', '.join(map(paths.decode_name, running))}); stop all brokers and bookies, and let"
+            " the metadata service run until their sessions have ended"
         )
 
 

@@ -14,14 +14,17 @@ from metadata.levels import FIRST_LEVEL
 from metadata.registration import Registrations, session_of
 
 ORPHAN_AFTER_MS: Final = 600_000
-"""A ledger is created before its topic lists it, so a younger one is not reported."""
+"""The minimum age of an orphan. A younger ledger may be about to be added to its topic."""
 
 
 class Orphans:
-    """Call `note_creators` after listing the ledgers, and before reading the topics."""
+    """Decides what happens to ledgers that no topic lists.
+
+    Call `note_creators` after listing the ledgers, and before reading the topics.
+    """
 
     def __init__(self, parts: RepairParts, *, repair: bool, discard: bool) -> None:
-        """`repair` deletes empty orphans, and with `discard` also those that have entries."""
+        """Create a checker. `repair` deletes empty orphans, and `discard` extends that to all."""
         self._parts = parts
         self._repair = repair
         self._discard = discard
@@ -30,14 +33,17 @@ class Orphans:
         self.deleted = 0
 
     async def note_creators(self) -> None:
-        """Remember which sessions may still list ledgers."""
+        """Record the sessions of running brokers, which may still add their ledgers to topics."""
         for value in (await Registrations(self._parts.store).values(paths.BROKERS)).values():
             broker = decode_broker(value)
             session = "" if broker.level == FIRST_LEVEL else session_of(value)
             self._broker_by_session[session] = broker.broker_id
 
     async def settle(self, ledger_id: LedgerId) -> str | None:
-        """For a ledger that no topic listed: why it remains; None if it is gone or too young."""
+        """Delete an unlisted ledger if that is allowed and safe.
+
+        Returns the reason why it remains, or None if it is gone or too young to be an orphan.
+        """
         try:
             return await self._settle(ledger_id)
         except LedgerNotFound:

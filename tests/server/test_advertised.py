@@ -37,7 +37,7 @@ def test_nobody_is_told_to_connect_to_all_interfaces(
 ) -> None:
     with caplog.at_level(logging.INFO):
         assert advertised_address(host, advertised, of_this_machine) == expected
-    assert f"others are told {expected.host}; --advertised names another" in caplog.text
+    assert f"so {expected.host} is advertised; set --advertised to use another" in caplog.text
 
 
 @pytest.mark.parametrize(
@@ -72,7 +72,7 @@ def test_a_server_that_others_cannot_reach_says_so_where_there_are_others(
     address: Address, metadata_url: str, is_said: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
     warn_if_loopback(address, metadata_url)
-    assert ("only this machine reaches" in caplog.text) == is_said
+    assert ("reachable only from this machine" in caplog.text) == is_said
 
 
 @pytest.mark.parametrize("ipv6", [False, True])
@@ -134,9 +134,9 @@ def test_listeners_are_repeated_or_listed() -> None:
         ("gate:1", "NAME=HOST:PORT"),
         ("a=gate", "host:port"),
         ("=gate:1", "invalid listener name"),
-        ("a=0.0.0.0:1", "opens no port"),
-        ("a=gate:0", "opens no port"),
-        ("a=gate:1,A=gate:2", "already gate:1"),
+        ("a=0.0.0.0:1", "cannot be advertised"),
+        ("a=gate:0", "cannot be advertised"),
+        ("a=gate:1,A=gate:2", "already has the address gate:1"),
     ],
 )
 def test_a_bad_listener_is_refused(option: str, complaint: str) -> None:

@@ -194,7 +194,7 @@ def test_values_are_taken_as_people_write_them(written: str, value: float) -> No
         ("load_timeout_s=nan", "--set: load_timeout_s: invalid .*; write a number of seconds"),
         ("topics=many", "--set: topics must be a number, not 'many'"),
         ("topics=1.5", "topics must be a whole number"),
-        ("port=7000", "--set: port is an option of its own, --port"),
+        ("port=7000", "--set: port is a separate option; use --port"),
         ("topics", "--set takes KEY=VALUE, not 'topics'"),
         (
             "memory_topic_bytes=1GiB",

@@ -101,7 +101,7 @@ def test_a_damaged_export_is_refused(tmp_path, change, error):
 async def test_only_a_stopped_cluster_moves_and_only_as_a_whole_into_an_empty_store():
     async with cluster("a") as world:
         await initialize_cluster(world.session, random_bytes=bytes, clock=SystemClock())
-        with pytest.raises(ResourceInUse, match="still registered: a;"):
+        with pytest.raises(ResourceInUse, match=r"still running \(registered: a\);"):
             await export_nodes(world.session)
         await world.unregister("a")
         nodes = await export_nodes(world.session)
