@@ -1,4 +1,4 @@
-"""Waiting for what a store tells, without sleeping."""
+"""Helpers that wait for the callbacks of a store, without sleeping."""
 
 from __future__ import annotations
 

@@ -57,7 +57,7 @@ async def test_clients_without_a_login_can_be_logged_first(
 
 
 async def test_the_server_must_know_the_password_too(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(LoginCheck, "answer", lambda _self, request: request.value)
+    monkeypatch.setattr(LoginCheck, "respond", lambda _self, request: request.value)
     async with serving() as address:
         with pytest.raises(Unauthorized, match="does not know the password"):
             await use(address, NEW)
