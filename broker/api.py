@@ -19,7 +19,7 @@ from magnetar.errors import (
 from magnetar.identity import Credentials
 from magnetar.runtime.network import Address
 
-REDRIVE_PATIENCE_S = 30.0
+REDRIVE_TIMEOUT_S = 30.0
 WHOLE_ENTRY = -1
 """As a batch index: all messages of the entry."""
 
@@ -48,7 +48,7 @@ class Login:
     principal: Principal
     ended: bool = False
     on_end: list[OnEnded] = field(default_factory=list)
-    pass_on: Callable[[], Awaitable[None]] | None = None
+    renew_at_owner: Callable[[], Awaitable[None]] | None = None
     """Renews a relayed stream at the topic's owner too."""
 
     def end(self, error: CredentialsEnded) -> None:
@@ -186,7 +186,7 @@ class MessagePosition:
         raise InvalidArgument(f"entry {self.ledger_id}:{self.entry_id} has only {count} messages")
 
 
-def in_hand_of(positions: Sequence[MessagePosition]) -> dict[tuple[int, int], int]:
+def masks_by_entry(positions: Sequence[MessagePosition]) -> dict[tuple[int, int], int]:
     """Bitmap of the messages that a consumer still holds, by entry; -1: all of them."""
     found: dict[tuple[int, int], int] = {}
     for position in positions:
@@ -283,12 +283,12 @@ class OpenConsumer:
     """Empty: the default one."""
     must_exist: bool = False
     """Do not create the topic; see TopicCatalog.obtain."""
-    tells_beginnings: bool = False
+    reports_begun: bool = False
     """The consumer tells when its application gets a suspect, and may reconnect for its
     messages."""
     return_token: str = ""
     """The token from its previous connection."""
-    in_hand: Sequence[MessagePosition] = ()
+    unacknowledged: Sequence[MessagePosition] = ()
     """Messages of that connection that its application still has."""
     replicated: bool = False
     """Mark the subscription as replicated."""
@@ -356,7 +356,7 @@ class RedriveRequest:
     to: str = ""
     filter: MessageFilter | None = None
     max_messages: int = 0
-    patience_s: float = REDRIVE_PATIENCE_S
+    stall_timeout_s: float = REDRIVE_TIMEOUT_S
 
 
 @dataclass(slots=True)

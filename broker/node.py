@@ -101,17 +101,17 @@ class BrokerNode:
             settings.access.mode, settings.listen, settings.admin_listen
         )
         self._health = BrokerHealth(store, self._resolver, self._bookies, self._warning)
-        self._doors = self._make_doors()
+        self._handlers = self._make_handlers()
         self._listening: dict[str, Address] = {}
         """Addresses of the open doors, by protocol."""
         self.broker: Broker | None = None
 
-    def _make_doors(self) -> list[ProtocolHandler]:
+    def _make_handlers(self) -> list[ProtocolHandler]:
         """Each with limits of its own."""
         settings = self.settings
-        doors: list[ProtocolHandler] = [self._grpc]
+        handlers: list[ProtocolHandler] = [self._grpc]
         if settings.admin_listen is not None:
-            doors.append(
+            handlers.append(
                 BrokerHttp(
                     settings.admin_listen,
                     settings.broker_id,
@@ -120,7 +120,7 @@ class BrokerNode:
                     self._tls,
                 )
             )
-        return doors
+        return handlers
 
     @property
     def address(self) -> Address:
@@ -163,8 +163,8 @@ class BrokerNode:
             self._random,
             self.settings.ledger,
         )
-        for door in self._doors:
-            await self._open(door)
+        for handler in self._handlers:
+            await self._open(handler)
         if self._grpc.tls_address is not None:
             self._listening[GRPC_TLS] = self._grpc.tls_address
         self._forwarder = SdkForwarder(
@@ -205,11 +205,13 @@ class BrokerNode:
         administration, resume_deletion = administration_of(
             self.broker, self._store, self._clock, self._peers, self._defaults, self._peer_links
         )
-        served = HandlerContext(cluster.cluster_id, self.broker, administration, self._doors)
+        handler_context = HandlerContext(
+            cluster.cluster_id, self.broker, administration, self._handlers
+        )
         # The doors answer before the broker is registered, so that nobody is sent to a closed
         # one; until then every request is told to come back.
-        for door in self._doors:
-            await door.serve(served)
+        for handler in self._handlers:
+            await handler.serve(handler_context)
         await self.broker.start(
             Sharing(self._store, self.broker.peers, self._peer_links.transport, self._clock),
             resume_deletion,
@@ -235,25 +237,25 @@ class BrokerNode:
 
     def add_metrics(self, collector: Collector) -> None:
         """Show the metrics of another part of this process too."""
-        for door in self._doors:
-            if isinstance(door, BrokerHttp):
-                door.collectors.append(collector)
+        for handler in self._handlers:
+            if isinstance(handler, BrokerHttp):
+                handler.collectors.append(collector)
 
     async def open_admin(self) -> None:
         """Answer health checks, before `start` if that has to wait. Raises OSError."""
-        for door in self._doors:
-            if door.protocol == HTTP:
-                await self._open(door)
+        for handler in self._handlers:
+            if handler.protocol == HTTP:
+                await self._open(handler)
 
     async def close_admin(self) -> None:
         """Also done by `stop`."""
-        for door in self._doors:
-            if door.protocol == HTTP:
-                await door.close(None)
+        for handler in self._handlers:
+            if handler.protocol == HTTP:
+                await handler.close(None)
 
-    async def _open(self, door: ProtocolHandler) -> None:
-        if door.protocol not in self._listening:
-            self._listening[door.protocol] = await door.open()
+    async def _open(self, handler: ProtocolHandler) -> None:
+        if handler.protocol not in self._listening:
+            self._listening[handler.protocol] = await handler.open()
 
     def _announced(self, protocol: str) -> Address:
         """What others are told. The advertised port stands for that of `listen`; the other
@@ -270,8 +272,8 @@ class BrokerNode:
             await self.broker.stop()
         if self._forwarder is not None:
             await self._forwarder.close()
-        for door in self._doors:
-            await door.close(self.settings.limits.close_grace_s)
+        for handler in self._handlers:
+            await handler.close(self.settings.limits.close_grace_s)
         await self._peers.close()
         if self._peer_links is not None:
             await self._peer_links.close()
@@ -287,8 +289,8 @@ class BrokerNode:
             self.broker.crash()
         if self._forwarder is not None:
             await self._forwarder.close()
-        for door in self._doors:
-            await door.close(None)
+        for handler in self._handlers:
+            await handler.close(None)
         await self._peers.close()
         if self._peer_links is not None:
             await self._peer_links.close()

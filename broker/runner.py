@@ -48,7 +48,7 @@ class BrokerRunner:
         self._cancels.append(parts.directory.on_change(self._brokers_changed))
         self._cancels.append(context.resolver.on_change(parts.maintenance.policies_changed))
         for source in (parts.directory, context.resolver, context.peers):
-            self._cancels.append(source.on_change(parts.replication_scanner.look_soon))
+            self._cancels.append(source.on_change(parts.replication_scanner.scan_soon))
         await parts.membership.join()
         parts.maintenance.start()
         parts.balancer.start()
@@ -154,6 +154,6 @@ class BrokerRunner:
         parts.level.update(parts.directory.all())
         if parts.membership.registration is not None:
             parts.memory_topics.brokers_changed()
-        parts.membership.look(parts.directory.get(self._context.settings.broker_id))
-        parts.schedule_scanner.look_soon()
+        parts.membership.check_registration(parts.directory.get(self._context.settings.broker_id))
+        parts.schedule_scanner.scan_soon()
         parts.takeovers.brokers_changed()

@@ -107,7 +107,9 @@ class TopicLoader:
         """
         me, parsed = self.membership.me(), TopicName.parse(name)
         if not parsed.persistent:
-            async with self.catalog.room_for(parsed, unrecorded=self.memory_topics.count_beside):
+            async with self.catalog.within_topic_limit(
+                parsed, unrecorded=self.memory_topics.count_in_namespace
+            ):
                 return await self.memory_topics.load(parsed, log_policy)
         if self.membership.draining and await self.claims.release_before_load(name):
             raise NotOwner(f"this broker is draining and has released {name}; look it up again")

@@ -58,18 +58,20 @@ class AdministeredCatalog:
         """Start deleting a partitioned topic, so that no further partition can be created."""
         await self._catalog.close_partitions(name)
 
-    async def ends(self, name: TopicName) -> bool:
+    async def is_deleting_or_gone(self, name: TopicName) -> bool:
         """Return whether the partitioned topic is being deleted or is already gone."""
-        return await self._catalog.ends(name)
+        return await self._catalog.is_deleting_or_gone(name)
 
     async def forget(self, name: TopicName) -> None:
         """Delete the settings and the record of a topic whose partitions are all deleted.
 
         Raises TopicNotFound if the topic is already gone or was created again.
         """
-        if await self._catalog.ends(name):
+        if await self._catalog.is_deleting_or_gone(name):
             await self._marks.mark(name.full, 0)
-        await delete_topic_settings(self._store, name, lambda: self._catalog.ends(name))
+        await delete_topic_settings(
+            self._store, name, lambda: self._catalog.is_deleting_or_gone(name)
+        )
         await self._catalog.forget_topic(name)
 
     async def get(self, topic: str) -> TopicInfo:

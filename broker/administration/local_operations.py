@@ -51,7 +51,9 @@ class LocalOperations:
                 last = await close_ledgers(found.log)
                 return Prepared({} if last is None else {"": last})
             case OperationKind.TERMINATE:
-                if (refusal := found.scheduled_in_the_way("terminate it after that")) is not None:
+                if (
+                    refusal := found.refusal_for_delayed_messages("terminate it after that")
+                ) is not None:
                     raise refusal
                 return Prepared({"": 0})
         selected = _select_or_empty(found, proposal.subscription)
@@ -128,7 +130,7 @@ async def _prepare_subscribing(topic: Topic, proposal: Proposal) -> Prepared:
     if found is not None and found.durable and not found.deleted:
         return Prepared({"": found.cursor.floor}, (_shown(topic, found, proposal),))
     broadcast_groups.check_free(proposal.subscription, topic.state.subscriptions)
-    topic.check_room_for_subscription()
+    topic.check_subscription_limit()
     _, floor = await topic.log.locate(None, proposal.initial, proposal.time_ms)
     at_end = proposal.initial is InitialPosition.LATEST and not proposal.time_ms
     return Prepared({"": floor}, skipped_messages=await stored_messages(topic.log) if at_end else 0)

@@ -165,7 +165,7 @@ class LocalSubscriptions:
                     f"subscription {subscription!r} cannot be replicated: it must be durable, and"
                     " all brokers must run a release with replication"
                 )
-        await owner.durable_epoch()
+        await owner.write_checkpoint()
 
     async def clear_backlog(self, topic: str, subscription: str, *, member: str = "") -> int:
         owner, selected = await self._select(topic, subscription, member)

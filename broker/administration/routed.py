@@ -156,7 +156,7 @@ class RoutedTopics:
     async def finish_deletion(self, topic: str) -> None:
         """Finish the deletion of a partitioned topic, if it was interrupted."""
         name = TopicName.parse(topic)
-        if await self._catalog.ends(name):
+        if await self._catalog.is_deleting_or_gone(name):
             await self._end_partitions(name)
 
     async def _end_partitions(self, name: TopicName) -> None:

@@ -58,7 +58,7 @@ async def topic_stats(topic: Topic, owner: str, now_s: float) -> TopicStats:
             for info in record.ledgers
         ),
         producers=_producers(topic),
-        waiting_producers=topic.publishing.door.waiting,
+        waiting_producers=topic.publishing.admission.waiting,
         subscriptions=subscriptions,
         blocked=(*_blocked(topic), *_throttled(topic, now_s)),
         scheduled_messages=topic.schedule.count,
@@ -104,7 +104,7 @@ def _producers(topic: Topic) -> tuple[ProducerStats, ...]:
         ProducerStats(
             session.producer_name,
             session.producer_epoch,
-            session.admission.mode.name.lower(),
+            session.grant.mode.name.lower(),
             session.outstanding,
             session.source.last_stored,
         )

@@ -55,7 +55,7 @@ class Arrivals:
 
     async def expect(self, name: str) -> None:
         """Raises the errors of reading, so that a broker without bookies gets no topics."""
-        self._registry.check_room()
+        self._registry.check_capacity()
         if self._registry.get(name) is not None or self._registry.is_busy_with(name):
             raise ResourceInUse(f"{self._broker_id} is busy with {name}; try again")
         # A load in the meantime takes the placeholder, and may use up the epoch.

@@ -27,7 +27,7 @@ from magnetar.runtime.clock import Clock
 from metadata.brokers import BrokerDirectory, BrokerRegistration, hand_off_targets
 from metadata.levels import HAND_OFF
 
-LOOK_S: Final = 0.02
+POLL_INTERVAL_S: Final = 0.02
 LEAVING_PASSES: Final = 2
 """The second is for topics that were refused, or were still arriving during the first."""
 
@@ -143,7 +143,7 @@ class Balancer:
         with suppress(TimeoutError):
             async with asyncio.timeout(self._limits.call_timeout_s / 2):
                 while draining and self._topics_left():
-                    await self._clock.sleep(LOOK_S)
+                    await self._clock.sleep(POLL_INTERVAL_S)
         return self._topics_left()
 
     def _topics_left(self) -> int:

@@ -22,7 +22,7 @@ from metadata.brokers import BrokerDirectory, hand_off_targets
 HEAD_START_S: Final = 1.0
 STARTING_SHARE: Final = 0.7
 """The part of `stop_s` within which all moves should have started."""
-LEAST_LOAD: Final = 1.0
+MIN_TOPIC_LOAD: Final = 1.0
 """What a quiet topic counts, so that quiet topics are spread too."""
 
 _log = logging.getLogger(__name__)
@@ -75,8 +75,8 @@ class Eviction:
         }
         if not topics or not others:
             return
-        answers = await loads_of(list(others.values()), self._connect)
-        loads = {one.broker_id: one.load for one in answers}
+        reports = await loads_of(list(others.values()), self._connect)
+        loads = {one.broker_id: one.load for one in reports}
         busy = await busy_topics(topics, self._clock, self._limits.window_s)
         allowed = await self._placement.allowed(
             (topic.name for topic in topics), leaving=self._broker_id if draining else ""
@@ -92,7 +92,7 @@ class Eviction:
                     await self._unload(topic)
                 elif targets:
                     target = min(targets, key=loads.__getitem__)
-                    loads[target] += max(busy.get(topic, 0.0), LEAST_LOAD)
+                    loads[target] += max(busy.get(topic, 0.0), MIN_TOPIC_LOAD)
                     await self._hand_offs.move(topic, others[target])
             except MagnetarError as error:
                 _log.warning("%s was not moved to another broker: %s", topic.name, error)

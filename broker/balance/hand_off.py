@@ -28,7 +28,7 @@ REPLAYED_BYTES: Final = 4 << 10
 """A longer state log is compacted first, since producers wait while the target replays it."""
 ROUND_TRIPS_S: Final = 0.1
 """Enough for a few round trips of a client."""
-LOOK_S: Final = 0.01
+POLL_INTERVAL_S: Final = 0.01
 
 _log = logging.getLogger(__name__)
 
@@ -92,5 +92,5 @@ class HandOffs:
         with suppress(TimeoutError, MagnetarError):  # closing finds a failed log too
             async with asyncio.timeout(self._limits.settle_s if shared else ROUND_TRIPS_S):
                 while subscription.dispatcher.in_flight:
-                    await self._clock.sleep(LOOK_S)
+                    await self._clock.sleep(POLL_INTERVAL_S)
                 await subscription.flushed()

@@ -42,7 +42,7 @@ class Leader:
         self._clock = clock
         self._limits = limits
         self._history = History()
-        self._most_topics = 0
+        self._max_topics = 0
 
     @property
     def elected(self) -> bool:
@@ -53,7 +53,7 @@ class Leader:
         """Run rounds until cancelled."""
         while self._limits.moves_per_minute:
             await self._clock.sleep(
-                max(self._limits.interval_s, self._most_topics / MEASURED_TOPICS_PER_S)
+                max(self._limits.interval_s, self._max_topics / MEASURED_TOPICS_PER_S)
             )
             try:
                 await self.balance()
@@ -64,7 +64,7 @@ class Leader:
         """Run one round."""
         brokers = hand_off_targets(self._directory.all())
         loads = await loads_of(brokers, self._connect) if self.elected and len(brokers) > 1 else []
-        self._most_topics = max((one.topics for one in loads), default=0)
+        self._max_topics = max((one.topics for one in loads), default=0)
         allowed = await self._placement.allowed(
             topic.topic for one in loads for topic in one.movable
         )

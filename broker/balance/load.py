@@ -42,8 +42,8 @@ async def report(
 ) -> BrokerLoad:
     """Its size does not depend on the number of topics."""
     loads = await busy_topics(topics, clock, limits.window_s)
-    rested_s = clock.monotonic_s() - limits.cooldown_s
-    movable = (one for one in loads if one.loaded_s <= rested_s and _moves_without_loss(one))
+    cooled_down_s = clock.monotonic_s() - limits.cooldown_s
+    movable = (one for one in loads if one.loaded_s <= cooled_down_s and _moves_without_loss(one))
     busiest = heapq.nlargest(limits.reported_topics, movable, key=loads.__getitem__)
     return BrokerLoad(
         broker_id,

@@ -37,10 +37,10 @@ def unreachable(broker: BrokerRegistration) -> Peer:
 async def loads_of(brokers: Sequence[BrokerRegistration], connect: Connect) -> list[BrokerLoad]:
     """The loads of those that answer."""
 
-    async def ask(broker: BrokerRegistration) -> BrokerLoad | None:
+    async def load_of(broker: BrokerRegistration) -> BrokerLoad | None:
         try:
             return await connect(broker).load()
         except MagnetarError:
             return None
 
-    return [load for load in await asyncio.gather(*map(ask, brokers)) if load is not None]
+    return [load for load in await asyncio.gather(*map(load_of, brokers)) if load is not None]

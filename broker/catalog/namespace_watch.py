@@ -23,7 +23,7 @@ from magnetar.runtime.clock import Clock, yield_to_loop
 from magnetar.topic import TopicName
 from metadata.store import Cancel
 
-MATCHED_A_TURN: Final = 1_000
+MATCHES_PER_TURN: Final = 1_000
 """Names to match before yielding to the event loop."""
 NAMES_AT_ONCE: Final = 32
 LISTING_SHARE: Final = 0.25
@@ -36,9 +36,9 @@ _log = logging.getLogger(__name__)
 
 @dataclass(eq=False, slots=True)
 class TopicWatcher:
-    """One client's watch. `told` is called with all matching topics, sorted by name."""
+    """One client's watch. `on_topics` is called with all matching topics, sorted by name."""
 
-    told: OnTopics
+    on_topics: OnTopics
     ended: OnEnded
     pattern: str
     names: frozenset[str]
@@ -200,7 +200,7 @@ class NamespaceWatch:
             now_s = self._clock.monotonic_s()
             pause_s = max(self._limits.listing_pause_s, (now_s - begun_s) / LISTING_SHARE)
             self._not_before_s = now_s + min(pause_s, LONGEST_PAUSE_S)
-            self._tell(reading)
+            self._notify(reading)
 
     async def _read(self) -> None:
         names, self._stale_names = self._stale_names & self._names.keys(), set()
@@ -232,7 +232,7 @@ class NamespaceWatch:
     async def _match(self, topics: dict[str, int]) -> None:
         """Match new topics against all patterns, and all topics against new patterns."""
         gone = self._topics.keys() - topics.keys()
-        came = {
+        added = {
             name: partitions
             for name, partitions in topics.items()
             if self._topics.get(name) != partitions
@@ -241,18 +241,18 @@ class NamespaceWatch:
             changed = False
             for name in gone:
                 changed |= matching.topics.pop(name, None) is not None
-            for count, name in enumerate(came if matching.matched else topics, start=1):
+            for count, name in enumerate(added if matching.matched else topics, start=1):
                 if matching.pattern.matches(name):
                     changed = True
                     matching.topics[name] = topics[name]
-                if count % MATCHED_A_TURN == 0:
+                if count % MATCHES_PER_TURN == 0:
                     await yield_to_loop()
             matching.matched = True
             if changed:
                 self._changed |= matching.watchers
         self._topics = topics
 
-    def _tell(self, reading: int) -> None:
+    def _notify(self, reading: int) -> None:
         ready = {one for one in self._new if one.first_reading <= reading}
         self._new -= ready
         waiting, self._changed = (self._changed | ready) - self._new, set()
@@ -277,4 +277,4 @@ class NamespaceWatch:
                 )
                 continue
             watcher.last = topics
-            watcher.told([CatalogTopic(name, topics[name]) for name in sorted(topics)])
+            watcher.on_topics([CatalogTopic(name, topics[name]) for name in sorted(topics)])

@@ -110,7 +110,7 @@ class TopicCatalog:
         try:
             await self._create(name, partitions, properties or {})
         except AlreadyExists:
-            raise ResourceExists(await self._what_is_there(name)) from None
+            raise ResourceExists(await self._describe_existing(name)) from None
 
     async def grow_topic(self, name: TopicName, partitions: int) -> None:
         """Give a partitioned topic more partitions. Raises InvalidArgument for fewer than it has
@@ -121,14 +121,14 @@ class TopicCatalog:
             raise InvalidArgument(f"{name.full} is not partitioned, so it cannot get partitions")
         check_partitions_keep_order(name, await self._resolver.resolve(name), partitions)
         try:
-            async with self.room_for(name, partitions):
+            async with self.within_topic_limit(name, partitions):
                 await self._partitioned.grow(name.full, partitions)
         except NotFound:
             raise TopicNotFound(f"{name.full} was deleted meanwhile") from None
-        await self.tell_changed(name)
+        await self.notify_changed(name)
 
     @contextlib.asynccontextmanager
-    async def room_for(
+    async def within_topic_limit(
         self,
         name: TopicName,
         partitions: int = 0,
@@ -139,8 +139,8 @@ class TopicCatalog:
 
         A broker does one at a time; brokers do not wait for each other.
         """
-        most = await self._resolver.max_topics(name.tenant, name.namespace)
-        if most <= 0:
+        limit = await self._resolver.max_topics(name.tenant, name.namespace)
+        if limit <= 0:
             yield
             return
         async with self._creating.setdefault((name.tenant, name.namespace), asyncio.Lock()):
@@ -148,9 +148,9 @@ class TopicCatalog:
             sizes = {topic: max(count, 1) for topic, count in found.items()}
             used = sum(sizes.values()) + unrecorded(name)
             more = max(partitions, 1) - sizes.get(name.full, 0)
-            if more > 0 and used + more > most:
+            if more > 0 and used + more > limit:
                 raise InvalidArgument(
-                    f"topic limit of namespace {name.tenant}/{name.namespace} reached ({most:,};"
+                    f"topic limit of namespace {name.tenant}/{name.namespace} reached ({limit:,};"
                     f" policy max_topics_per_namespace): it has {used:,} topics and partitions, and"
                     f" {name.local} needs {more:,} more; delete topics or raise the limit"
                 )
@@ -166,10 +166,10 @@ class TopicCatalog:
             record = await self._partitioned.mark_deleting(name.full)
         except NotFound:
             raise TopicNotFound(f"there is no partitioned topic {name.full}") from None
-        await self.tell_changed(name)
+        await self.notify_changed(name)
         return [name.with_partition(number) for number in range(record.partitions)]
 
-    async def ends(self, name: TopicName) -> bool:
+    async def is_deleting_or_gone(self, name: TopicName) -> bool:
         """Whether the partitioned topic is being deleted, is gone, or was replaced by a plain
         one."""
         try:
@@ -187,7 +187,7 @@ class TopicCatalog:
             await self._partitioned.delete(name.full)
         except NotFound:
             raise TopicNotFound(f"there is no partitioned topic {name.full}") from None
-        await self.tell_changed(name)
+        await self.notify_changed(name)
 
     async def list_topics(
         self, tenant: str, namespace: str, pattern: str = ""
@@ -228,7 +228,7 @@ class TopicCatalog:
             return CatalogTopic(name.full)
         return None if record.deleting else CatalogTopic(name.full, record.partitions)
 
-    async def tell_changed(self, name: TopicName) -> None:
+    async def notify_changed(self, name: TopicName) -> None:
         """Tell the watchers of the topic's namespace that it was created, deleted or grown."""
         try:
             await self._generations.advance(name.tenant, name.namespace)
@@ -260,7 +260,7 @@ class TopicCatalog:
         self, name: TopicName, partitions: int, properties: Mapping[str, str]
     ) -> None:
         now_ms, pairs = self._clock.wall_ms(), tuple(sorted(properties.items()))
-        async with self.room_for(name, partitions):
+        async with self.within_topic_limit(name, partitions):
             if partitions:
                 await self._partitioned.create(
                     PartitionedTopicRecord(name.full, partitions, now_ms, properties=pairs)
@@ -269,7 +269,7 @@ class TopicCatalog:
                 await self._topics.create(
                     TopicRecord(name.full, created_ms=now_ms, properties=pairs)
                 )
-        await self.tell_changed(name)
+        await self.notify_changed(name)
 
     async def _obtain_partition(
         self, name: TopicName, policies: TopicPolicies, must_exist: bool
@@ -314,7 +314,7 @@ class TopicCatalog:
                 f"{base.full} has {record.partitions} partitions, numbered from 0: no {number}"
             )
 
-    async def _what_is_there(self, name: TopicName) -> str:
+    async def _describe_existing(self, name: TopicName) -> str:
         with contextlib.suppress(NotFound):
             record = await self._partitioned.read(name.full)
             if isinstance(record, PartitionedTopicRecord):

@@ -68,7 +68,7 @@ class TopicLifecycle:
             return
         name = TopicName.parse(topic)
         # Check after loading: a partition created later belongs to a recreated topic.
-        if name.partition >= 0 and not await self._catalog.ends(name.base):
+        if name.partition >= 0 and not await self._catalog.is_deleting_or_gone(name.base):
             raise ResourceInUse(f"{name.full} is a partition, and goes with {name.base.full}")
         if not force:
             _refuse_if_used(found)
@@ -107,7 +107,7 @@ def _refuse_if_used(topic: Topic) -> None:
             f"{topic.name} has {len(names)} subscriptions, such as {shown}; delete them, or"
             " delete the topic by force"
         )
-    if (scheduled := topic.scheduled_in_the_way("delete by force")) is not None:
+    if (scheduled := topic.refusal_for_delayed_messages("delete by force")) is not None:
         raise scheduled
     for peer in topic.replication.peers():
         if peer.backlog_messages:

@@ -33,7 +33,7 @@ class TopicPattern:
             self._compiled = re2.compile(text, options)
         except re2.error as error:
             raise InvalidArgument(
-                f"the pattern {text!r} cannot be used: {_told(error)} (RE2 syntax: no"
+                f"the pattern {text!r} cannot be used: {_reason(error)} (RE2 syntax: no"
                 " backreferences, no look-around)"
             ) from None
         self.text = text
@@ -42,6 +42,6 @@ class TopicPattern:
         return self._compiled.fullmatch(full_name) is not None
 
 
-def _told(error: re2.error) -> str:
+def _reason(error: re2.error) -> str:
     reason = error.args[0] if error.args else ""
     return reason.decode(errors="replace") if isinstance(reason, bytes) else str(reason)

@@ -113,7 +113,7 @@ class TopicSubscriptions:
             request.whole_topic or await self.records.find(base, paths.key_of(own_name))
         ):
             return request
-        topic.check_room_for_consumer()
+        topic.check_consumer_limit()
         skipped = await self.subscribe(base, replace(request, subscription=own_name), fits)
         return replace(request, joining=Joining.AGREED, skipped_messages=skipped)
 

@@ -29,7 +29,12 @@ class TopicWatches:
         self.watchers = 0
 
     async def open(
-        self, namespace: str, pattern: str, topics: Iterable[str], told: OnTopics, ended: OnEnded
+        self,
+        namespace: str,
+        pattern: str,
+        topics: Iterable[str],
+        on_topics: OnTopics,
+        ended: OnEnded,
     ) -> TopicWatcher:
         """Watch the topics of a namespace that are named or match the pattern.
 
@@ -51,7 +56,7 @@ class TopicWatches:
         watch = self._namespaces.get((tenant, local))
         if watch is None:
             watch = NamespaceWatch(self._catalog, tenant, local, self._clock, self._limits)
-        watcher = TopicWatcher(told, ended, pattern, names, watch)
+        watcher = TopicWatcher(on_topics, ended, pattern, names, watch)
         watch.add(watcher)
         self._namespaces[tenant, local] = watch
         self.watchers += 1

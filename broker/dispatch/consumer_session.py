@@ -14,7 +14,7 @@ from broker.api import (
     OnDeliveries,
     OnEnded,
     OnEvent,
-    in_hand_of,
+    masks_by_entry,
 )
 from broker.on_done import OnDone
 from magnetar.errors import AlreadyClosed, ConnectionFailed, MagnetarError, Unauthorized
@@ -248,7 +248,7 @@ class ConsumerSession:
         """
         if len(self.begun) > 2 * len(self.held) + SPARE_BEGUN:
             self.begun = {key: mask for key, mask in self.begun.items() if key in self.held}
-        for key, mask in in_hand_of(positions).items():
+        for key, mask in masks_by_entry(positions).items():
             self.begun[key] = self.begun.get(key, 0) | mask
 
     def redeliver(self, positions: Sequence[MessagePosition]) -> None:
@@ -312,7 +312,7 @@ class ConsumerSession:
             self._outgoing.clear()
             if self.reports_begun:
                 self._subscription.dispatcher.outcomes.take_back_unused(
-                    self, in_hand_of(in_progress)
+                    self, masks_by_entry(in_progress)
                 )
             self._subscription.detach(self)
 

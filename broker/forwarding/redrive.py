@@ -140,7 +140,8 @@ class Redrive:
         """Move the dead letters back, and return the final counts.
 
         Raises InvalidArgument for a bad request, ConsumerBusy if the subscription is in use,
-        ConnectionFailed if no message moved for `patience_s`, or the error that closed the topic.
+        ConnectionFailed if no message moved for `stall_timeout_s`, or the error that closed the
+        topic.
         """
         request = self._request
         if not request.subscription:
@@ -323,10 +324,10 @@ class Redrive:
             self._report_progress()
             if self._ended is not None:
                 raise self._ended
-            left_s = self._last_move_s + self._request.patience_s - self._clock.monotonic_s()
+            left_s = self._last_move_s + self._request.stall_timeout_s - self._clock.monotonic_s()
             if left_s <= 0:
                 raise ConnectionFailed(
-                    f"the redrive moved nothing for {self._request.patience_s:g} s:"
+                    f"the redrive moved nothing for {self._request.stall_timeout_s:g} s:"
                     f" {self.progress.problem or 'the targets do not respond'}"
                 )
             self._moved.clear()

@@ -84,7 +84,7 @@ class SdkForwarder:
                 subscription=request.subscription,
                 to=request.to or None,
                 max_messages=request.max_messages or None,
-                patience_millis=round(request.patience_s * 1000),
+                patience_millis=round(request.stall_timeout_s * 1000),
             )
         return RedriveProgress(
             done.moved,

@@ -20,8 +20,8 @@ from magnetar.errors import InvalidFrame
 TURN_STEPS = 5_000
 """A step is one value or operator of an expression at one message, or some bytes of its
 properties, and costs about 1 µs on a busy core."""
-PROPERTY_BYTES_A_STEP = 16
-COMPARISONS_A_STEP = 1_600
+PROPERTY_BYTES_PER_STEP = 16
+COMPARISONS_PER_STEP = 1_600
 """Character comparisons per step, for LIKE patterns with `_`."""
 ENTRY_COST_BYTES = 100
 """The fixed cost of dispatching an entry, in addition to its bytes."""
@@ -137,6 +137,6 @@ def _texts_cost(view: EntryView, wanted: MessageFilter) -> int:
     header = view.header
     texts_bytes = header.properties_bytes + header.columns_bytes
     return (
-        header.properties_bytes // PROPERTY_BYTES_A_STEP
-        + texts_bytes * wanted.wildcards // COMPARISONS_A_STEP
+        header.properties_bytes // PROPERTY_BYTES_PER_STEP
+        + texts_bytes * wanted.wildcards // COMPARISONS_PER_STEP
     )

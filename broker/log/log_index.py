@@ -71,19 +71,19 @@ class LogIndex:
         if samples is None:
             if entry_id:
                 return  # the earlier entries of this ledger are unknown
-            self.begins(ledger_id, first_ordinal)
+            self.set_first_ordinal(ledger_id, first_ordinal)
             samples = self._samples[ledger_id] = _Samples()
             if len(self._samples) > MAX_SAMPLED_LEDGERS:
                 del self._samples[next(iter(self._samples))]
         if entry_id == samples.entries:
             samples.add(first_ordinal, end_ordinal, size_bytes)
 
-    def begins(self, ledger_id: LedgerId, first_ordinal: int) -> None:
+    def set_first_ordinal(self, ledger_id: LedgerId, first_ordinal: int) -> None:
         """Record the ordinal of a ledger's first message."""
         self._first_ordinals[ledger_id] = first_ordinal
         self._log.note_first_ordinal(ledger_id, first_ordinal)
 
-    def goes_on(
+    def restore_totals(
         self,
         ledger_id: LedgerId,
         entries: int,
@@ -92,7 +92,7 @@ class LogIndex:
         size_bytes: int,
     ) -> None:
         """Record the first entries of the newest ledger by their totals, without replaying them."""
-        self.begins(ledger_id, first_ordinal)
+        self.set_first_ordinal(ledger_id, first_ordinal)
         samples = _Samples()
         samples.add(first_ordinal, end_ordinal, size_bytes)
         samples.entries = entries
@@ -110,7 +110,7 @@ class LogIndex:
             known = self._first_ordinals.get(ledger_id)
         return known
 
-    def told_of(self, ledger_id: LedgerId) -> tuple[int, int] | None:
+    def totals_of(self, ledger_id: LedgerId) -> tuple[int, int] | None:
         """A sampled ledger's first ordinal, and its bytes up to the last recorded entry."""
         samples = self._samples.get(ledger_id)
         first = self._first_ordinals.get(ledger_id)

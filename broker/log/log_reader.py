@@ -15,7 +15,7 @@ from magnetar.errors import MagnetarError
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import Clock
 
-LOST_AGAIN_S = 10.0
+LOST_RETRY_S = 10.0
 """How often a lost entry is tried again, and its readers are told that it is lost."""
 
 
@@ -33,7 +33,7 @@ class LogReader:
         on_held_up: Callable[[str], None] = lambda _reason: None,
     ) -> None:
         """Lost entries are skipped once all their ordinals are `given_up_below`; until then
-        `on_held_up` is called with the reason every `LOST_AGAIN_S`."""
+        `on_held_up` is called with the reason every `LOST_RETRY_S`."""
         self._on_held_up = on_held_up
         self._given_up_below = given_up_below
         self._next_ordinal = 0
@@ -106,7 +106,7 @@ class LogReader:
                 self.problem = None
                 break
             except LOST as error:
-                behind = await self._behind_hole(after, error)
+                behind = await self._wait_for_skip(after, error)
                 if behind is not None:
                     after = behind
             except MagnetarError as error:
@@ -123,7 +123,7 @@ class LogReader:
             # The end of the log was lost, and given up.
             self._ledger_id, self._entry_id = after.ledger_id, after.entry_id
 
-    async def _behind_hole(self, after: Position, error: MagnetarError) -> Position | None:
+    async def _wait_for_skip(self, after: Position, error: MagnetarError) -> Position | None:
         """Wait until an operator skips the lost entries, and return where to continue. None means
         read again, since an intact copy may be back."""
         try:
@@ -135,17 +135,17 @@ class LogReader:
         following = hole.following
         end = self._log.end_ordinal if following is None else following.first_ordinal
         messages = end - max(self._next_ordinal, self._given_up_below())
-        patience = LOST_AGAIN_S / self._limits.read_retry_s
+        attempts_left = LOST_RETRY_S / self._limits.read_retry_s
         while self._given_up_below() < end:
-            if self.problem is None or patience <= 0:
+            if self.problem is None or attempts_left <= 0:
                 self.problem = (
                     f"{hole}. Its messages, at most {messages}, are skipped by `magnetar admin"
                     " subscriptions skip`, once all before them are acknowledged"
                 )
                 self._on_held_up(self.problem)
-            if patience <= 0:
+            if attempts_left <= 0:
                 return None
-            patience -= 1
+            attempts_left -= 1
             await self._clock.sleep(self._limits.read_retry_s)
         self.problem = None
         if following is None:

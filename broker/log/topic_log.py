@@ -91,10 +91,10 @@ class TopicLog:
         self.append_time_ms = max(self.append_time_ms, append_time_ms)
         self.index.end_ordinal = self.end_ordinal
 
-    def learn_lengths(self) -> None:
+    def restore_ledger_sizes(self) -> None:
         """After replay, report the sizes of the ledgers that the previous owner left open."""
         for info in self.managed.record.ledgers:
-            known = self.index.told_of(info.ledger_id)
+            known = self.index.totals_of(info.ledger_id)
             if known is not None and self.index.is_whole(info):
                 self.managed.set_ledger_size(info.ledger_id, known[1])
 
@@ -238,7 +238,7 @@ class TopicLog:
                 return None
             known = entry.first_ordinal
             if (entry.ledger_id, entry.entry_id) == (ledger_id, 0):
-                self.index.begins(ledger_id, known)
+                self.index.set_first_ordinal(ledger_id, known)
         return known
 
     def forget_ledgers(self) -> None:

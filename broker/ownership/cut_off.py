@@ -18,7 +18,7 @@ from metadata.brokers import BrokerRegistration
 from metadata.store import MetadataStore, SessionState
 
 CHECKS_PER_TIMEOUT: Final = 4
-BROKERS_ASKED: Final = 5
+MAX_PROBED_BROKERS: Final = 5
 
 _log = logging.getLogger(__name__)
 
@@ -65,7 +65,7 @@ class CutOffWatch:
     async def _is_alone(self) -> bool:
         if self._store.state is SessionState.SUSPENDED:
             brokers = self._brokers()  # this one among them, which is not ready
-            for other in self._random.sample(brokers, min(len(brokers), BROKERS_ASKED)):
+            for other in self._random.sample(brokers, min(len(brokers), MAX_PROBED_BROKERS)):
                 if await self._probe.is_ready(other.address, self._interval_s):
                     return self._store.state is SessionState.SUSPENDED
         return False

@@ -23,9 +23,9 @@ from magnetar.runtime.network import Address
 from metadata.brokers import HTTP, BrokerRegistration, BrokerRepository
 from metadata.store import MetadataStore, SessionState
 
-NAME_PATIENCE: Final = 2.0
+ID_WAIT_SESSIONS: Final = 2.0
 """How many session timeouts to wait for the session of another holder of the id to end."""
-LOOK_S: Final = 0.25
+POLL_INTERVAL_S: Final = 0.25
 RETRY_S: Final = 0.2
 
 _log = logging.getLogger(__name__)
@@ -95,7 +95,7 @@ class Membership:
             listeners=self._settings.listeners,
             unreachable_bookies=self._unreachable_bookies,
         )
-        await self._take_name(registration)
+        await self._wait_for_id(registration)
         await self.brokers.register(registration)
         self.registration = registration
 
@@ -118,7 +118,7 @@ class Membership:
         elif state is SessionState.CONNECTED and self.registration is None:
             self._begin(self._join_again, "register")
 
-    def look(self, seen: BrokerRegistration | None) -> None:
+    def check_registration(self, seen: BrokerRegistration | None) -> None:
         """Check the registration under this id that the directory shows: it may be out of date, or
         another broker took the id."""
         mine = self.registration
@@ -152,26 +152,26 @@ class Membership:
                     )
                 )
 
-    async def _take_name(self, mine: BrokerRegistration) -> None:
+    async def _wait_for_id(self, mine: BrokerRegistration) -> None:
         """Wait until the id is free; a dead broker may hold it until its session ends."""
-        patience_s = NAME_PATIENCE * self._store.session_timeout_s
-        give_up_s = self._clock.monotonic_s() + patience_s
-        told = False
+        timeout_s = ID_WAIT_SESSIONS * self._store.session_timeout_s
+        give_up_s = self._clock.monotonic_s() + timeout_s
+        logged = False
         while (holder := await self._other_holder(mine)) is not None:
             if self._clock.monotonic_s() >= give_up_s:
                 raise ResourceInUse(
                     f"the broker at {holder.address} already uses the id {mine.broker_id}; start"
                     " this one with another --id"
                 )
-            if not told:
+            if not logged:
                 _log.warning(
                     "a broker at %s has the id %s; waiting up to %g s for its session to end",
                     holder.address,
                     mine.broker_id,
-                    patience_s,
+                    timeout_s,
                 )
-                told = True
-            await self._clock.sleep(LOOK_S)
+                logged = True
+            await self._clock.sleep(POLL_INTERVAL_S)
 
     async def _other_holder(self, mine: BrokerRegistration) -> BrokerRegistration | None:
         """The other broker that holds the id, unless it is known to have stopped."""

@@ -92,7 +92,7 @@ class MemoryOwnership:
         while (target := self.known(topic)) is not None:
             if str(target.address) != unreachable_address and not self._is_doubtful(target):
                 return Place(target)
-            if await self._answers(target):
+            if await self._responds(target):
                 return Place(target, relay=str(target.address) == unreachable_address)
         return HERE
 
@@ -101,7 +101,7 @@ class MemoryOwnership:
         probed, since the broker that sent the client here may have seen them fail."""
         await self._placement.refresh(topic)
         while (target := self.known(topic)) is not None:
-            if await self._answers(target):
+            if await self._responds(target):
                 return target
         return None
 
@@ -109,7 +109,7 @@ class MemoryOwnership:
         """Whether this broker still owns the topic; a broker that was skipped may be back."""
         await self._placement.refresh(topic)
         while (target := self.known(topic)) is not None:
-            if not self._is_doubtful(target) or await self._answers(target):
+            if not self._is_doubtful(target) or await self._responds(target):
                 return False
         return True
 
@@ -131,7 +131,7 @@ class MemoryOwnership:
         probed = self._probed.get(broker.incarnation)
         return probed is not None and not probed.alive
 
-    async def _answers(self, broker: BrokerRegistration) -> bool:
+    async def _responds(self, broker: BrokerRegistration) -> bool:
         """Whether the broker responds; a recent probe result is reused."""
         async with self._probing:
             probed = self._probed.get(broker.incarnation)

@@ -140,7 +140,7 @@ class MemoryTopics:
             raise
         return topic
 
-    def count_beside(self, name: TopicName) -> int:
+    def count_in_namespace(self, name: TopicName) -> int:
         """How many non-persistent topics this broker has in the namespace of this one."""
         prefix = name.full.removesuffix(name.local)
         return sum(topic.name.startswith(prefix) for topic in self._registry.all())

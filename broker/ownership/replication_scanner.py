@@ -45,7 +45,7 @@ class ReplicationScanner:
         self._open_topic = open_topic
         self._soon = asyncio.Event()
 
-    def look_soon(self) -> None:
+    def scan_soon(self) -> None:
         """Start a round now, because brokers, peers or policies have changed."""
         self._soon.set()
 
@@ -57,14 +57,14 @@ class ReplicationScanner:
                 await self._soon.wait()
                 continue
             try:
-                await self._walk()
+                await self._scan()
             except MagnetarError as error:
                 _log.info("looking for replicated topics was postponed: %s", error)
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._site.limits.replication.scan_interval_s):
                     await self._soon.wait()
 
-    async def _walk(self) -> None:
+    async def _scan(self) -> None:
         waiting = iter([name async for name in self._topics() if self._is_candidate(name.full)])
 
         async def work() -> None:

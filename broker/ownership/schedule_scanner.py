@@ -60,7 +60,7 @@ class ScheduleScanner:
         """Leave a topic that was closed here to the broker in whose share it is."""
         self._left.discard(name)
 
-    def look_soon(self) -> None:
+    def scan_soon(self) -> None:
         """Start a round now, because a broker joined or left."""
         self._soon.set()
 
@@ -74,7 +74,7 @@ class ScheduleScanner:
             self._soon.clear()
             try:
                 if self._is_serving():
-                    await self.walk()
+                    await self.scan()
             except MagnetarError as error:
                 _log.info("checking delayed messages of unloaded topics was postponed: %s", error)
             except Exception:
@@ -85,8 +85,8 @@ class ScheduleScanner:
             except TimeoutError:
                 continue
 
-    async def walk(self) -> None:
-        """Run one round; `look_soon` cuts its slow part short. Metadata errors propagate."""
+    async def scan(self) -> None:
+        """Run one round; `scan_soon` cuts its slow part short. Metadata errors propagate."""
         orphaned: list[tuple[str, list[LedgerId]]] = []
         others: list[tuple[str, list[LedgerId]]] = []
         owners: dict[str, Owner] = {}
@@ -104,11 +104,11 @@ class ScheduleScanner:
                     orphaned.append((name, marks))
         self._owners = owners
         self._left -= unmarked
-        await self._look_at_all(orphaned)
+        await self._check_all(orphaned)
         for name, marks in others:
             if self._soon.is_set():
                 return
-            await self._look_at(name, marks)
+            await self._try_check(name, marks)
             await self._clock.sleep(1 / self._limits.schedule_scan_reads_per_second)
 
     def _is_mine(self, name: str) -> bool:
@@ -121,21 +121,21 @@ class ScheduleScanner:
         broker = self._directory.get(owner.broker_id)
         return broker is not None and broker.incarnation == owner.incarnation
 
-    async def _look_at_all(self, marked: Iterable[tuple[str, list[LedgerId]]]) -> None:
+    async def _check_all(self, marked: Iterable[tuple[str, list[LedgerId]]]) -> None:
         """Check several topics concurrently, since loading can be slow."""
         waiting = iter(marked)
 
         async def work() -> None:
             for name, marks in waiting:
-                await self._look_at(name, marks)
+                await self._try_check(name, marks)
 
         async with asyncio.TaskGroup() as group:
             for _ in range(self._limits.schedule_scan_concurrency):
                 group.create_task(work())
 
-    async def _look_at(self, name: str, marks: list[LedgerId]) -> None:
+    async def _try_check(self, name: str, marks: list[LedgerId]) -> None:
         try:
-            await self._look(name, marks)
+            await self._check(name, marks)
         except MagnetarError as error:
             _log.info(
                 "%s was not loaded for its delayed messages; trying again in the next round: %s",
@@ -143,7 +143,7 @@ class ScheduleScanner:
                 error,
             )
 
-    async def _look(self, name: str, marks: list[LedgerId]) -> None:
+    async def _check(self, name: str, marks: list[LedgerId]) -> None:
         here = self._registry.get(name)
         if here is not None and here.log.managed.record.has_schedule:
             await self._topics.scheduled.unmark(name, marks[:-1])  # the newest mark is enough

@@ -72,7 +72,7 @@ class TakeoverWatch:
             if alive is None or alive.incarnation != former.incarnation:
                 self._former_owners.pop(name, None)
                 if (topic := self._registry.get(name)) is not None:
-                    topic.let_go()
+                    topic.resume_exclusive()
 
     def forget(self, name: str) -> None:
         """Stop tracking a topic."""

@@ -43,7 +43,7 @@ class TopicRegistry:
         """Whether the topic is being loaded, closed or deleted."""
         return name in self._loading or name in self._closing
 
-    def check_room(self) -> None:
+    def check_capacity(self) -> None:
         """Raises ConnectionFailed if no further topic may be loaded."""
         if len(self._topics) + len(self._loading) >= self._limits.topics:
             raise ConnectionFailed(
@@ -57,7 +57,7 @@ class TopicRegistry:
             return topic
         task = self._loading.get(name)
         if task is None:
-            self.check_room()
+            self.check_capacity()
             task = asyncio.get_running_loop().create_task(self._run_load(name, decision))
             self._loading[name] = task
             task.add_done_callback(lambda done: self._loaded(name, done))

@@ -27,7 +27,7 @@ from metadata.topics import NO_LEDGER_ID, TopicRecord, TopicRepository
 from tenants.policies import UNLIMITED, BacklogQuotaPolicy, TopicPolicies
 from tenants.resolver import PolicyResolver
 
-VISIT_AGAIN_MS = 24 * 3_600_000
+REVISIT_MS = 24 * 3_600_000
 """If a visit freed nothing, the topic is visited again after this time at the latest."""
 
 _log = logging.getLogger(__name__)
@@ -76,13 +76,13 @@ class TopicScanner:
         while True:
             await self._clock.sleep(self._limits.topic_scan_interval_s)
             try:
-                await self.walk(finish_partitioned)
+                await self.scan(finish_partitioned)
             except MagnetarError as error:
                 _log.info("checking unused topics was postponed: %s", error)
             except Exception:
                 _log.exception("checking unused topics failed")
 
-    async def walk(self, finish_partitioned: Visit | None = None) -> None:
+    async def scan(self, finish_partitioned: Visit | None = None) -> None:
         """Scan once. Raises MetadataError.
 
         `finish_partitioned` resumes the interrupted deletion of a partitioned topic.
@@ -160,7 +160,7 @@ class TopicScanner:
         dues_ms = dues_ms_of(record, await self._resolver.resolve(name))
         now_ms = self._clock.wall_ms()
         oldest, visited_ms = self._visited.get(name.full, (NO_LEDGER_ID, 0))
-        if oldest != record.oldest_ledger or now_ms - visited_ms >= VISIT_AGAIN_MS:
+        if oldest != record.oldest_ledger or now_ms - visited_ms >= REVISIT_MS:
             visited_ms = 0
         return any(visited_ms < due_ms <= now_ms for due_ms in dues_ms)
 

@@ -25,8 +25,8 @@ from metadata.tenants import NamespaceRepository, PolicyRepository, TenantReposi
 from tenants.clusters import peer_of
 from tenants.shared_settings import CLUSTERS, POLICY, SharedSettings, Stamped, clusters_in
 
-ROUND_S: Final = 1.0
-REST_FACTOR: Final = 5
+INTERVAL_S: Final = 1.0
+PAUSE_FACTOR: Final = 5
 """After reading the settings, a round rests this many times as long, to spare the metadata."""
 _CLUSTERS: Final = "replication_clusters"
 
@@ -58,20 +58,22 @@ class Sharing:
 
     async def run(self, is_responsible: Callable[[], bool]) -> None:
         """Each peer has a round of its own, so that a silent one delays no other."""
-        rounds: dict[str, asyncio.Task[None]] = {}
+        running: dict[str, asyncio.Task[None]] = {}
         async with asyncio.TaskGroup() as tasks:
             while True:
-                rounds = {peer: task for peer, task in rounds.items() if not task.done()}
+                running = {peer: task for peer, task in running.items() if not task.done()}
                 for peer in self._directory.names:
-                    if peer not in rounds and is_responsible():
-                        rounds[peer] = tasks.create_task(self._round(peer), name=f"sharing {peer}")
-                await self._clock.sleep(ROUND_S)
+                    if peer not in running and is_responsible():
+                        running[peer] = tasks.create_task(
+                            self._sync_with(peer), name=f"sharing {peer}"
+                        )
+                await self._clock.sleep(INTERVAL_S)
 
     async def share(self, peer: str, tenant: str, namespace: str) -> None:
         """Exchange the settings of one namespace now. Raises what went wrong."""
         await self._exchange(peer, await self._offers(peer, tenant, namespace))
 
-    async def answer(self, request: pb.ShareSettingsRequest, reply: pb.ShareSettingsReply) -> None:
+    async def respond(self, request: pb.ShareSettingsRequest, reply: pb.ShareSettingsReply) -> None:
         """The peer's side of an exchange."""
         own_name = self._directory.own_name
         if request.to_cluster != own_name:
@@ -84,7 +86,7 @@ class Sharing:
         if "://" in name and not theirs:
             reply.deleted_created_ms = (await self._marks.get(name)).created_ms
         if "/" not in name:
-            await self._refuse_namesake(name, request.from_cluster)
+            await self._refuse_unrelated_tenant(name, request.from_cluster)
         if _is_for_single_topics(name, theirs, own_name):
             merged = await self._merge_for_single_topics(name, theirs)
         else:
@@ -92,7 +94,7 @@ class Sharing:
             merged = await self.settings.merge(own_name, name, theirs, create=True, sender=sender)
         reply.settings.extend(_written(merged))
 
-    async def _refuse_namesake(self, tenant: str, peer: str) -> None:
+    async def _refuse_unrelated_tenant(self, tenant: str, peer: str) -> None:
         """A tenant that was never shared becomes one with the peer's only if it may use the peer:
         the merge gives the peer's administrators all of its namespaces."""
         check_name(tenant, "tenant")
@@ -115,7 +117,7 @@ class Sharing:
             first = [one for one in theirs if one.key != CLUSTERS]
             return await self.settings.merge(own_name, name, first, create=True)
 
-    async def _round(self, peer: str) -> None:
+    async def _sync_with(self, peer: str) -> None:
         """Stamps everything first, so that changes get their time while the peer is away too."""
         began_s, reading_s, problem = self._clock.monotonic_s(), 0.0, ""
         try:
@@ -131,7 +133,7 @@ class Sharing:
             if problem != self._problems.get(peer):
                 _log.warning("policies cannot be shared with cluster %s: %s", peer, error)
         self._problems[peer] = problem
-        await self._clock.sleep(reading_s * REST_FACTOR)
+        await self._clock.sleep(reading_s * PAUSE_FACTOR)
 
     async def _offers(self, peer: str, tenant: str, namespace: str) -> Offers:
         """All topics' policies of a replicated namespace; in another, those of its replicated
@@ -169,10 +171,10 @@ class Sharing:
                 reply = await invoke(
                     self._transport(peer), "ShareSettings", request, pb.ShareSettingsReply
                 )
-                if news := set(_read(reply.settings)).difference(ours):
+                if changes := set(_read(reply.settings)).difference(ours):
                     is_whole = "/" in name and not _is_for_single_topics(name, ours, peer)
                     await self.settings.merge(
-                        own_name, name, sorted(news), sender=peer if is_whole else ""
+                        own_name, name, sorted(changes), sender=peer if is_whole else ""
                     )
             except (InvalidArgument, InvalidFrame, Unauthorized) as error:
                 refused[name] = error

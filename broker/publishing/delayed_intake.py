@@ -92,11 +92,11 @@ class Intake:
             return Verdict.KNOWN
         if refuses():
             return Verdict.REFUSED
-        flying = source.push(header.first_sequence_id, header.last_sequence_id, header.count)
+        in_flight = source.push(header.first_sequence_id, header.last_sequence_id, header.count)
         began_s = self._clock.monotonic_s()
 
         def stored(place: Position) -> None:
-            self._stored(session, receipt, source, flying, place)
+            self._stored(session, receipt, source, in_flight, place)
             self._on_stored(header.count, len(batch), began_s)
 
         self._schedule.append(batch, times_ms, stored)
@@ -107,12 +107,12 @@ class Intake:
         session: ProducerSession,
         receipt: Receipt,
         source: Source,
-        flying: BatchInFlight,
+        in_flight: BatchInFlight,
         place: Position,
     ) -> None:
-        self._positions.sources.stored(source, flying, place.ledger_id, place.entry_id)
+        self._positions.sources.stored(source, in_flight, place.ledger_id, place.entry_id)
         session.settle(receipt, place.ledger_id, place.entry_id)
-        for waiting in flying.waiting:
+        for waiting in in_flight.waiting:
             waiting(place)
 
 

@@ -17,23 +17,23 @@ from magnetar.errors import ConnectionFailed, MagnetarError, ProducerBusy
 
 
 class ProducerAdmission:
-    """`put_out` ends the sessions of fenced producers."""
+    """`end_fenced` ends the sessions of fenced producers."""
 
     def __init__(
         self,
         access: ProducerAccess,
         write: Callable[[StateRecord, OnDone], None],
-        put_out: Callable[[tuple[ProducerGrant, ...]], None],
+        end_fenced: Callable[[tuple[ProducerGrant, ...]], None],
     ) -> None:
         self._access = access
         self._write = write
-        self._put_out = put_out
+        self._end_fenced = end_fenced
         self._last_written = access.record
         self._writing: asyncio.Future[MagnetarError | None] | None = None
         self._turns: dict[ProducerGrant, asyncio.Future[None]] = {}
         self._grace: asyncio.TimerHandle | None = None
         self._reserved: dict[str, tuple[ProducerGrant, asyncio.TimerHandle]] = {}
-        self._shut: MagnetarError | None = None
+        self._close_error: MagnetarError | None = None
 
     @property
     def topic_epoch(self) -> int:
@@ -49,7 +49,7 @@ class ProducerAdmission:
         """After recovery, give the previous owner's exclusive producer `grace_s` to reconnect."""
         self._last_written = self._access.record
         if self._access.state is AccessState.EXPECTED:
-            self._grace = asyncio.get_running_loop().call_later(grace_s, self._expect_no_more)
+            self._grace = asyncio.get_running_loop().call_later(grace_s, self._end_grace_period)
 
     async def enter(self, name: str, access: Access) -> ProducerGrant:
         """Admit a producer, at once or on its turn; returns when its access is durable.
@@ -57,10 +57,10 @@ class ProducerAdmission:
         Cancelling leaves the queue. Raises ProducerBusy, ProducerFenced, InvalidArgument, or the
         error that closed the topic.
         """
-        admission = ProducerGrant(name, access.mode, access.topic_epoch)
-        came_back = bool(access.topic_epoch)
+        grant = ProducerGrant(name, access.mode, access.topic_epoch)
+        reconnected = bool(access.topic_epoch)
         try:
-            entered = self._access.enter(admission, returning=name in self._reserved)
+            entered = self._access.enter(grant, returning=name in self._reserved)
         except ProducerBusy as error:
             if not self._reserved:
                 raise
@@ -70,81 +70,81 @@ class ProducerAdmission:
             ) from None
         try:
             if entered.fenced:
-                self._put_out(entered.fenced)
+                self._end_fenced(entered.fenced)
                 self._wake(entered.fenced)
             if entered.decision is Decision.QUEUED:
                 access.waiting()
-                await self._turn(admission)
+                await self._turn(grant)
             self._release(name)
             self._record()
             await self._durable()
-            if admission.fenced is not None:
-                raise admission.fenced
+            if grant.fenced is not None:
+                raise grant.fenced
         except BaseException:
-            self.leave(admission, permanently=not came_back)
+            self.leave(grant, permanently=not reconnected)
             raise
-        return admission
+        return grant
 
-    def leave(self, admission: ProducerGrant, *, permanently: bool) -> None:
+    def leave(self, grant: ProducerGrant, *, permanently: bool) -> None:
         """Remove a producer that closed (`permanently`) or disconnected, and admit the next."""
-        if self._shut is not None:
+        if self._close_error is not None:
             return  # the next owner must wait for it to reconnect
-        promoted = self._access.leave(admission, permanently=permanently)
+        promoted = self._access.leave(grant, permanently=permanently)
         self._record()
         if promoted is not None:
             self._wake((promoted,))
 
-    def reserve(self, admission: ProducerGrant, grace_s: float) -> None:
+    def reserve(self, grant: ProducerGrant, grace_s: float) -> None:
         """Keep the place of a producer whose credentials ended, until it reconnects or `grace_s`
         has passed."""
-        if self._shut is None:
-            self._release(admission.name)
-            self._reserved[admission.name] = (
-                admission,
-                asyncio.get_running_loop().call_later(grace_s, self._release, admission.name),
+        if self._close_error is None:
+            self._release(grant.name)
+            self._reserved[grant.name] = (
+                grant,
+                asyncio.get_running_loop().call_later(grace_s, self._release, grant.name),
             )
 
     def _release(self, name: str) -> None:
         if (reserved := self._reserved.pop(name, None)) is not None:
-            admission, timer = reserved
+            grant, timer = reserved
             timer.cancel()
-            self.leave(admission, permanently=False)
+            self.leave(grant, permanently=False)
 
-    def shut(self, error: MagnetarError) -> None:
+    def close(self, error: MagnetarError) -> None:
         """The topic closes on this broker; waiting producers get an error."""
-        self._shut = error
+        self._close_error = error
         if self._grace is not None:
             self._grace.cancel()
         for name in list(self._reserved):
             self._release(name)
         self._wake(tuple(self._turns))
 
-    def _expect_no_more(self) -> None:
+    def _end_grace_period(self) -> None:
         promoted = self._access.end_grace_period()
         self._record()
         if promoted is not None:
             self._wake((promoted,))
 
-    async def _turn(self, admission: ProducerGrant) -> None:
+    async def _turn(self, grant: ProducerGrant) -> None:
         turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._turns[admission] = turn
+        self._turns[grant] = turn
         try:
             await turn
         finally:
-            del self._turns[admission]
-        if self._shut is not None:
-            raise self._shut
+            del self._turns[grant]
+        if self._close_error is not None:
+            raise self._close_error
 
-    def _wake(self, admissions: tuple[ProducerGrant, ...]) -> None:
-        for admission in admissions:
-            turn = self._turns.get(admission)
+    def _wake(self, grants: tuple[ProducerGrant, ...]) -> None:
+        for grant in grants:
+            turn = self._turns.get(grant)
             if turn is not None and not turn.done():
                 turn.set_result(None)
 
     def _record(self) -> None:
         """Write the access record if it changed."""
         record = self._access.record
-        if record == self._last_written or self._shut is not None:
+        if record == self._last_written or self._close_error is not None:
             return
         self._last_written = record
         writing: asyncio.Future[MagnetarError | None]

@@ -56,9 +56,9 @@ class ProducerSession:
         "_host",
         "_outstanding",
         "_reply",
-        "admission",
         "barred",
         "closed",
+        "grant",
         "held",
         "last_sequence_id",
         "max_message_size_bytes",
@@ -72,14 +72,14 @@ class ProducerSession:
         self,
         host: PublishHost,
         source: Source,
-        admission: ProducerGrant,
+        grant: ProducerGrant,
         reply: OnReceipts,
         ended: OnEnded,
         max_message_size_bytes: int,
     ) -> None:
         self._host = host
         self.source = source
-        self.admission = admission
+        self.grant = grant
         self._reply = reply
         self._ended = ended
         self.producer_epoch = source.epoch
@@ -110,7 +110,7 @@ class ProducerSession:
     @property
     def topic_epoch(self) -> int:
         """The epoch of an exclusive producer; 0 for a shared one."""
-        return self.admission.topic_epoch
+        return self.grant.topic_epoch
 
     @property
     def outstanding(self) -> int:

@@ -85,17 +85,17 @@ class PublishGate:
     async def terminate(
         self,
         drained: Callable[[], Coroutine[Any, Any, None]],
-        in_the_way: Callable[[], ResourceInUse | None],
+        get_refusal: Callable[[], ResourceInUse | None],
     ) -> MessagePosition | None:
-        """Permanently reject new messages, and return the last one, if any.
+        """Permanently reject new messages, and return the position of the last one, if any.
 
-        `drained` waits until accepted batches are stored. Cancelling the caller does not stop the
-        termination. Raises the error from `in_the_way` if delayed messages remain, or LedgerFenced,
-        which closes the topic.
+        `drained` waits until the accepted batches are stored. Cancelling the caller does not stop
+        the termination. Raises the error that `get_refusal` returns if delayed messages remain.
+        Raises LedgerFenced if another broker has taken the topic, which then closes.
         """
         if self._terminating is None:
             self._terminating = asyncio.get_running_loop().create_task(
-                self._terminate(drained, in_the_way)
+                self._terminate(drained, get_refusal)
             )
             self._terminating.add_done_callback(self._decided)
         return await asyncio.shield(self._terminating)
@@ -103,11 +103,11 @@ class PublishGate:
     async def _terminate(
         self,
         drained: Callable[[], Coroutine[Any, Any, None]],
-        in_the_way: Callable[[], ResourceInUse | None],
+        get_refusal: Callable[[], ResourceInUse | None],
     ) -> MessagePosition | None:
         if not self.terminated:
             await drained()
-            if (refusal := in_the_way()) is not None:
+            if (refusal := get_refusal()) is not None:
                 raise refusal
             await self._log.managed.roll()
             await self._log.managed.terminate()

@@ -94,13 +94,13 @@ class PublishingHost(Protocol):
 
     def storing(self, producer_name: str, batch: Buffer) -> None: ...
 
-    def something_stored(self) -> None:
+    def messages_stored(self) -> None:
         """Wake the subscriptions."""
 
     def fail(self, error: MagnetarError) -> None:
         """Close the topic because its log failed."""
 
-    async def durable_epoch(self) -> None:
+    async def write_checkpoint(self) -> None:
         """Write the sources that changed, and wait until that is durable."""
 
 
@@ -137,15 +137,15 @@ class Publishing:
         self._clock = clock
         self._counters = counters
         self.producers: dict[str, ProducerSession] = {}
-        self.door = ProducerAdmission(state.access, state.write, self._put_out)
+        self.admission = ProducerAdmission(state.access, state.write, self._end_fenced)
         self.opening = 0
         """How many producers are about to open, or wait for their turn."""
         self.delayed = Intake(schedule, state.schedule, clock, self._count_and_release)
         self.traffic = TrafficCounter(clock.monotonic_s())
-        self._names_given = 0
+        self._generated_names = 0
         self._held_bytes = 0
         """The size of the batches held back by `_waits_for_other_chain`."""
-        self._for_room_or_end = Waiters()
+        self._waiters = Waiters()
         self._storage = StorageWatch(log, lambda: self.pending_bytes, self._hold_up)
         self.throttle = PublishThrottle(
             host.policies, clock, self._admit_throttled, self.release_waiters
@@ -188,7 +188,7 @@ class Publishing:
 
     def loaded(self) -> None:
         """Start admitting producers after recovery."""
-        self.door.loaded(self._limits.exclusive_return_s)
+        self.admission.loaded(self._limits.exclusive_return_s)
 
     async def open_producer(
         self,
@@ -215,8 +215,8 @@ class Publishing:
             self._host.publish_gate.check_open()
         new_name = not name
         if new_name:
-            self._names_given += 1
-            name = f"~{self._log.managed.owner.epoch}-{self._names_given}"
+            self._generated_names += 1
+            name = f"~{self._log.managed.owner.epoch}-{self._generated_names}"
         elif len(name.encode()) > 1024:
             raise InvalidArgument("the producer name is longer than 1024 bytes")
         if len(self.producers) >= self._limits.producers_per_topic and name not in self.producers:
@@ -226,12 +226,12 @@ class Publishing:
             )
         self.opening += 1
         try:
-            admission = await self.door.enter(name, access)
+            grant = await self.admission.enter(name, access)
             try:
                 self._host.refuse_if_closing()
                 if begins:
                     self._host.publish_gate.check_open()
-                self._check_room_for(name)
+                self._check_producer_limit(name)
                 known = self._state.sources.get(name)
                 # A producer is told its epoch only once that is durable.
                 new_epoch = begins or known is None or known.epoch != epoch
@@ -243,24 +243,24 @@ class Publishing:
                 session = ProducerSession(
                     self,
                     source,
-                    admission,
+                    grant,
                     reply,
                     ended,
                     self._host.policies.max_message_size_bytes,
                 )
             except BaseException:
-                self.door.leave(admission, permanently=not access.topic_epoch)
+                self.admission.leave(grant, permanently=not access.topic_epoch)
                 raise
             await self._take_name(session, new_epoch=new_epoch, permanently=not access.topic_epoch)
         finally:
             self.opening -= 1
         return session
 
-    def _check_room_for(self, name: str) -> None:
-        most = self._host.policies.max_producers_per_topic
-        if 0 < most <= len(self.producers) and name not in self.producers:
+    def _check_producer_limit(self, name: str) -> None:
+        limit = self._host.policies.max_producers_per_topic
+        if 0 < limit <= len(self.producers) and name not in self.producers:
             raise ProducerBusy(
-                f"producer limit of {self.name} reached ({most:,}; policy"
+                f"producer limit of {self.name} reached ({limit:,}; policy"
                 " max_producers_per_topic); close a producer or raise the limit"
             )
 
@@ -281,10 +281,10 @@ class Publishing:
             if (delayed := self.delayed.in_flight(name)) is not None:
                 await self._stored(delayed)
             if new_epoch and not source.automatic:
-                await self._host.durable_epoch()
+                await self._host.write_checkpoint()
             self._host.refuse_if_closing()
             if session.closed:
-                raise session.admission.fenced or _taken_over(
+                raise session.grant.fenced or _taken_over(
                     name, session.producer_epoch == source.epoch
                 )
         except BaseException:
@@ -292,11 +292,11 @@ class Publishing:
             raise
         session.last_sequence_id = max(source.last_stored, self.delayed.last_stored(name))
 
-    def _put_out(self, admissions: tuple[ProducerGrant, ...]) -> None:
+    def _end_fenced(self, grants: tuple[ProducerGrant, ...]) -> None:
         """End the sessions of fenced producers at once."""
-        out = {admission: admission.fenced for admission in admissions}
+        out = {grant: grant.fenced for grant in grants}
         for session in list(self.producers.values()):
-            error = out.get(session.admission)
+            error = out.get(session.grant)
             if error is not None:
                 session.end(error)
 
@@ -312,7 +312,7 @@ class Publishing:
         while not is_stored:
             self._host.refuse_if_closing()
             # Woken as well by every other batch, and by the end of the topic.
-            await self._for_room_or_end.wait()
+            await self._waiters.wait()
 
     def producer_closed(
         self, session: ProducerSession, *, permanently: bool, expected: bool = False
@@ -322,9 +322,9 @@ class Publishing:
         self._drop_held(session)
         self.throttle.leave(session)
         if expected:
-            self.door.reserve(session.admission, self._limits.exclusive_return_s)
+            self.admission.reserve(session.grant, self._limits.exclusive_return_s)
         else:
-            self.door.leave(session.admission, permanently=permanently)
+            self.admission.leave(session.grant, permanently=permanently)
         if self.producers.get(session.producer_name) is session:
             del self.producers[session.producer_name]
             self._state.sources.closed(session.source, self._clock.wall_ms())
@@ -413,7 +413,7 @@ class Publishing:
         other = self._newest_in_flight(session, delayed=not header.delayed)
         if other is None:
             return False
-        other.waiting.append(lambda _place: self._go_on(session))
+        other.waiting.append(lambda _place: self._resume_held(session))
         return True
 
     def _newest_in_flight(self, session: ProducerSession, *, delayed: bool) -> BatchInFlight | None:
@@ -421,7 +421,7 @@ class Publishing:
             return self.delayed.in_flight(session.producer_name)
         return session.source.in_flight[-1] if session.source.in_flight else None
 
-    def _go_on(self, session: ProducerSession) -> None:
+    def _resume_held(self, session: ProducerSession) -> None:
         while session.held and not (session.closed or session.barred or self._host.closing):
             if self._waits_for_other_chain(session, session.held[0].header):
                 return
@@ -452,11 +452,11 @@ class Publishing:
         if self._host.publish_gate.refuses(partial(self._refuse, session, receipt)):
             return
         self._host.storing(source.name, batch)
-        flying = source.push(header.first_sequence_id, header.last_sequence_id, header.count)
+        in_flight = source.push(header.first_sequence_id, header.last_sequence_id, header.count)
         began_s = self._clock.monotonic_s()
 
         def stored(result: StoredEntry | MagnetarError) -> None:
-            self._batch_stored(session, receipt, flying, result, began_s)
+            self._batch_stored(session, receipt, in_flight, result, began_s)
 
         self._log.append(batch, header.count, stored)
         self._storage.appended()
@@ -488,7 +488,7 @@ class Publishing:
         self,
         session: ProducerSession,
         receipt: Receipt,
-        flying: BatchInFlight,
+        in_flight: BatchInFlight,
         result: StoredEntry | MagnetarError,
         began_s: float,
     ) -> None:
@@ -498,13 +498,13 @@ class Publishing:
         if self._host.closed:
             return
         source: Source = session.source
-        self._state.sources.stored(source, flying, result.ledger_id, result.entry_id)
+        self._state.sources.stored(source, in_flight, result.ledger_id, result.entry_id)
         session.settle(receipt, result.ledger_id, result.entry_id)
-        for waiting in flying.waiting:
+        for waiting in in_flight.waiting:
             waiting(result.position)
         self._state.entry_stored(len(result.body))
         self._count_and_release(result.count, len(result.body), began_s)
-        self._host.something_stored()
+        self._host.messages_stored()
 
     def _count_and_release(self, messages: int, size_bytes: int, began_s: float) -> None:
         """Count a batch stored in the log or the schedule, and wake waiters if there is room."""
@@ -516,15 +516,15 @@ class Publishing:
         meters.incoming.count(messages, size_bytes)
         meters.batch_bytes.observe(size_bytes)
         meters.publish_seconds.observe(self._clock.monotonic_s() - began_s)
-        self.release_if_room()
+        self.release_if_below_limit()
 
     async def drained(self) -> None:
         """Wait until all that was appended is stored; raises NotOwner when the topic closes."""
         while self._log.pending_entries or self.delayed.pending_bytes:
             self._host.refuse_if_closing()
-            await self._for_room_or_end.wait()
+            await self._waiters.wait()
 
-    def release_if_room(self) -> None:
+    def release_if_below_limit(self) -> None:
         """Wake waiters once the pending bytes have fallen to half the limit."""
         if self.pending_bytes <= self._limits.pending_publish_bytes // 2:
             self.release_waiters()
@@ -532,7 +532,7 @@ class Publishing:
     async def until_released(self, session: ProducerSession) -> None:
         """Wait for room; returns as well when the topic closes."""
         while self.holds(session) and not self._host.closing:
-            await self._for_room_or_end.wait()
+            await self._waiters.wait()
 
     def _hold_up(self, reason: str) -> None:
         for session in self.producers.values():
@@ -541,14 +541,14 @@ class Publishing:
     def end(self, error: MagnetarError) -> None:
         """End all producers, including waiting ones, because the topic is closing."""
         self._storage.close()
-        self.door.shut(error)
+        self.admission.close(error)
         self.release_waiters()
         for producer in list(self.producers.values()):
             producer.end(error)
 
     def release_waiters(self) -> None:
         """Wake the tasks that wait for room, so that they check again."""
-        self._for_room_or_end.wake()
+        self._waiters.wake()
 
 
 def _taken_over(name: str, same_producer: bool) -> MagnetarError:

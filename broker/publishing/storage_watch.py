@@ -9,7 +9,7 @@ from typing import Final
 
 from broker.log.topic_log import TopicLog
 
-TOLD_AFTER_S: Final = 1.0
+REPORT_AFTER_S: Final = 1.0
 """Replacing a failed bookie takes less, and is not worth a message."""
 
 _log = logging.getLogger(__name__)
@@ -19,31 +19,31 @@ class StorageWatch:
     """Polls one topic's log, only while writes are pending."""
 
     def __init__(
-        self, log: TopicLog, pending_bytes: Callable[[], int], tell: Callable[[str], None]
+        self, log: TopicLog, pending_bytes: Callable[[], int], report: Callable[[str], None]
     ) -> None:
-        """`tell` gets the reason repeatedly while it lasts, and then an empty one."""
+        """`report` gets the reason repeatedly while it lasts, and then an empty one."""
         self._log = log
         self._pending_bytes = pending_bytes
-        self._tell = tell
+        self._report = report
         self._timer: asyncio.TimerHandle | None = None
-        self._said = ""
+        self._reported = ""
 
     def appended(self) -> None:
         """Start polling after an append."""
         if self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(TOLD_AFTER_S, self._look)
+            self._timer = asyncio.get_running_loop().call_later(REPORT_AFTER_S, self._check)
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         self._timer = None
         reason = self._log.managed.blocked_reason or ""
         name = self._log.managed.record.name
-        if reason and not self._said:
+        if reason and not self._reported:
             _log.warning("%s: messages wait to be stored: %s", name, reason)
-        elif self._said and not reason:
+        elif self._reported and not reason:
             _log.warning("%s: messages are stored again", name)
-        if reason or self._said:
-            self._tell(reason)
-        self._said = reason
+        if reason or self._reported:
+            self._report(reason)
+        self._reported = reason
         if reason or self._pending_bytes():
             self.appended()
 

@@ -17,8 +17,8 @@ from broker.rates.rate import Limit, Rate
 from magnetar.runtime.clock import Clock
 from tenants.policies import TopicPolicies
 
-LEAST_PAUSE_S: Final = 0.005
-CALM_S: Final = 1.0
+MIN_PAUSE_S: Final = 0.005
+THROTTLED_S: Final = 1.0
 """A producer counts as throttled until none of its batches has waited for about this long."""
 
 
@@ -67,7 +67,7 @@ class PublishThrottle:
         if session in self.waiting:
             self._waited.add(session)
             if session not in self.throttled:
-                self._check_calm(session)
+                self._check_still_throttled(session)
                 session.on_pace()
 
     def leave(self, session: ProducerSession) -> None:
@@ -105,14 +105,14 @@ class PublishThrottle:
             self._timer = None
         if self.waiting:
             self._timer = asyncio.get_running_loop().call_later(
-                max(wait_s, LEAST_PAUSE_S), self._serve
+                max(wait_s, MIN_PAUSE_S), self._serve
             )
 
-    def _check_calm(self, session: ProducerSession) -> None:
+    def _check_still_throttled(self, session: ProducerSession) -> None:
         if session in self._waited or session in self.waiting:
             self._waited.discard(session)
             self.throttled[session] = asyncio.get_running_loop().call_later(
-                CALM_S, self._check_calm, session
+                THROTTLED_S, self._check_still_throttled, session
             )
         else:
             del self.throttled[session]

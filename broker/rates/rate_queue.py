@@ -9,7 +9,7 @@ from typing import Final
 from broker.rates.rate import Limit, Rate
 from magnetar.runtime.clock import Clock
 
-LEAST_PAUSE_S: Final = 0.02
+MIN_PAUSE_S: Final = 0.02
 """Lets tokens collect, so that a high rate is not delivered one message per frame."""
 
 Turn = Callable[[], None]
@@ -69,7 +69,7 @@ class RateQueue:
     def _serve_later(self) -> None:
         if self._waiting and self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(
-                max(self._wait_s(), LEAST_PAUSE_S), self._serve
+                max(self._wait_s(), MIN_PAUSE_S), self._serve
             )
 
     def _serve(self) -> None:

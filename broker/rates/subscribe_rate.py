@@ -14,11 +14,14 @@ NAME_CHARACTERS: Final = 600
 
 
 class SubscribeRate:
-    """A consumer is identified by its host, subscription and name. Beyond `most` consumers, the one
-    that came longest ago is forgotten."""
+    """Keeps a token bucket for each consumer of a topic.
 
-    def __init__(self, policies: TopicPolicies, most: int) -> None:
-        self._most = most
+    A consumer is identified by its host, subscription and name. Beyond `max_consumers`, the
+    consumer that connected least recently is forgotten.
+    """
+
+    def __init__(self, policies: TopicPolicies, max_consumers: int) -> None:
+        self._max_consumers = max_consumers
         self._limit = policies.subscribe_rate, policies.subscribe_rate_period_s
         self._buckets: dict[str, Bucket] = {}
         self._held_until_s: dict[str, float] = {}
@@ -38,25 +41,27 @@ class SubscribeRate:
         """Raises ConnectionFailed, after which clients try again by themselves."""
         if self._limit[0] <= 0:
             return
-        who = _consumer(request)
-        bucket = self._buckets[who] = self._buckets.pop(who, Bucket(*self._limit, now_s))
-        if len(self._buckets) > self._most:
+        consumer = _consumer(request)
+        bucket = self._buckets[consumer] = self._buckets.pop(consumer, Bucket(*self._limit, now_s))
+        if len(self._buckets) > self._max_consumers:
             oldest = next(iter(self._buckets))
             del self._buckets[oldest]
             self._held_until_s.pop(oldest, None)
         if wait_s := bucket.wait_s(1, now_s):
-            self._held_until_s[who] = now_s + wait_s
+            self._held_until_s[consumer] = now_s + wait_s
             raise ConnectionFailed(
-                f"{who} is limited to {self} on {request.topic}; try again in {wait_s:.1f} s"
+                f"{consumer} is limited to {self} on {request.topic}; try again in {wait_s:.1f} s"
             )
         bucket.tokens -= 1
 
     def held(self, now_s: float) -> list[str]:
         """Consumers that were turned away and may not connect yet."""
-        return [who for who, until_s in self._held_until_s.items() if until_s > now_s]
+        return [consumer for consumer, until_s in self._held_until_s.items() if until_s > now_s]
 
 
 def _consumer(request: OpenConsumer) -> str:
     name = f" {request.consumer_name!r}" if request.consumer_name else ""
-    who = f"consumer{name} of {request.subscription!r}" if request.subscription else f"reader{name}"
-    return who[:NAME_CHARACTERS] + (f" at {request.host}" if request.host else "")
+    consumer = (
+        f"consumer{name} of {request.subscription!r}" if request.subscription else f"reader{name}"
+    )
+    return consumer[:NAME_CHARACTERS] + (f" at {request.host}" if request.host else "")

@@ -241,7 +241,7 @@ class Receiver:
             return
         self._stored_entries += 1
         self._topic.entry_stored(len(result.body))
-        self._topic.something_stored()
+        self._topic.messages_stored()
         self.wake()
 
     def _record_stored(self, _position: Position) -> None:

@@ -224,7 +224,7 @@ class Replicator:
     def backlog_messages(self) -> int:
         return self._logged_messages() + self._delayed_messages()
 
-    def something_stored(self) -> None:
+    def messages_stored(self) -> None:
         self._oldest_ms = self._oldest_ms or self._replica.clock.wall_ms()
         if self.sender is not None:
             self.sender.wake()

@@ -182,11 +182,11 @@ class TopicReplication:
         if self._state.held:
             self.subscriptions.release_held(entry.first_ordinal, entry.end_ordinal)
 
-    def something_stored(self) -> None:
+    def messages_stored(self) -> None:
         if self._state.tracking:
             self.receiver.wake()
             for replicator in self._replicators.values():
-                replicator.something_stored()
+                replicator.messages_stored()
 
     def subscribed(self, subscription: Subscription, *, requested: bool) -> None:
         if requested or (self._topic.policies.replicate_subscriptions and self._replicators):

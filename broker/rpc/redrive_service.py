@@ -7,7 +7,7 @@ import logging
 
 from google.protobuf.message import DecodeError
 
-from broker.api import REDRIVE_PATIENCE_S, Principal, RedriveProgress, RedriveRequest
+from broker.api import REDRIVE_TIMEOUT_S, Principal, RedriveProgress, RedriveRequest
 from broker.broker import Broker
 from broker.rpc.relay import Relay
 from broker.rpc.renewal_service import RenewalService
@@ -94,7 +94,7 @@ def _request_of(request: pb.RedriveRequest) -> RedriveRequest:
         request.to,
         parse_filter(request.tags, request.filter),
         request.max_messages,
-        request.patience_ms / 1000 or REDRIVE_PATIENCE_S,
+        request.patience_ms / 1000 or REDRIVE_TIMEOUT_S,
     )
 
 

@@ -91,12 +91,12 @@ class Relay:
         try:
             stream_id = dict(tuple(await call.initial_metadata() or ())).get(STREAM_ID_HEADER, "")
             if stream_id:
-                login.pass_on = pass_on
+                login.renew_at_owner = pass_on
                 if login.principal is not sent:
                     await pass_on()
             await asyncio.shield(replies)  # cancelling a read would end the call at the owner
         finally:
-            login.pass_on = None
+            login.renew_at_owner = None
             try:
                 if login.ended and stream_id:
                     with suppress(MagnetarError):

@@ -100,7 +100,11 @@ class RenewalService:
                 login.principal = replace(caller, peer=login.principal.peer)
                 relayed[stream_id] = login
         await asyncio.gather(
-            *(_pass_on(stream_id, one, reply) for stream_id, one in relayed.items() if one.pass_on),
+            *(
+                _pass_on(stream_id, one, reply)
+                for stream_id, one in relayed.items()
+                if one.renew_at_owner
+            ),
             *(
                 self._forward(broker, ids, None if forwarded else context, reply)
                 for broker, ids in elsewhere.items()
@@ -164,8 +168,8 @@ def _refusal(login: Login, caller: Principal) -> str:
 
 async def _pass_on(stream_id: str, login: Login, reply: pb.RenewCredentialsReply) -> None:
     try:
-        if login.pass_on is not None:
-            await login.pass_on()
+        if login.renew_at_owner is not None:
+            await login.renew_at_owner()
     except MagnetarError as error:
         reply.refused[stream_id] = str(error)
 

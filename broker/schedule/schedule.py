@@ -83,7 +83,7 @@ class ScheduleHost(Protocol):
     def refuse_if_closing(self) -> None:
         """Raise NotOwner if the topic is closing."""
 
-    def something_stored(self) -> None:
+    def messages_stored(self) -> None:
         """Wake the subscriptions after an entry was appended to the log."""
 
     def entry_stored(self, size_bytes: int) -> None:
@@ -577,7 +577,7 @@ class Schedule:
         counters.fired_messages += len(taken.messages)
         counters.fired_entries += 1
         self._host.entry_stored(len(result.body))
-        self._host.something_stored()
+        self._host.messages_stored()
         self._count_memory()
         self._something_stored.wake()
         self.fire()

@@ -68,11 +68,11 @@ class Absences:
     def admit(self, consumer: ConsumerSession, request: OpenConsumer, epoch: int) -> None:
         """Add a consumer. If it is reconnecting, it keeps the messages that it is processing."""
         dispatcher = self._subscription.dispatcher
-        consumer.reports_begun = request.tells_beginnings
+        consumer.reports_begun = request.reports_begun
         consumer.return_token = (
-            f"{epoch}-{consumer.consumer_id}" if request.tells_beginnings else _identity(request)
+            f"{epoch}-{consumer.consumer_id}" if request.reports_begun else _identity(request)
         )
-        consumer.begin(request.in_hand)
+        consumer.begin(request.unacknowledged)
         before = self._returning(request)
         if before is not None:
             self._end(before)
@@ -96,9 +96,9 @@ class Absences:
             self._end(consumer)
 
     def _returning(self, request: OpenConsumer) -> ConsumerSession | None:
-        token = request.return_token if request.tells_beginnings else _identity(request)
+        token = request.return_token if request.reports_begun else _identity(request)
         found = next((one for one in self._timers if one.return_token == token), None)
-        if found is None and not request.tells_beginnings and request.consumer_name:
+        if found is None and not request.reports_begun and request.consumer_name:
             client = token.rpartition(" ")[0]  # it may have a new connection
             alike = (one for one in self._timers if one.return_token.rpartition(" ")[0] == client)
             return next(alike, None)

@@ -120,7 +120,7 @@ class SubscriptionHost(Protocol):
 
     def next_consumer_id(self) -> int: ...
 
-    def check_room_for_consumer(self) -> None:
+    def check_consumer_limit(self) -> None:
         """Raise ConsumerBusy if the topic has reached its limit of consumers."""
 
 
@@ -450,7 +450,7 @@ class Subscription:
         name = group_of(self.name)
         if self.deleted:
             raise ConsumerBusy(f"subscription {name!r} is being deleted; try again")
-        self._host.check_room_for_consumer()
+        self._host.check_consumer_limit()
         if not self.consumers:
             return
         if kind is not self.kind:

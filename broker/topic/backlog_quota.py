@@ -26,11 +26,11 @@ from magnetar.errors import BacklogQuotaExceeded, MagnetarError
 from magnetar.runtime.clock import Clock
 from tenants.policies import UNLIMITED, BacklogQuotaPolicy, TopicPolicies
 
-LOOK_SHARE = 20
+CHECK_PAUSE_FACTOR = 20
 """After computing the backlog, wait this many times as long as it took before doing it again."""
-LOOK_AGAIN_S = 0.05
+CHECK_DELAY_S = 0.05
 """Delay between an acknowledgement or a policy change and the next check."""
-AGE_AGAIN_S = 0.5
+AGE_CHECK_INTERVAL_S = 0.5
 """Minimum time between age checks of a backlog that is too old, since each needs a read."""
 
 _log = logging.getLogger(__name__)
@@ -77,16 +77,16 @@ class BacklogQuota:
         self._at_bytes = log.appended_bytes
         self._slowest: Subscription | None = None
         self._slowest_peer = ""
-        self._look_from_s = 0.0
-        self._looking: asyncio.TimerHandle | None = None
+        self._next_check_s = 0.0
+        self._check_timer: asyncio.TimerHandle | None = None
         self._evicting: asyncio.Task[None] | None = None
         self._aging: asyncio.Task[None] | None = None
         self._oldest: tuple[int, int] | None = None
         self._over_age = False
         self._over_bytes = False
         self._closed = False
-        self._told_over = False
-        self._told_evicted = 0
+        self._logged_over = False
+        self._logged_evicted = 0
         self._held = False
         self.evicted: dict[str, int] = {}
         """Messages dropped without having been consumed, by subscription."""
@@ -97,7 +97,7 @@ class BacklogQuota:
 
     def refusal(self) -> MagnetarError | None:
         """The error for a new batch; None if it is accepted."""
-        self._look_if_due()
+        self._check_if_due()
         policy = self._host.policies.backlog_quota_policy
         if not self._over or policy is not BacklogQuotaPolicy.PRODUCER_REJECT:
             return None
@@ -106,13 +106,13 @@ class BacklogQuota:
     @property
     def holds(self) -> bool:
         """Whether producers must wait."""
-        self._look_if_due()
+        self._check_if_due()
         return self._held
 
-    def _look_if_due(self) -> None:
+    def _check_if_due(self) -> None:
         limit_bytes = self._host.policies.backlog_quota_bytes
         if limit_bytes != UNLIMITED and (self._estimate() > limit_bytes) != self._over_bytes:
-            self._look()
+            self._check()
 
     def _estimate(self) -> int:
         """An upper bound on the backlog, unless a subscription was rewound since the last check."""
@@ -126,40 +126,40 @@ class BacklogQuota:
 
     def loaded(self) -> None:
         """Check the quota after the topic's state was loaded."""
-        self._look()
+        self._check()
 
     def moved(self, subscription: Subscription) -> None:
         """Check again soon if the slowest subscription advanced while the quota is exceeded."""
         if self._over and (subscription is self._slowest or self._slowest is None):
-            self.look_soon()
+            self.check_soon()
 
     def peer_advanced(self) -> None:
         if self._over and self._slowest_peer:
-            self.look_soon()
+            self.check_soon()
 
-    def look_soon(self) -> None:
+    def check_soon(self) -> None:
         """Schedule a check."""
-        if self._looking is None and not self._closed:
+        if self._check_timer is None and not self._closed:
             loop = asyncio.get_running_loop()
-            self._looking = loop.call_later(LOOK_AGAIN_S, self._look_now)
+            self._check_timer = loop.call_later(CHECK_DELAY_S, self._check_now)
 
-    def _look_now(self) -> None:
-        self._looking = None
-        self._look_from_s = 0.0
-        self._look()
+    def _check_now(self) -> None:
+        self._check_timer = None
+        self._next_check_s = 0.0
+        self._check()
 
     def close(self) -> None:
         self._closed = True
-        if self._looking is not None:
-            self._looking.cancel()
+        if self._check_timer is not None:
+            self._check_timer.cancel()
         for task in (self._evicting, self._aging):
             if task is not None:
                 task.cancel()
 
-    def _look(self) -> None:
-        """Compute the backlog and apply the policy, at most as often as `LOOK_SHARE` allows."""
+    def _check(self) -> None:
+        """Compute the backlog and apply the policy, unless the last check was too recent."""
         started_s = self._clock.monotonic_s()
-        if started_s < self._look_from_s or self._closed:
+        if started_s < self._next_check_s or self._closed:
             return
         floor = self._floor()
         self._size_bytes = self._log.index.bytes_from(floor) + self._log.pending_bytes
@@ -170,13 +170,13 @@ class BacklogQuota:
             self._over_age = False
         elif self._over_age and self._oldest is None and self._aging is None:
             # The new oldest message may be too old as well, so keep the verdict until it is read.
-            self._aging = asyncio.get_running_loop().create_task(self._look_at_age_again())
+            self._aging = asyncio.get_running_loop().create_task(self._recheck_age())
             self._aging.add_done_callback(self._aged)
         limit_bytes = self._host.policies.backlog_quota_bytes
         self._over_bytes = limit_bytes != UNLIMITED and self._size_bytes > limit_bytes
         self._apply()
         now_s = self._clock.monotonic_s()
-        self._look_from_s = now_s + LOOK_SHARE * (now_s - started_s)
+        self._next_check_s = now_s + CHECK_PAUSE_FACTOR * (now_s - started_s)
 
     def _floor(self) -> int:
         """The first ordinal of the backlog; the end of the log if there is no backlog."""
@@ -199,8 +199,8 @@ class BacklogQuota:
     def _apply(self) -> None:
         policy = self._host.policies.backlog_quota_policy
         held, self._held = self._held, self._over and policy is BacklogQuotaPolicy.PRODUCER_HOLD
-        if self._over != self._told_over and policy is not BacklogQuotaPolicy.EVICT_OLDEST:
-            self._told_over = self._over
+        if self._over != self._logged_over and policy is not BacklogQuotaPolicy.EVICT_OLDEST:
+            self._logged_over = self._over
             if self._over:
                 _log.warning("%s", self._problem_text())
             else:
@@ -215,15 +215,15 @@ class BacklogQuota:
 
     async def maintain(self) -> None:
         """Check size and age, and log evictions. Read errors propagate."""
-        self._tell_evicted()
+        self._log_evicted()
         policies = self._host.policies
         if policies.backlog_quota_bytes != UNLIMITED:
-            await self._know_ledgers()
-        self._look_from_s = 0.0
-        self._look()
-        await self._look_at_age()
+            await self._read_first_ordinals()
+        self._next_check_s = 0.0
+        self._check()
+        await self._check_age()
 
-    async def _look_at_age(self) -> None:
+    async def _check_age(self) -> None:
         limit_ms = self._host.policies.backlog_quota_age_ms
         over_age = False
         if limit_ms != UNLIMITED and self._size_bytes:
@@ -233,9 +233,9 @@ class BacklogQuota:
             self._over_age = over_age
             self._apply()
 
-    async def _look_at_age_again(self) -> None:
-        await self._look_at_age()
-        await self._clock.sleep(AGE_AGAIN_S)
+    async def _recheck_age(self) -> None:
+        await self._check_age()
+        await self._clock.sleep(AGE_CHECK_INTERVAL_S)
 
     def _aged(self, task: asyncio.Task[None]) -> None:
         self._aging = None
@@ -243,24 +243,24 @@ class BacklogQuota:
         if error is not None:
             _log.warning("%s: the age of the backlog is unknown: %s", self._host.name, error)
         elif self._over_age:
-            self.look_soon()  # the message that was read may be consumed by now
+            self.check_soon()  # the message that was read may be consumed by now
 
-    async def _know_ledgers(self) -> None:
+    async def _read_first_ordinals(self) -> None:
         """Read the first ordinals that are still unknown, from ledgers of earlier owners."""
         while (unknown := self._log.index.unknown_first()) is not None:
             if await self._log.first_ordinal_of(unknown) is None:
                 return
 
-    def _tell_evicted(self) -> None:
+    def _log_evicted(self) -> None:
         evicted = sum(self.evicted.values())
-        if evicted > self._told_evicted:
+        if evicted > self._logged_evicted:
             _log.warning(
                 "%s: dropped the %d oldest messages, which were not consumed, because the backlog"
                 " was above its quota",
                 self._host.name,
-                evicted - self._told_evicted,
+                evicted - self._logged_evicted,
             )
-            self._told_evicted = evicted
+            self._logged_evicted = evicted
 
     async def _oldest_ms(self) -> int:
         floor = self._floor()
@@ -275,9 +275,9 @@ class BacklogQuota:
         policies = self._host.policies
         if self._over_bytes:
             # A ledger with an unknown first ordinal counts in full, and would be evicted in full.
-            await self._know_ledgers()
-            self._look_from_s = 0.0
-            self._look()
+            await self._read_first_ordinals()
+            self._next_check_s = 0.0
+            self._check()
         keep_from = 0
         if self._over_bytes and policies.backlog_quota_bytes != UNLIMITED:
             keep_from = self._log.index.ordinal_with_bytes(
@@ -311,7 +311,7 @@ class BacklogQuota:
                 "%s: dropping the oldest messages was postponed: %s", self._host.name, error
             )
         else:
-            self.look_soon()
+            self.check_soon()
 
     # --- status
 
@@ -339,13 +339,13 @@ class BacklogQuota:
             parts.append(
                 f"the oldest message waits for more than {policies.backlog_quota_age_ms} ms"
             )
-        who = "no subscription takes them"
+        slowest_text = "no subscription takes them"
         if self._slowest_peer:
-            who = f"replication to {self._slowest_peer} is the slowest"
+            slowest_text = f"replication to {self._slowest_peer} is the slowest"
         elif self._slowest is not None:
-            who = f"subscription {self._slowest.name!r} is the slowest"
+            slowest_text = f"subscription {self._slowest.name!r} is the slowest"
         advice = _ADVICE[policies.backlog_quota_policy]
-        return f"{self._host.name}: {' and '.join(parts)}; {who}. {advice}"
+        return f"{self._host.name}: {' and '.join(parts)}; {slowest_text}. {advice}"
 
 
 _ADVICE = {

@@ -74,7 +74,7 @@ class MemoryKeeper:
         self._log: TopicLog | None = None
         self._memory: MemoryLog | None = None
         self._enforcing = False
-        self._told = 0
+        self._logged_messages = 0
         self.namespace_created_ms: int | None = None
         self.dropped_messages = 0
         """Messages dropped before every subscription had acknowledged them."""
@@ -112,21 +112,21 @@ class MemoryKeeper:
         """Count the remaining messages as dropped, because the topic is closing."""
         if self._log is not None:
             self._count(self._first_ordinal(), self._log.end_ordinal, moved=False)
-            self.tell()
+            self.log_dropped()
         self._budget.forget(self)
         self._topic = self._log = self._memory = None
 
-    def tell(self) -> None:
+    def log_dropped(self) -> None:
         """Log how many messages were dropped since the last call."""
-        if self.dropped_messages > self._told and self._topic is not None:
+        if self.dropped_messages > self._logged_messages and self._topic is not None:
             _log.warning(
                 "%s: dropped %d messages that not every subscription had acknowledged: it is kept"
                 " in memory only, up to %d bytes",
                 self._topic.name,
-                self.dropped_messages - self._told,
+                self.dropped_messages - self._logged_messages,
                 self._limit_bytes,
             )
-            self._told = self.dropped_messages
+            self._logged_messages = self.dropped_messages
 
     def _first_ordinal(self) -> int:
         assert self._log is not None and self._memory is not None

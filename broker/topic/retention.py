@@ -26,7 +26,7 @@ from metadata.topics import LedgerInfo
 from tenants.policies import UNLIMITED, TopicPolicies
 
 SMALL_LEDGER_BYTES = 1 << 20
-SMALL_LEDGER_PATIENCE = 15
+SMALL_LEDGER_IDLE_FACTOR = 15
 """A small ledger must be idle this many times longer before it is closed; otherwise a quiet topic
 would need a ledger for each message."""
 
@@ -38,7 +38,7 @@ class RetentionHost(Protocol):
     quota: BacklogQuota
     replication: TopicReplication
 
-    async def durable_epoch(self) -> None:
+    async def write_checkpoint(self) -> None:
         """Write a checkpoint, and wait until it is durable."""
 
 
@@ -55,19 +55,19 @@ class Retention:
 
     async def apply(self) -> None:
         """Roll the open ledger if that frees something soon, then trim."""
-        await self._pass_what_is_gone()
+        await self._skip_deleted_messages()
         consumed = self.consumed_ordinal()
         if consumed is None:
             return
         if self._is_to_be_rolled(consumed):
             await self._log.managed.roll()
         deletable = await self.deletable(consumed)
-        gone = deletable[: self.gone(deletable)]
+        gone = deletable[: self.count_unretained(deletable)]
         if not gone:
             return
         keep_from = Position(gone[-1].ledger_id, EntryId(gone[-1].entries))
         if _last_of(gone[-1]) > self._state.checkpoint_position:
-            await self._host.durable_epoch()
+            await self._host.write_checkpoint()
         if self._still_consumed(consumed):
             await self._log.managed.trim(keep_from)
             self._log.forget_ledgers()
@@ -77,7 +77,7 @@ class Retention:
         consumed = self.consumed_ordinal()
         return consumed is not None and consumed >= ordinal
 
-    async def _pass_what_is_gone(self) -> None:
+    async def _skip_deleted_messages(self) -> None:
         """Advance cursors past deleted messages, which nobody can acknowledge. A subscription may
         have been created at them, or moved to them, during their deletion."""
         if not self._state.subscriptions:
@@ -128,10 +128,10 @@ class Retention:
                 return True
             idle_ms = now_ms - self._log.append_time_ms
             small = self._log.managed.bytes_of(info) < SMALL_LEDGER_BYTES
-            patience = SMALL_LEDGER_PATIENCE if small else 1
+            idle_factor = SMALL_LEDGER_IDLE_FACTOR if small else 1
             if self._log.managed.blocked_reason is not None:
-                patience = 0  # the bookies may be full, and nobody can append meanwhile
-            if idle_ms >= policies.roll_consumed_idle_ms * patience and (
+                idle_factor = 0  # the bookies may be full, and nobody can append meanwhile
+            if idle_ms >= policies.roll_consumed_idle_ms * idle_factor and (
                 self._exceeds(idle_ms, consumed)
             ):
                 return True
@@ -179,7 +179,7 @@ class Retention:
         end = await self._log.first_ordinal_of(following.ledger_id)
         return (self._log.end_ordinal if end is None else end) <= consumed
 
-    def gone(self, deletable: Sequence[LedgerInfo]) -> int:
+    def count_unretained(self, deletable: Sequence[LedgerInfo]) -> int:
         """How many of the oldest consumed ledgers retention does not keep."""
         policies, log = self._host.policies, self._log.managed
         now_ms, kept, size_bytes = self._clock.wall_ms(), 0, 0

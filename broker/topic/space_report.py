@@ -89,7 +89,7 @@ async def space_report(topic: Topic) -> SpaceReport:
     """Raises NotOwner if the topic is closing. Read errors propagate."""
     topic.refuse_if_closing()
     return SpaceReport(
-        topic.name, (*await _messages(topic), *_state(topic), *_schedule(topic), *_doomed(topic))
+        topic.name, (*await _messages(topic), *_state(topic), *_schedule(topic), *_deleted(topic))
     )
 
 
@@ -98,7 +98,7 @@ async def _messages(topic: Topic) -> list[LedgerSpace]:
     found: list[LedgerSpace] = []
     consumed = topic.retention.consumed_ordinal()
     deletable = [] if consumed is None else await topic.retention.deletable(consumed)
-    kept = {info.ledger_id for info in deletable[topic.retention.gone(deletable) :]}
+    kept = {info.ledger_id for info in deletable[topic.retention.count_unretained(deletable) :]}
     consumed_ids = {info.ledger_id for info in deletable}
     ledgers = log.managed.record.ledgers
     for info, following in zip_longest(ledgers, ledgers[1:]):
@@ -207,7 +207,7 @@ def _schedule(topic: Topic) -> list[LedgerSpace]:
     return plain + runs
 
 
-def _doomed(topic: Topic) -> list[LedgerSpace]:
+def _deleted(topic: Topic) -> list[LedgerSpace]:
     due = (Holder(Hold.DUE, Hold.DUE.value),)
     return [
         LedgerSpace(ledger_id, LedgerUse.DELETED, -1, 0, 0, 0, due)

@@ -252,22 +252,22 @@ class Topic:
             self._has_dead_letters = True
             self.follow(self.policies, self.log.managed.policy)
 
-    def something_stored(self) -> None:
+    def messages_stored(self) -> None:
         """Schedule one wake-up of the dispatchers."""
         if not self._notify_scheduled:
             self._notify_scheduled = True
             asyncio.get_running_loop().call_soon(self.wake_dispatch)
             self._expiry_timer.check_soon()
-            self.replication.something_stored()
+            self.replication.messages_stored()
 
     def entry_stored(self, size_bytes: int) -> None:
         """Count an entry that the schedule stored towards the next checkpoint, and wake the tasks
         that wait for room or for writes to drain."""
         self.state.entry_stored(size_bytes)
-        self.publishing.release_if_room()
-        self.replication.something_stored()
+        self.publishing.release_if_below_limit()
+        self.replication.messages_stored()
 
-    async def durable_epoch(self) -> None:
+    async def write_checkpoint(self) -> None:
         """Write a checkpoint, which makes producer epochs durable, and wait for it."""
         await done(self.state.checkpoint)
 
@@ -292,7 +292,7 @@ class Topic:
         try:
             if request.subscription:
                 if not self.state.subscriptions.shown(request.subscription):
-                    self.check_room_for_consumer()  # or it would keep a backlog for nobody
+                    self.check_consumer_limit()  # or it would keep a backlog for nobody
                     if (
                         request.start is None
                         and start_of(request, self.log.managed.record.created_ms)
@@ -323,12 +323,12 @@ class Topic:
         subscription.is_new = False
         return session
 
-    def check_room_for_consumer(self) -> None:
+    def check_consumer_limit(self) -> None:
         """Raises ConsumerBusy."""
-        most = self.policies.max_consumers_per_topic
-        if 0 < most <= sum(len(one.consumers) for one in self._served):
+        limit = self.policies.max_consumers_per_topic
+        if 0 < limit <= sum(len(one.consumers) for one in self._served):
             raise ConsumerBusy(
-                f"consumer limit of {self._name} reached ({most:,}; policy"
+                f"consumer limit of {self._name} reached ({limit:,}; policy"
                 " max_consumers_per_topic); close a consumer or reader, or raise the limit"
             )
 
@@ -345,7 +345,7 @@ class Topic:
         floor = 0
         if name not in self.state.subscriptions:
             self._refuse_if_deleted(request)
-            self.check_room_for_subscription()
+            self.check_subscription_limit()
             _, floor = await self.log.locate(
                 request.start,
                 start_of(request, self.log.managed.record.created_ms),
@@ -353,7 +353,7 @@ class Topic:
                 inclusive=request.start_inclusive,
             )
             if name not in self.state.subscriptions:
-                self.check_room_for_subscription()
+                self.check_subscription_limit()
         found = await self.obtain_subscription(
             name, request.kind, floor, settings, durable=request.durable
         )
@@ -370,7 +370,7 @@ class Topic:
         if request.joining is Joining.RECONNECTING and had_it and not request.must_exist:
             raise missing_subscription(self._name, group_of(request.subscription))
 
-    def check_room_for_subscription(self) -> None:
+    def check_subscription_limit(self) -> None:
         """Raises InvalidArgument."""
         if len(self.state.subscriptions) >= self._limits.subscriptions_per_topic:
             raise InvalidArgument(
@@ -378,10 +378,10 @@ class Topic:
                 f" ({self._limits.subscriptions_per_topic:,} per topic;"
                 " setting subscriptions_per_topic)"
             )
-        most = self.policies.max_subscriptions_per_topic
-        if 0 < most <= len(self.state.subscriptions):
+        limit = self.policies.max_subscriptions_per_topic
+        if 0 < limit <= len(self.state.subscriptions):
             raise InvalidArgument(
-                f"subscription limit of {self._name} reached ({most:,}; policy"
+                f"subscription limit of {self._name} reached ({limit:,}; policy"
                 " max_subscriptions_per_topic); delete a subscription or raise the limit"
             )
 
@@ -481,7 +481,7 @@ class Topic:
         if self.state.subscriptions.get(subscription.name) is subscription:
             del self.state.subscriptions[subscription.name]
             self.forward_queues.forget(subscription.name)
-            self.quota.look_soon()
+            self.quota.check_soon()
         self._served.pop(subscription, None)
         subscription.forgotten()
 
@@ -548,12 +548,14 @@ class Topic:
         return None if self._session_gate.open else Block.SESSION_SUSPENDED
 
     def hold_back_exclusive(self, seconds: float) -> None:
-        """Pause guarded dispatch for this long or until `let_go`, since the previous owner may not
-        know yet that it was replaced."""
-        self._exclusive_held_back = True
-        self._held_back_end = asyncio.get_running_loop().call_later(seconds, self.let_go)
+        """Pause exclusive dispatch for `seconds`, or until `resume_exclusive` is called.
 
-    def let_go(self) -> None:
+        The previous owner may not know yet that it was replaced.
+        """
+        self._exclusive_held_back = True
+        self._held_back_end = asyncio.get_running_loop().call_later(seconds, self.resume_exclusive)
+
+    def resume_exclusive(self) -> None:
         """Resume guarded dispatch: the previous owner has stopped."""
         if self._held_back_end is not None:
             self._held_back_end.cancel()
@@ -588,7 +590,7 @@ class Topic:
         self.subscribe_rate.follow(policies)
         for subscription in self.subscriptions():
             subscription.policies_changed()
-        self.quota.look_soon()
+        self.quota.check_soon()
         self._expiry_timer.check_soon()
         self.log.managed.policy = log_policy
 
@@ -597,7 +599,7 @@ class Topic:
         if self.closing:
             return
         if self.memory is not None:
-            self.memory.tell()
+            self.memory.log_dropped()
         self.state.forget_sources(self._clock.wall_ms())
         await self._expire_backlogs()
         self._expiry_timer.check_soon()
@@ -631,12 +633,13 @@ class Topic:
         """See TopicLifecycle.terminate."""
         self.refuse_if_closing()
         last = await self.publish_gate.terminate(
-            self.publishing.drained, lambda: self.scheduled_in_the_way("terminate it after that")
+            self.publishing.drained,
+            lambda: self.refusal_for_delayed_messages("terminate it after that"),
         )
         self.wake_dispatch()
         return last
 
-    def scheduled_in_the_way(self, otherwise: str) -> ResourceInUse | None:
+    def refusal_for_delayed_messages(self, otherwise: str) -> ResourceInUse | None:
         """The error for ending the topic if it has delayed messages, otherwise None."""
         waiting = self.schedule.count
         return delayed_messages_error(self._name, waiting, otherwise) if waiting else None
@@ -650,7 +653,7 @@ class Topic:
             self.log,
             last_ledger,
             self.subscriptions(),
-            self.durable_epoch,
+            self.write_checkpoint,
             self.replication.give_up_below,
         )
 
@@ -690,7 +693,7 @@ class Topic:
         self.forward_queues.close()
         self.replication.close()
         self.schedule.stop()
-        farewell = NotOwner(f"{self._name} is moving to another broker; look it up again")
+        reason = NotOwner(f"{self._name} is moving to another broker; look it up again")
         try:
             async with asyncio.timeout(self._limits.drain_timeout_s):
                 for subscription in self.subscriptions():
@@ -705,12 +708,12 @@ class Topic:
                 if not self.closed:
                     await self.log.managed.close(self.successor)
                     if self.successor is not None:
-                        farewell = TopicMoved(str(farewell), str(self.successor.address))
+                        reason = TopicMoved(str(reason), str(self.successor.address))
         except TimeoutError:
             raise OperationTimeout(f"{self._name} did not finish its work in time") from None
         finally:
             if not self.closed:
-                self._end_sessions(farewell)
+                self._end_sessions(reason)
 
     def _end_sessions(self, error: MagnetarError) -> None:
         self.closing = self.closed = True

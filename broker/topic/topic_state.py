@@ -96,7 +96,7 @@ class TopicState:
                 hole = await self._log.hole_after(after, error)
                 _log.error("%s: %s", self._log.managed.record.name, hole)
                 if hole.following is None:
-                    self._pass_lost_end(hole)
+                    self._skip_lost_end(hole)
                     break
                 after = Position(
                     LedgerId(hole.following.ledger_id), EntryId(hole.following.entry_id - 1)
@@ -125,9 +125,9 @@ class TopicState:
                 )
                 self._since_entries += 1
                 self._since_bytes += len(entry.body)
-        self._log.learn_lengths()
+        self._log.restore_ledger_sizes()
 
-    def _pass_lost_end(self, hole: Hole) -> None:
+    def _skip_lost_end(self, hole: Hole) -> None:
         """Skip all ordinals that the lost end of the log could contain: its message count is
         unknown, and a copy may come back."""
         acknowledged = [one.cursor.highest for one in self.subscriptions.values()]
@@ -147,7 +147,7 @@ class TopicState:
                 self.sources.forget(record.names)
                 self.schedule.sources.forget(record.names)
             case LogLength():
-                self._log.index.goes_on(
+                self._log.index.restore_totals(
                     LedgerId(record.ledger_id),
                     record.entry_id + 1,
                     record.first_ordinal,
@@ -189,7 +189,7 @@ class TopicState:
         LedgerClosed only means that the topic is already closing. Records that older brokers in the
         cluster cannot read are skipped, so that they can still load the topic.
         """
-        if not self._is_read_by_all(record):
+        if not self._is_readable_by_all(record):
             asyncio.get_running_loop().call_soon(on_done, None)
             return
 
@@ -215,7 +215,7 @@ class TopicState:
             )
         return encode(record)
 
-    def _is_read_by_all(self, record: StateRecord) -> bool:
+    def _is_readable_by_all(self, record: StateRecord) -> bool:
         if isinstance(record, ConsumersCounted | SeeksCounted):
             return self._level() >= TOPIC_SUBSCRIPTIONS
         return not isinstance(record, Suspected) or self._level() >= SUSPECTS
@@ -265,7 +265,7 @@ class TopicState:
 
     def _log_length(self) -> LogLength | None:
         position = self._log.last_position
-        known = self._log.index.told_of(position.ledger_id)
+        known = self._log.index.totals_of(position.ledger_id)
         if known is None:
             return None
         first_ordinal, size_bytes = known
@@ -319,7 +319,9 @@ class TopicState:
         self._compacting = True
         try:
             records = [
-                self._encode(record) for record in self.snapshot() if self._is_read_by_all(record)
+                self._encode(record)
+                for record in self.snapshot()
+                if self._is_readable_by_all(record)
             ]
             self._snapshot_bytes = sum(map(len, records))
             await self._log.managed.state.compact(records)

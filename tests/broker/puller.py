@@ -51,11 +51,17 @@ class Puller:
         return (await self.node.topic(TOPIC)).pulls
 
     async def pull(
-        self, most: int = 10, wait_s: float = SOON_S, max_bytes: int = 0, lease_s: float = 30.0
+        self,
+        max_messages: int = 10,
+        wait_s: float = SOON_S,
+        max_bytes: int = 0,
+        lease_s: float = 30.0,
     ) -> list[bytes]:
         pulls = await self.pulls()
-        answer = await pulls.receive(self.opening, PullRequest(most, max_bytes, wait_s, lease_s))
-        self.deliveries, self.end_of_topic = answer.deliveries, answer.end_of_topic
+        result = await pulls.receive(
+            self.opening, PullRequest(max_messages, max_bytes, wait_s, lease_s)
+        )
+        self.deliveries, self.end_of_topic = result.deliveries, result.end_of_topic
         return [payload for one in self.deliveries for payload in payloads(one)]
 
     @property
@@ -67,8 +73,8 @@ class Puller:
     def counts(self) -> list[int]:
         return [one.redelivery_count for one in self.deliveries]
 
-    async def settle(self, **told: object) -> None:
-        await (await self.pulls()).settle(Settlement("s", self.name, **told))  # type: ignore[arg-type]
+    async def settle(self, **fields: object) -> None:
+        await (await self.pulls()).settle(Settlement("s", self.name, **fields))  # type: ignore[arg-type]
 
     async def acknowledge(self) -> None:
         await self.settle(individual=self.positions)

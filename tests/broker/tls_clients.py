@@ -25,15 +25,15 @@ async def get(node: BrokerNode, path: str, tls: TlsSettings | None) -> tuple[int
     url = f"{'https' if tls else 'http'}://{node.admin_address}{path}"
     async with (
         aiohttp.ClientSession() as session,
-        session.get(url, ssl=client_context(tls) if tls else True) as answer,
+        session.get(url, ssl=client_context(tls) if tls else True) as response,
     ):
-        return answer.status, await answer.text()
+        return response.status, await response.text()
 
 
-async def topic_of(owner: BrokerNode, name: str, asked: BrokerNode) -> str:
-    """A topic that `owner` serves, once `asked` knows that broker."""
-    assert owner.broker is not None and asked.broker is not None
-    while asked.broker.directory.get(owner.settings.broker_id) is None:
+async def topic_of(owner: BrokerNode, name: str, entry: BrokerNode) -> str:
+    """A topic that `owner` serves, once `entry` knows that broker."""
+    assert owner.broker is not None and entry.broker is not None
+    while entry.broker.directory.get(owner.settings.broker_id) is None:
         await asyncio.sleep(0.01)
     for number in itertools.count():
         topic = f"persistent://public/default/{name}-{number}"

@@ -300,10 +300,10 @@ class Subscriber:
     async def acknowledge(
         self, *positions: MessagePosition, cumulative: MessagePosition | None = None
     ) -> MagnetarError | None:
-        answers: list[MagnetarError | None] = []
-        self.session.acknowledge(positions, cumulative, answers.append)
-        await until(lambda: bool(answers))
-        return answers[0]
+        results: list[MagnetarError | None] = []
+        self.session.acknowledge(positions, cumulative, results.append)
+        await until(lambda: bool(results))
+        return results[0]
 
 
 def payloads_of(delivery: Delivery) -> list[bytes]:

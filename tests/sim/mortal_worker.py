@@ -102,9 +102,9 @@ class MortalWorker(SimConsumer):
                     consumer_name=self.name,
                     hold_failed_keys=HoldFailedKeys.PASS,
                     max_deliveries=config.max_deliveries,
-                    tells_beginnings=True,
+                    reports_begun=True,
                     return_token=self._return_token,
-                    in_hand=[*self._in_hand.values()],
+                    unacknowledged=[*self._in_hand.values()],
                 ),
                 relay,
             )

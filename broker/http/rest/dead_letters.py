@@ -86,7 +86,7 @@ async def _redrive(call: Call) -> Redriven:
             wanted.subscription,
             wanted.to,
             max_messages=wanted.max_messages,
-            patience_s=STALL_TIMEOUT_S,
+            stall_timeout_s=STALL_TIMEOUT_S,
         ),
     )
     return Redriven(

@@ -16,7 +16,7 @@ class ClusterCalls:
     async def ShareSettings(
         self, request: pb.ShareSettingsRequest, reply: pb.ShareSettingsReply
     ) -> None:
-        await self._sharing.answer(request, reply)
+        await self._sharing.respond(request, reply)
 
     async def ListClusters(self, _: pb.ListClustersRequest, reply: pb.ClustersReply) -> None:
         for one in await self._clusters.list():

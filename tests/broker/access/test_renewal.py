@@ -190,7 +190,7 @@ async def renewal(node, authorization, **fields):
 
 
 def stream_ids(node):
-    return list(node._doors[0]._service._renewals._logins)
+    return list(node._handlers[0]._service._renewals._logins)
 
 
 async def test_only_valid_credentials_with_the_same_roles_renew(start):
@@ -299,8 +299,8 @@ async def test_a_producer_keeps_its_place_over_its_reconnect(start, relayed, mod
     standby = asyncio.ensure_future(
         it.root.create_producer(it.topic, access_mode=ProducerAccessMode.WaitForExclusive)
     )
-    door = it.owner.broker.registry.get(it.topic).publishing.door
-    await until(lambda: door.waiting)
+    admission = it.owner.broker.registry.get(it.topic).publishing.admission
+    await until(lambda: admission.waiting)
     if relayed:  # as when only the relay can tell, because a password changed
         reauthorize = admissions.Reauthorizer.reauthorize
         monkeypatch.setattr(
@@ -314,7 +314,7 @@ async def test_a_producer_keeps_its_place_over_its_reconnect(start, relayed, mod
         )
     await it.lapse()
     await leader.send(b"1")
-    assert door.waiting == 1
+    assert admission.waiting == 1
     with pytest.raises(ProducerBusy):
         await it.root.create_producer(it.topic)
     await leader.close()

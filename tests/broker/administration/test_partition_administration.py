@@ -238,10 +238,10 @@ async def test_or_goes_on_by_itself_when_nobody_asks() -> None:
         await nodes[0].broker.catalog.close_partitions(TopicName.parse(TOPIC))
 
         for node in nodes:
-            await node.broker.parts.topic_scanner.walk(admin.topics.finish_deletion)
+            await node.broker.parts.topic_scanner.scan(admin.topics.finish_deletion)
         assert TOPIC in await names.list("public", "default")  # whoever began may be at it
         for node in nodes:
-            await node.broker.parts.topic_scanner.walk(admin.topics.finish_deletion)
+            await node.broker.parts.topic_scanner.scan(admin.topics.finish_deletion)
 
         assert await names.list("public", "default") == []
 

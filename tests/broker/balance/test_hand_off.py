@@ -164,7 +164,7 @@ async def test_a_consumer_that_never_finishes_neither_blocks_nor_counts_as_faile
 async def test_a_worker_that_died_just_before_leaves_its_messages_as_suspects() -> None:
     async with world() as made:
         old, new = await pair(made, settle_s=0.01)
-        options = {"shared": True, "tells_beginnings": True, "max_deliveries": 2}
+        options = {"shared": True, "reports_begun": True, "max_deliveries": 2}
         dead = await Subscriber.open(old, **options)
         await (await Publisher.open(old)).publish(b"a")
         await dead.receive(1)

@@ -80,7 +80,7 @@ async def test_first_all_there_are_then_every_change() -> None:
         await watching.sees({full("zebras"): 0, full("by-use"): 0})
         topics = TopicRepository(other.session)
         await topics.delete(full("by-use"), (await topics.get(full("by-use")))[1])
-        await other.broker.catalog.tell_changed(named("by-use"))
+        await other.broker.catalog.notify_changed(named("by-use"))
         await watching.sees({full("zebras"): 0})
 
 

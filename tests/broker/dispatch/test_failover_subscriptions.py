@@ -127,7 +127,7 @@ async def test_what_waits_at_a_slow_member_is_not_given_up_however_often_members
     async with world() as made:
         node = await made.broker(limits=BrokerLimits(failover_drain_s=0.05))
         await partitioned(node)
-        options: dict[str, Any] = {"tells_beginnings": True, "max_deliveries": 2}
+        options: dict[str, Any] = {"reports_begun": True, "max_deliveries": 2}
         await member(node, "e", PARTITION, **options)
         publisher = await Publisher.open(node, topic=PARTITION)
         for payload in (b"long job", b"next"):
@@ -193,7 +193,7 @@ async def test_no_member_is_served_while_another_broker_may_serve_one() -> None:
                 reasons = [one.reason for one in snapshot_of(subscription).blocked]
                 assert Block.HELD_BACK in reasons
 
-            topic.let_go()
+            topic.resume_exclusive()
 
             assert await one.receive(1) == [b"x"]
 

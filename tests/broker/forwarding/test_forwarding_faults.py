@@ -143,4 +143,6 @@ async def test_every_redriven_message_arrives_once_and_in_order(seed: int) -> No
 
 async def one_run(node: Node) -> None:
     topic = await node.topic(DEAD)
-    await Redrive(topic, replace(REQUEST, patience_s=5.0), node.clock, lambda _progress: None).run()
+    await Redrive(
+        topic, replace(REQUEST, stall_timeout_s=5.0), node.clock, lambda _progress: None
+    ).run()

@@ -68,7 +68,7 @@ async def test_a_topic_that_owes_some_is_loaded_without_anybody_asking(killed: b
         made.forwarder.failure = None
         second = await made.broker("b2", limits=FAST)
 
-        await second.broker.parts.topic_scanner.walk()
+        await second.broker.parts.topic_scanner.scan()
         await until(lambda: len(made.forwarder.batches) > 0)
         await settle()
 

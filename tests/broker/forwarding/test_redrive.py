@@ -152,7 +152,7 @@ async def test_a_run_that_gets_nowhere_gives_up_and_says_why() -> None:
         made.forwarder.failing[TOPIC] = TopicTerminated("orders takes no more")
 
         with pytest.raises(ConnectionFailed, match="orders takes no more"):
-            await redrive(node, replace(REQUEST, patience_s=0.05))
+            await redrive(node, replace(REQUEST, stall_timeout_s=0.05))
 
         assert await left(node) == 2
         made.forwarder.failing.clear()

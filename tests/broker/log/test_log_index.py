@@ -79,7 +79,7 @@ def test_ledgers_of_earlier_owners_count_by_what_the_record_says() -> None:
         LedgerInfo(LedgerId(3)),
     )
     index = index_of(log)
-    index.begins(LedgerId(1), 0)
+    index.set_first_ordinal(LedgerId(1), 0)
     index.stored(LedgerId(3), 0, 40, 41, 500)
     log.open_bytes[LedgerId(3)] = 500
 
@@ -96,12 +96,12 @@ def test_ledgers_of_earlier_owners_count_by_what_the_record_says() -> None:
 def test_a_ledger_of_which_nothing_is_known_counts_whole() -> None:
     log = Log(LedgerInfo(LedgerId(1), 10, 1_000, 0, 1, 1), LedgerInfo(LedgerId(2), 5, 700, 0, 1, 1))
     index = index_of(log)
-    index.begins(LedgerId(1), 0)
+    index.set_first_ordinal(LedgerId(1), 0)
     index.end_ordinal = 15
 
     assert index.unknown_first() == LedgerId(2)
     assert index.bytes_from(12) >= 700
-    index.begins(LedgerId(2), 10)
+    index.set_first_ordinal(LedgerId(2), 10)
     assert index.unknown_first() is None
     assert index.bytes_from(10) == 700
 
@@ -109,11 +109,11 @@ def test_a_ledger_of_which_nothing_is_known_counts_whole() -> None:
 def test_entries_told_twice_count_once() -> None:
     log = Log(LedgerInfo(LedgerId(7)))
     index = index_of(log)
-    index.goes_on(LedgerId(7), 3, 100, 106, 600)
+    index.restore_totals(LedgerId(7), 3, 100, 106, 600)
     for entry_id in range(1, 5):
         index.stored(LedgerId(7), entry_id, 100 + 2 * entry_id, 102 + 2 * entry_id, 200)
 
-    assert index.told_of(LedgerId(7)) == (100, 1_000)
+    assert index.totals_of(LedgerId(7)) == (100, 1_000)
     assert log.noted == {LedgerId(7): 100}
 
 
@@ -122,7 +122,7 @@ def test_a_ledger_seen_from_its_middle_on_tells_nothing_wrong() -> None:
     index = index_of(log)
     index.stored(LedgerId(7), 8, 80, 90, 100)
 
-    assert index.told_of(LedgerId(7)) is None
+    assert index.totals_of(LedgerId(7)) is None
     assert index.first_ordinal_of(LedgerId(7)) is None
 
 
@@ -141,7 +141,7 @@ def test_what_is_gone_is_forgotten() -> None:
     _, index = filled([10, 10])
     index.forget([])
 
-    assert index.told_of(LedgerId(7)) is None
+    assert index.totals_of(LedgerId(7)) is None
 
 
 def test_thousands_of_ledgers_are_summed_in_one_walk() -> None:
@@ -150,7 +150,7 @@ def test_thousands_of_ledgers_are_summed_in_one_walk() -> None:
     )
     log = Log(*ledgers)
     index = index_of(log)
-    index.begins(LedgerId(0), 0)
+    index.set_first_ordinal(LedgerId(0), 0)
     index.end_ordinal = 200_000
     walks = 0
 

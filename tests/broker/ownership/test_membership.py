@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from broker.ownership.membership import NAME_PATIENCE, Membership
+from broker.ownership.membership import ID_WAIT_SESSIONS, Membership
 from broker.ownership.ownership import ProbeResult
 from broker.settings import BrokerSettings
 from magnetar.errors import MagnetarError, ResourceInUse
@@ -90,7 +90,7 @@ async def test_another_machine_of_the_same_name_is_told_and_ends_nobody(
         await cluster.member(address, "m2").join()
     assert first.registration is not None
     assert await cluster.holder() == first.registration.incarnation
-    assert cluster.clock.ahead_s <= (NAME_PATIENCE + 1) * cluster.sessions[0].session_timeout_s
+    assert cluster.clock.ahead_s <= (ID_WAIT_SESSIONS + 1) * cluster.sessions[0].session_timeout_s
 
 
 async def test_an_id_is_free_when_the_port_of_its_broker_refuses(cluster: Cluster) -> None:

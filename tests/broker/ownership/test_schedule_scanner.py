@@ -62,7 +62,7 @@ async def test_the_end_of_its_owner_is_noticed_by_another_broker_at_once() -> No
     async with world() as made:
         owner = await scheduled_in_an_hour(made)
         other = await made.broker("b2", limits=NEVER_BY_ITSELF)
-        await other.broker.parts.schedule_scanner.walk()
+        await other.broker.parts.schedule_scanner.scan()
         assert other.broker.registry.get(TOPIC) is None
 
         await made.kill(owner)
@@ -77,7 +77,7 @@ async def test_an_owner_whose_topic_failed_loads_it_again() -> None:
         topic.fail(ConnectionFailed("its ledger cannot go on"))
         await until(lambda: node.broker.registry.get(TOPIC) is None)
 
-        await node.broker.parts.schedule_scanner.walk()
+        await node.broker.parts.schedule_scanner.scan()
 
         await fires(node)
 
@@ -91,7 +91,7 @@ async def test_of_several_brokers_one_loads_it() -> None:
         await settle()
 
         for one in others:
-            await one.broker.parts.schedule_scanner.walk()
+            await one.broker.parts.schedule_scanner.scan()
 
         assert sum(one.broker.parts.schedule_scanner.visits for one in others) == 1
 
@@ -121,7 +121,7 @@ async def test_the_mark_goes_when_all_has_fired(owners: int) -> None:
             await settle()
         assert not topic.log.managed.record.has_schedule
 
-        await node.broker.parts.schedule_scanner.walk()
+        await node.broker.parts.schedule_scanner.scan()
 
         assert await marks(made) == {}
 
@@ -138,7 +138,7 @@ async def test_the_mark_goes_when_all_was_cancelled_by_an_owner_that_died() -> N
             await topic.maintain()
             await settle()
 
-        await node.broker.parts.schedule_scanner.walk()
+        await node.broker.parts.schedule_scanner.scan()
 
         assert await marks(made) == {}
 
@@ -152,7 +152,7 @@ async def test_of_several_marks_the_newest_stays() -> None:
         await schedule(publisher, (b"later still", node.clock.wall_ms() + HOUR_MS))
         _, newest = (await marks(made))[TOPIC]
 
-        await node.broker.parts.schedule_scanner.walk()
+        await node.broker.parts.schedule_scanner.scan()
 
         assert await marks(made) == {TOPIC: [newest]}
 
@@ -162,7 +162,7 @@ async def test_the_mark_of_a_deleted_topic_goes() -> None:
         node = await scheduled_in_an_hour(made)
         await node.broker.lifecycle.delete(TOPIC, force=True)
 
-        await node.broker.parts.schedule_scanner.walk()
+        await node.broker.parts.schedule_scanner.scan()
 
         assert await marks(made) == {}
 

@@ -47,7 +47,7 @@ async def ledgers_kept(made: World) -> int:
 async def visited(node: Node) -> int:
     """How many topics one round loaded; their maintenance is done."""
     before = node.broker.parts.topic_scanner.visits
-    await node.broker.parts.topic_scanner.walk()
+    await node.broker.parts.topic_scanner.scan()
     for topic in node.broker.registry.all():
         await topic.maintain()
         await topic.maintain()

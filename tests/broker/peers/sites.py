@@ -25,7 +25,7 @@ class Site:
 @asynccontextmanager
 async def sites(*names: str, joined: bool = True):
     async with AsyncExitStack() as stack:
-        stack.enter_context(patch("broker.peers.sharing.ROUND_S", 0.02))
+        stack.enter_context(patch("broker.peers.sharing.INTERVAL_S", 0.02))
         found = []
         for name in names:
             host = await stack.enter_async_context(machine(name))

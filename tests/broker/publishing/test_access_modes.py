@@ -19,7 +19,7 @@ FENCING = ProducerAccessMode.ExclusiveWithFencing
 
 async def waiting_in(broker: Served, count: int) -> None:
     topic = await broker.node.topic()
-    await until(lambda: topic.publishing.door.waiting == count)
+    await until(lambda: topic.publishing.admission.waiting == count)
 
 
 async def lose_link(producer: Producer) -> None:

@@ -78,7 +78,7 @@ async def test_who_waits_gets_its_turn_in_the_order_of_coming() -> None:
         waiters.append(waiting_open(node, "third", told))
         await until(lambda: told == ["second", "third"])
         topic = await node.topic()
-        assert topic.publishing.door.waiting == 2 and topic.in_use
+        assert topic.publishing.admission.waiting == 2 and topic.in_use
 
         first.session.close(permanently=True)
         second = await waiters[0]
@@ -145,7 +145,7 @@ async def test_an_epoch_is_durable_before_it_is_told() -> None:
         assert (await opening).session.topic_epoch == 1
         await made.kill(node)
         successor = await made.broker("b2")
-        assert (await successor.topic()).publishing.door.topic_epoch == 1
+        assert (await successor.topic()).publishing.admission.topic_epoch == 1
 
 
 async def test_the_exclusive_producer_comes_back_to_the_next_owner() -> None:

@@ -12,7 +12,7 @@ from tests.broker.world import Publisher, until, world
 async def test_producers_hear_which_bookies_are_missing_and_go_on_when_they_are_back(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(storage_watch, "TOLD_AFTER_S", 0.01)
+    monkeypatch.setattr(storage_watch, "REPORT_AFTER_S", 0.01)
     async with world() as made:
         node = await made.broker()
         publisher, told = await Publisher.open(node), list[str]()

@@ -142,7 +142,7 @@ async def test_a_producer_that_leaves_takes_its_debt_with_it(limited: Limited) -
 async def test_a_producer_is_told_when_it_is_throttled_and_when_no_longer(
     limited: Limited, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("broker.publishing.throttle.CALM_S", 0.01)
+    monkeypatch.setattr("broker.publishing.throttle.THROTTLED_S", 0.01)
     await limited.limit(publish_rate_messages=100)
     producer = await limited.client.create_producer("t")
     tickets = await producer.send_many([b"m"] * 101)

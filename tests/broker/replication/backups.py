@@ -91,7 +91,7 @@ async def two_sites(folder, **policies):
     """East and west, with a replicated subscription "s"."""
     east, west = Restorable("east", folder), Restorable("west", folder)
     async with AsyncExitStack() as stack:
-        stack.enter_context(patch("broker.peers.sharing.ROUND_S", 0.02))
+        stack.enter_context(patch("broker.peers.sharing.INTERVAL_S", 0.02))
         for one in (east, west):
             await one.start()
             stack.push_async_callback(one.stop)

@@ -58,7 +58,7 @@ async def test_a_restored_standby_is_refilled(tmp_path, metadata_only):
             await east.publish(text)
         await east.consume(2)
         await settle(east, west)
-        await (await west.topic()).durable_epoch()
+        await (await west.topic()).write_checkpoint()
 
         _, disk = await west.stop()
         await west.start(backup[0], disk if metadata_only else backup[1])

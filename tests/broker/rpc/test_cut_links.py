@@ -30,21 +30,23 @@ SHARED, EXCLUSIVE, FAILOVER, KEY_SHARED = (
 
 
 async def join(node: Node, kind: SubscriptionKind = SHARED, **options: object) -> Subscriber:
-    return await Subscriber.open(node, kind=kind, tells_beginnings=True, **options)
+    return await Subscriber.open(node, kind=kind, reports_begun=True, **options)
 
 
 async def come_back(
-    node: Node, before: Subscriber, *in_hand: bytes, kind: SubscriptionKind = SHARED
+    node: Node, before: Subscriber, *unacknowledged: bytes, kind: SubscriptionKind = SHARED
 ) -> Subscriber:
     positions = (
         [
             MessagePosition(one.ledger_id, one.entry_id, batch_mask=1 << one.batch_index)
-            for one in positions_of(before.deliveries, *in_hand)
+            for one in positions_of(before.deliveries, *unacknowledged)
         ]
-        if in_hand
+        if unacknowledged
         else []
     )
-    return await join(node, kind, return_token=before.session.return_token, in_hand=positions)
+    return await join(
+        node, kind, return_token=before.session.return_token, unacknowledged=positions
+    )
 
 
 @pytest.mark.parametrize("kind", [SHARED, EXCLUSIVE, FAILOVER, KEY_SHARED])
@@ -286,16 +288,16 @@ async def test_what_fails_while_the_next_link_opens_comes_again(counted: bool) -
             negative_ack_redelivery_delay_ms=10,
         )
         await producer.send(b"job")
-        in_hand = [await worker.receive(5_000)]
+        unacknowledged = [await worker.receive(5_000)]
         say_what_is_in_hand = worker._first_frame
 
         def first_frame(relay: bool) -> bytes:
             frame: bytes = say_what_is_in_hand(relay)
-            while in_hand:
+            while unacknowledged:
                 if counted:
-                    worker.negative_acknowledge(in_hand.pop())
+                    worker.negative_acknowledge(unacknowledged.pop())
                 else:
-                    worker.give_back([in_hand.pop()])
+                    worker.give_back([unacknowledged.pop()])
             return frame
 
         worker._first_frame = first_frame

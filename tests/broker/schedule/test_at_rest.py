@@ -39,7 +39,7 @@ async def one_run(node: Node, publisher: Publisher, count: int) -> list[Schedule
 async def maintained(topic: Topic) -> TopicRecord:
     """The topic's record after some rounds of maintenance."""
     for _ in range(4):
-        await topic.durable_epoch()
+        await topic.write_checkpoint()
         await topic.maintain()
         await until(lambda: not topic.schedule.is_reducing)
     return topic.log.managed.record

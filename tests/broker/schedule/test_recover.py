@@ -50,7 +50,7 @@ async def test_what_fired_is_known_from_the_log_when_the_checkpoint_is_older() -
         await pass_time(first, 1_000)
         await until_stored(first, 1)
         topic = await first.topic()
-        await topic.durable_epoch()
+        await topic.write_checkpoint()
         await pass_time(first, 1_000)
         await until_stored(first, 2)
 
@@ -72,7 +72,7 @@ async def test_what_fired_is_known_from_the_checkpoint_when_the_log_is_emptied()
         await pass_time(first, 1_000)
         await until_stored(first, 1)
         topic = await first.topic()
-        await topic.durable_epoch()
+        await topic.write_checkpoint()
         await topic.log.managed.roll()
         await topic.log.managed.trim(Position(topic.log.last_position.ledger_id, EntryId(99)))
 
@@ -158,7 +158,7 @@ async def test_a_resend_is_known_after_the_checkpoint_alone() -> None:
         before = await schedule(publisher, (b"a", 1))
         await until_stored(first, 1)
         topic = await first.topic()
-        await topic.durable_epoch()
+        await topic.write_checkpoint()
         await topic.schedule.free()
         freed = topic.log.managed.record.schedule_ledgers
         second = await takeover(made, first, "b2")

@@ -374,7 +374,7 @@ async def test_ids_of_freed_ledgers_are_unknown() -> None:
         await pass_time(node, 3 * HOUR_MS)
         await until_stored(node, 3)
         before = await topic.schedule.cancel([first])
-        await topic.durable_epoch()
+        await topic.write_checkpoint()
         await topic.schedule.free()
         await until(lambda: not topic.log.managed.record.schedule_ledgers)
 

@@ -281,7 +281,7 @@ async def test_runs_are_merged_and_spent_ones_dropped() -> None:
         count = topic.schedule.count
         await pass_time(second, HOUR_MS + 1_000)
         fired = await numbers_stored(second, 90)
-        await topic.durable_epoch()
+        await topic.write_checkpoint()
         await topic.maintain()
         await topic.maintain()
 
@@ -307,10 +307,10 @@ async def test_one_far_message_does_not_keep_what_came_with_it(
         topic = await node.topic()
         await until_stored(node, 400)
         before = topic.log.managed.schedule.size_bytes
-        await topic.durable_epoch()
+        await topic.write_checkpoint()
         await topic.maintain()
         await until(lambda: not topic.schedule.is_reducing)
-        await topic.durable_epoch()
+        await topic.write_checkpoint()
         await topic.maintain()
 
         assert before > 20_000 and topic.log.managed.schedule.size_bytes < 5_000
@@ -327,7 +327,7 @@ async def test_nothing_is_freed_while_what_fired_is_not_durable() -> None:
         publisher = await Publisher.open(first, "p")
         await schedule(publisher, (b"1", first.clock.wall_ms() + HOUR_MS))
         topic = await first.topic()
-        await topic.durable_epoch()
+        await topic.write_checkpoint()
         await topic.log.managed.schedule.roll()
         for name in BOOKIES:
             made.ground.bookies[name].held = True

@@ -21,7 +21,7 @@ async def holds_of(node: Node) -> list[list[Hold]]:
 
 
 async def checkpointed(node: Node) -> None:
-    await (await node.topic()).durable_epoch()
+    await (await node.topic()).write_checkpoint()
 
 
 async def test_the_subscription_that_holds_a_ledger_is_named() -> None:

@@ -70,7 +70,7 @@ async def test_details_are_not_stored_while_an_older_broker_runs():
         topic.state._level = lambda: REPLICATION
         async with await here.client.create_producer("t", "p") as producer:
             await producer.send_many(LINES)
-        await topic.durable_epoch()
+        await topic.write_checkpoint()
 
         (record,) = [one for one in topic.state.snapshot() if isinstance(one, SourcesAdvanced)]
         assert record.sources[0].has_details
