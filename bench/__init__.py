@@ -1,6 +1,6 @@
-"""Measurements: Magnetar beside the bare data path, row by row, on the same disk.
+"""Benchmarks of Magnetar, compared with a bare data path on the same disk.
 
-Absolute figures of a shared machine say little; the ratio to a baseline that was run in the
-same minute says how much of what two cores allow is left after safety. It guards the figures
-of the table in `bench.rows`. Start reading there, then at `bench.__main__`.
+Absolute figures vary on a shared machine. The ratio to a baseline that ran in the same minute shows
+what safety costs. Start reading at `bench.rows`, which lists the benchmarks, then at
+`bench.__main__`. docs/performance.md has the results.
 """

@@ -1,4 +1,4 @@
-"""`python -m bench`: the rows of `bench.rows`, baseline and Magnetar in turn, never at once."""
+"""Run the benchmarks of `bench.rows`, alternating between the baseline and Magnetar."""
 
 from __future__ import annotations
 
@@ -25,25 +25,25 @@ from tests.zookeeper_server import ZooKeeperServer, missing_for_zookeeper
 RESULTS = Path(__file__).resolve().parent / "results"
 RUNS = 3
 PROFILED_TIMES = 3
-"""So many times the messages of a run, for samples enough."""
+"""A profiled run sends this many times the usual messages, to collect enough samples."""
 FAILURES = (ProcessFailed, MagnetarError, ExceptionGroup, OSError, ValueError)
 
 
 def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m bench", description=__doc__)
     parser.add_argument("--rows", nargs="+", choices=[row.name for row in ROWS])
-    parser.add_argument("--runs", type=int, default=RUNS, help="medians are taken over so many")
-    parser.add_argument("--quick", action="store_true", help="one run with fewer messages")
+    parser.add_argument("--runs", type=int, default=RUNS, help="number of runs for each median")
+    parser.add_argument("--quick", action="store_true", help="run once, with fewer messages")
     parser.add_argument(
-        "--served", action="store_true", help="metadata from `magnetar metadata`, not ZooKeeper"
+        "--served", action="store_true", help="use `magnetar metadata` instead of ZooKeeper"
     )
     parser.add_argument("--profile", action="store_true", help="sample the busiest process")
-    parser.add_argument("--name", default="latest", help="of the report files")
+    parser.add_argument("--name", default="latest", help="name of the file in bench/results")
     return parser.parse_args()
 
 
 class Bench:
-    """One cluster for all rows, a new topic for each run."""
+    """Runs all benchmarks on one cluster, with a new topic for each run."""
 
     def __init__(
         self, folder: Path, cluster: ProcessCluster, arguments: argparse.Namespace
@@ -53,7 +53,7 @@ class Bench:
         self._runs: int = 1 if arguments.quick else arguments.runs
 
     def measure(self, row: Row) -> Measured:
-        """All runs of a row; what fails is reported, and does not stop the others."""
+        """Run a benchmark several times. A failed run is recorded and does not stop the others."""
         ours: list[Figures] = []
         theirs: list[Figures] = []
         failure = ""
@@ -79,8 +79,8 @@ class Bench:
 
     def _magnetar(self, row: Row) -> Figures:
         match row.kind:
-            case Kind.BESIDE:
-                return magnetar_rows.beside(self._cluster, row)
+            case Kind.COMPARED:
+                return magnetar_rows.run_load(self._cluster, row)
             case Kind.CATCH_UP:
                 return magnetar_rows.catch_up(self._cluster, self._quick)
             case Kind.OWNER_KILLED:
@@ -98,13 +98,13 @@ class Bench:
         row = replace(row, load=replace(row.load, first=row.load.first * PROFILED_TIMES))
         pids = {name: child.pid for name, child in self._cluster.children.items() if child.alive}
         before = processor_times(pids)
-        magnetar_rows.beside(self._cluster, row)
+        magnetar_rows.run_load(self._cluster, row)
         used = {name: round(now - before[name], 2) for name, now in processor_times(pids).items()}
         busiest = max(used, key=lambda name: used[name])
         recording = Recording(pids[busiest], self._folder / "stacks.txt")
         recording.start()
         try:
-            magnetar_rows.beside(self._cluster, row)
+            magnetar_rows.run_load(self._cluster, row)
         finally:
             functions = recording.stop()
         return {"row": row.name, "processor_s": used, "busiest": busiest, "functions": functions}
@@ -121,7 +121,7 @@ def _run(arguments: argparse.Namespace, folder: Path, metadata_url: str) -> list
             measured.append(bench.measure(row))
             report.write(RESULTS, arguments.name, measured, more)
         if arguments.profile:
-            profiled = next((row for row in wanted if row.kind is Kind.BESIDE), ROWS[0])
+            profiled = next((row for row in wanted if row.kind is Kind.COMPARED), ROWS[0])
             more["profile"] = bench.profile(profiled)
             print("\n".join([str(more["profile"]["processor_s"]), *more["profile"]["functions"]]))
             report.write(RESULTS, arguments.name, measured, more)
@@ -136,7 +136,9 @@ def main() -> int:
         url = ""
         if not arguments.served:
             if missing := missing_for_zookeeper():
-                print(f"bench: missing {', '.join(missing)}; or use --served", file=sys.stderr)
+                print(
+                    f"bench: ZooKeeper needs {', '.join(missing)}; or use --served", file=sys.stderr
+                )
                 return 1
             zookeeper = ZooKeeperServer(folder / "zookeeper")
             zookeeper.start()
@@ -146,7 +148,7 @@ def main() -> int:
         if zookeeper is not None:
             zookeeper.kill()
         shutil.rmtree(folder, ignore_errors=True)
-    print(f"\n{(RESULTS / f'{arguments.name}.md').read_text()}")
+    print(f"\n{report.as_markdown(measured, report.machine())}")
     return 1 if any(one.failure for one in measured) else 0
 
 

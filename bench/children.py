@@ -1,4 +1,4 @@
-"""What producer and consumer processes answer, put together."""
+"""Collects the figures that producer and consumer processes print."""
 
 from __future__ import annotations
 
@@ -12,29 +12,35 @@ from demo.processes import Child, ProcessFailed
 LOAD_LIMIT_S: Final = 300.0
 
 
-def answer_of(child: Child) -> Figures:
-    """The JSON on the last line of a load's output; raises ProcessFailed."""
+def read_figures(child: Child) -> Figures:
+    """Wait for a client process and return the JSON on its last line of output.
+
+    Raises ProcessFailed if the process fails or does not end in time.
+    """
     try:
         child.process.wait(LOAD_LIMIT_S)
     except subprocess.TimeoutExpired as error:
         child.kill()
         raise ProcessFailed(
-            f"{child.name} was not done in {LOAD_LIMIT_S} s: {child.log_end()}"
+            f"{child.name} did not end within {LOAD_LIMIT_S} s: {child.log_end()}"
         ) from error
     if child.process.returncode:
         raise ProcessFailed(
-            f"{child.name} ended with {child.process.returncode}: {child.log_end()}"
+            f"{child.name} exited with status {child.process.returncode}: {child.log_end()}"
         )
     figures: Figures = json.loads(child.log_end().splitlines()[-1])
     return figures
 
 
-def answer(producer: Child, consumer: Child | None, messages: int) -> Figures:
-    """The producer's figures, and `through_per_s`: messages a second from the first send until
-    the last was both acknowledged and consumed; raises ProcessFailed."""
-    figures = answer_of(producer)
+def collect_figures(producer: Child, consumer: Child | None, messages: int) -> Figures:
+    """Wait for both clients and return the producer's figures with `through_per_s`.
+
+    `through_per_s` is the message rate from the first send until the last message was both
+    acknowledged and consumed. Raises ProcessFailed if a client fails.
+    """
+    figures = read_figures(producer)
     if consumer is not None:
-        ended_s = answer_of(consumer)["ended_s"]
+        ended_s = read_figures(consumer)["ended_s"]
         if "began_s" in figures:
             consumed_per_s = messages / (ended_s - figures["began_s"])
             figures["through_per_s"] = round(min(figures["messages_per_s"], consumed_per_s))

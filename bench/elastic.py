@@ -1,6 +1,7 @@
-"""Brokers and bookies come and go, at half the load that the largest cluster of the row reaches.
+"""Benchmarks that add, remove and restart servers under load.
 
-Each row has a cluster and a ZooKeeper of its own. An error that a client raises fails the row.
+The load is half the peak rate of the benchmark's largest cluster. Each benchmark has its own
+cluster and ZooKeeper, and fails if a client raises an error.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Final
 
-from bench.children import LOAD_LIMIT_S, answer_of
+from bench.children import LOAD_LIMIT_S, read_figures
 from bench.elastic_load import topics_of
 from bench.percentiles import Figures, latencies_ms
 from demo.cluster import ProcessCluster, magnetar, tree_environment
@@ -31,19 +32,19 @@ SPREAD_AFTER_S: Final = 30.0
 PAUSE_S: Final = 2.0
 STOP_LIMIT_S: Final = 30.0
 LOOPS: Final = 5
-"""Over 100 hand-offs, so that their p99 is not simply the worst."""
+"""Enough loops for over 100 hand-offs, so that their p99 is not simply the maximum."""
 LIGHT_PER_S: Final = 10_000
 SLOW_GAP_S: Final = 0.1
 STEADY: Final = "steady"
 
 
 def hand_offs(outer: ProcessCluster, quick: bool) -> Figures:
-    """At a fixed rate that leaves processor time to spare, so that the gap is the protocol's."""
-    return brokers_come_and_go(outer, quick, LIGHT_PER_S)
+    """Measure hand-offs at a rate that leaves processor time to spare."""
+    return scale_brokers(outer, quick, LIGHT_PER_S)
 
 
-def brokers_come_and_go(outer: ProcessCluster, quick: bool, rate: float = 0) -> Figures:
-    """1 → 4 → 1 brokers; the oldest leave, by `drain` and by SIGTERM."""
+def scale_brokers(outer: ProcessCluster, quick: bool, rate: float = 0) -> Figures:
+    """Scale from 1 to 4 to 1 brokers. The oldest ones leave, by `drain` and by SIGTERM."""
     with _cluster(outer, brokers=4, bookies=3) as (cluster, _):
         peak, names, spreads, logs = _peak(cluster), cluster.broker_names, [], ""
         _stop(cluster, names[1:])
@@ -54,13 +55,13 @@ def brokers_come_and_go(outer: ProcessCluster, quick: bool, rate: float = 0) -> 
                 spreads.append(_spread(cluster))
                 client.admin.brokers.drain(names[0])
                 _stop(cluster, names[:3])
-                logs += _logs(cluster, names)  # a start empties them
+                logs += _logs(cluster, names)  # a restart truncates the logs
                 names = names[::-1]
         return figures | _gaps(cluster, logs) | {"peak_per_s": peak, "spread": max(spreads)}
 
 
-def bookies_come_and_go(outer: ProcessCluster, _quick: bool) -> Figures:
-    """6 → 3 → 6 → 3 bookies; the oldest leave, so none of the first six remains."""
+def scale_bookies(outer: ProcessCluster, _quick: bool) -> Figures:
+    """Scale from 6 to 3 to 6 to 3 bookies, so that none of the first six remains."""
     with _cluster(outer, brokers=2, bookies=6) as (cluster, _):
         peak, names = _peak(cluster), cluster.bookie_names
         with _load(cluster, STEADY, peak / 2) as figures:
@@ -72,7 +73,7 @@ def bookies_come_and_go(outer: ProcessCluster, _quick: bool) -> Figures:
 
 
 def rolling_restart(outer: ProcessCluster, _quick: bool) -> Figures:
-    """Every bookie, every broker and the only ZooKeeper server, in turn."""
+    """Restart the only ZooKeeper server, then every bookie and every broker in turn."""
     with _cluster(outer, brokers=2, bookies=3) as (cluster, zookeeper):
         peak = _peak(cluster)
         with _load(cluster, STEADY, peak / 2) as figures:
@@ -109,7 +110,7 @@ def _start(cluster: ProcessCluster, name: str, command: Sequence[str]) -> Child:
 
 @contextmanager
 def _load(cluster: ProcessCluster, prefix: str, rate: float) -> Iterator[Figures]:
-    """Clients run during the block; their figures are filled in when it ends."""
+    """Run clients during the block, and fill in the yielded figures when it ends."""
     figures: Figures = {}
     clients: list[Child] = []
     try:
@@ -133,7 +134,7 @@ def _load(cluster: ProcessCluster, prefix: str, rate: float) -> Iterator[Figures
         yield figures
         consumers, producers = clients
         producers.signal(signal.SIGTERM)
-        figures |= answer_of(producers) | answer_of(consumers)
+        figures |= read_figures(producers) | read_figures(consumers)
     finally:
         for client in clients:
             client.kill()
@@ -142,7 +143,7 @@ def _load(cluster: ProcessCluster, prefix: str, rate: float) -> Iterator[Figures
 
 
 def _peak(cluster: ProcessCluster) -> float:
-    """Messages per second, published and consumed."""
+    """Return the peak rate of messages that are published and consumed per second."""
     with _load(cluster, "peak", 0) as figures:
         time.sleep(PEAK_S)
     with Client(cluster.service_url) as client:
@@ -161,8 +162,11 @@ def _logs(cluster: ProcessCluster, names: Sequence[str]) -> str:
 
 
 def _gaps(cluster: ProcessCluster, broker_logs: str) -> Figures:
-    """A gap runs from when the old owner stops taking messages until the producer has its first
-    receipt from the new one."""
+    """Return the hand-off gaps, computed from the logs of the brokers and producers.
+
+    A gap runs from when the old owner stops taking messages until the producer has its first
+    receipt from the new owner.
+    """
     handed = re.findall(rf"(\S+) INFO \S+ handing (\S+/{STEADY}\S+) over", broker_logs)
     resumed = re.findall(r"resumed (\S+) (\S+)", _logs(cluster, [f"{STEADY}-produce"]))
     began = {(datetime.fromisoformat(at).timestamp(), topic) for at, topic in handed}
@@ -182,7 +186,7 @@ def _gaps(cluster: ProcessCluster, broker_logs: str) -> Figures:
 
 
 def _spread(cluster: ProcessCluster) -> float:
-    """The busiest broker's load over the mean, from what is sent and not from what brokers say."""
+    """Return the busiest broker's load divided by the mean, based on the known topic weights."""
     time.sleep(SPREAD_AFTER_S)
 
     async def owned() -> Counter[str]:
@@ -196,7 +200,7 @@ def _spread(cluster: ProcessCluster) -> float:
 
 
 def _decommission(cluster: ProcessCluster, names: Sequence[str]) -> None:
-    """Copy their entries to the other bookies, and stop them."""
+    """Decommission these bookies and stop them."""
     commands = [
         _start(
             cluster,

@@ -25,10 +25,10 @@ from magnetar import Client, Consumer, Producer, Ticket
 WEIGHTS: Final = (1, 2, 3) * 4
 """Each topic's share of the load."""
 BATCH_MESSAGES: Final = 120
-"""One full batch, at any rate, so that half the messages are also half the batches."""
-LOOK_S: Final = 0.005
+"""A full batch is sent at any rate, so that half the messages also means half the batches."""
+PROBE_INTERVAL_S: Final = 0.005
 NUMBER_BYTES: Final = 8
-FILLING: Final = os.urandom(1024 - NUMBER_BYTES)
+PADDING: Final = os.urandom(1024 - NUMBER_BYTES)
 
 
 def topics_of(prefix: str) -> dict[str, int]:
@@ -36,7 +36,10 @@ def topics_of(prefix: str) -> dict[str, int]:
 
 
 class Sender:
-    """Latencies run from the intended send time. Prints when a new broker first acknowledges."""
+    """Publishes to one topic, and prints the time of the first receipt from each new broker.
+
+    Latencies are measured from the intended send time.
+    """
 
     def __init__(self, producer: Producer) -> None:
         self._producer = producer
@@ -47,7 +50,7 @@ class Sender:
         self.latencies_s: list[float] = []
 
     async def run(self, rate: float, stop: asyncio.Event) -> None:
-        """With a rate of 0, as fast as possible."""
+        """Publish until `stop` is set. A rate of 0 means as fast as possible."""
         pause_s = BATCH_MESSAGES / rate if rate else 0
         due_s = time.monotonic() + Random(self._producer.topic).uniform(0, pause_s)
         while not stop.is_set():
@@ -58,7 +61,7 @@ class Sender:
         await self._producer.flush()
 
     async def probe(self) -> None:
-        """Have a message ready for a new broker, so that a gap ends when the broker allows it."""
+        """Send one message after a move, so that the measured gap does not depend on the rate."""
         if not self._unsettled and self._broker != self._connected_to():
             await self._send(1, time.monotonic())
 
@@ -67,7 +70,7 @@ class Sender:
         self.sent += count
         self._unsettled += 1
         tickets = await self._producer.send_many(
-            [number.to_bytes(NUMBER_BYTES) + FILLING for number in numbers]
+            [number.to_bytes(NUMBER_BYTES) + PADDING for number in numbers]
         )
         next(iter(tickets)).add_done_callback(partial(self._settled, due_s))
 
@@ -101,7 +104,7 @@ async def produce(client: Client, prefix: str, rate: str) -> Figures:
         while not stop.is_set():
             for sender in senders:
                 await sender.probe()
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(PROBE_INTERVAL_S)
     return {
         "began_s": began_s,
         "messages": sum(one.sent for one in senders),
@@ -111,7 +114,7 @@ async def produce(client: Client, prefix: str, rate: str) -> Figures:
 
 
 async def check(consumer: Consumer, faults: Counter[str]) -> None:
-    """Count what is wrong, up to the last message, which has no filling."""
+    """Count missing, repeated and reordered messages, up to the final one without padding."""
     expected, missing, ended = 0, set[int](), False
     while not ended:
         for message in await consumer.receive_many(10_000):

@@ -1,7 +1,7 @@
-"""Clients for the measurements of features, each in a process of its own.
+"""Clients for the benchmarks of features, each in a process of its own.
 
-`python -m bench.feature_load ROLE URL TOPIC …` prints its figures as the last line, as JSON.
-Messages begin with their number, so that what came can be held against what was sent.
+`python -m bench.feature_load ROLE URL TOPIC …` prints its figures as the last line, as JSON. Each
+message begins with its number, so that the consumer can check what it received.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ async def numbered(
 
 
 async def acknowledge_odd(url: str, topic: str, count: int) -> Figures:
-    """Receive everything, acknowledge every second message, wait until that is durable."""
+    """Receive all messages, acknowledge the odd ones, and wait until that is durable."""
     async with Client(url, operation_timeout_seconds=120) as client:
         consumer = await client.subscribe(
             topic,
@@ -65,23 +65,23 @@ async def acknowledge_odd(url: str, topic: str, count: int) -> Figures:
         )
         began_s = time.perf_counter()
         received = 0
-        claim = None
+        acknowledgement = None
         while received < count:
             messages = await consumer.receive_many(TOGETHER, timeout_millis=60_000)
             for message in messages:
                 if message.data[0] & 1:
-                    claim = consumer.acknowledge(message)
+                    acknowledgement = consumer.acknowledge(message)
             received += len(messages)
-        if claim is not None:
-            await claim
+        if acknowledgement is not None:
+            await acknowledgement
         elapsed_s = time.perf_counter() - began_s
         print(json.dumps({"messages_per_s": round(count / elapsed_s)}), flush=True)
-        await asyncio.sleep(3600)  # the owner is killed while the consumer is there
+        await asyncio.sleep(3600)  # the owner is killed while the consumer is connected
     return {}
 
 
 async def verify_even(url: str, topic: str, count: int) -> Figures:
-    """Receive what comes again, until nothing does: exactly the even numbers."""
+    """Receive all redelivered messages and check that they are exactly the even ones."""
     seen = bytearray(count)
     repeated = 0
     began_s = time.perf_counter()
@@ -115,7 +115,7 @@ async def verify_even(url: str, topic: str, count: int) -> Figures:
 
 
 async def drain(url: str, topic: str, count: int, subscription: str, tags: str) -> Figures:
-    """Consume and acknowledge `count` messages of a backlog; the rate from the first one on."""
+    """Consume and acknowledge `count` messages of a backlog, and return the rate."""
     taken = 0
     async with Client(url, operation_timeout_seconds=120) as client:
         consumer = await client.subscribe(
@@ -125,9 +125,9 @@ async def drain(url: str, topic: str, count: int, subscription: str, tags: str) 
         while taken < count:
             messages = await consumer.receive_many(TOGETHER, timeout_millis=120_000)
             for message in messages:
-                claim = consumer.acknowledge(message)
+                acknowledgement = consumer.acknowledge(message)
             taken += len(messages)
-        await claim
+        await acknowledgement
         elapsed_s = time.perf_counter() - began_s
     return {"messages_per_s": round(count / elapsed_s), "seconds": round(elapsed_s, 2)}
 

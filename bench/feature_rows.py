@@ -1,4 +1,4 @@
-"""What messages cost people: backlogs, holes, filters, groups that change."""
+"""Benchmarks of backlogs, acknowledgement holes, filters and changing consumer groups."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from bench.children import answer
-from bench.elastic import bookies_come_and_go, brokers_come_and_go, hand_offs, rolling_restart
+from bench.children import collect_figures
+from bench.elastic import hand_offs, rolling_restart, scale_bookies, scale_brokers
 from bench.load import Paced
 from bench.magnetar_rows import in_loop, new_topic, next_number, resident_mb
 from bench.many_topics import many_topics
@@ -45,7 +45,7 @@ GROUP: Final = 20
 GROUP_RATE: Final = 4_000
 GROUP_SECONDS: Final = 10.0
 KEYED_RATE: Final = 1_000
-"""Less, since each message of a batch goes to the consumer of its key."""
+"""Lower than `GROUP_RATE`, because the broker must split each batch by key."""
 KEYS: Final = 200
 WORK_S: Final = 1.0
 SLOW_CONSUMERS: Final = 5
@@ -59,7 +59,7 @@ def _child(cluster: ProcessCluster, role: str, topic: str, *more: str) -> Child:
 
 
 def _run(cluster: ProcessCluster, role: str, topic: str, *more: str) -> Figures:
-    return answer(_child(cluster, role, topic, *more), None, 0)
+    return collect_figures(_child(cluster, role, topic, *more), None, 0)
 
 
 def _shrunk(count: int, quick: bool) -> int:
@@ -67,7 +67,7 @@ def _shrunk(count: int, quick: bool) -> int:
 
 
 def _topic_beside(cluster: ProcessCluster, topic: str) -> str:
-    """Another topic of the same owner."""
+    """Return another topic with the same owner."""
     owner = asyncio.run(cluster.owner_of(topic))
     while True:
         other = new_topic()
@@ -76,7 +76,7 @@ def _topic_beside(cluster: ProcessCluster, topic: str) -> str:
 
 
 async def _keep_from_now(url: str, topic: str) -> None:
-    """A subscription that nobody consumes keeps what is published; nothing bounds what is out."""
+    """Create an idle subscription without a limit on unacknowledged messages."""
     async with Client(url) as client:
         await client.admin.policies.set(
             {"max_unacked_messages_per_consumer": -1, "max_unacked_messages_per_subscription": -1},
@@ -98,7 +98,7 @@ async def _publish_p50_ms(url: str, topic: str) -> float:
 
 
 def backlog(cluster: ProcessCluster, quick: bool) -> Figures:
-    """10 million of 100 B that nobody consumed: publishing, memory, and then the drain."""
+    """Measure publishing and memory with a backlog of 10 million messages, then drain it."""
     count, url = _shrunk(MILLIONS, quick), cluster.service_url
     full = new_topic()
     empty = _topic_beside(cluster, full)
@@ -124,7 +124,7 @@ def backlog(cluster: ProcessCluster, quick: bool) -> Figures:
 
 
 def holes(cluster: ProcessCluster, quick: bool) -> Figures:
-    """10 million, every second one acknowledged, the owner killed: the other half comes again."""
+    """Acknowledge half of 10 million messages, kill the owner, and check the redeliveries."""
     count, topic = _shrunk(MILLIONS, quick), new_topic()
     asyncio.run(_keep_from_now(cluster.service_url, topic))
     _run(cluster, "numbered", topic, "--count", str(count))
@@ -150,7 +150,7 @@ def holes(cluster: ProcessCluster, quick: bool) -> Figures:
 
 
 def filters(cluster: ProcessCluster, quick: bool) -> Figures:
-    """Messages of the log passed a second: everything wanted, and a tenth of each batch."""
+    """Measure stored messages scanned per second, with no filter and with a 10 % filter."""
     count = _shrunk(FILTERED_MESSAGES, quick)
     figures: Figures = {}
     for codec in ("NONE", "LZ4", "ZSTD"):
@@ -172,7 +172,7 @@ def filters(cluster: ProcessCluster, quick: bool) -> Figures:
 
 
 class _Member:
-    """One consumer of a group, and when it received something."""
+    """A consumer of a group that records when it receives messages."""
 
     def __init__(self, consumer: Consumer) -> None:
         self._consumer = consumer
@@ -240,12 +240,12 @@ async def _group(url: str, topic: str, kind: ConsumerType, rate: int, keys: int 
 
 
 def group_changes(cluster: ProcessCluster, _quick: bool) -> Figures:
-    """1 of 20 shared consumers joins and leaves, five times: the longest gaps of the other 19."""
+    """Measure the delivery gaps of 19 shared consumers while another one joins and leaves."""
     return in_loop(_group(cluster.service_url, new_topic(), ConsumerType.Shared, GROUP_RATE))
 
 
 def keyed_group_changes(cluster: ProcessCluster, _quick: bool) -> Figures:
-    """The same of consumers that share out keys, which move when one comes or goes."""
+    """Measure the delivery gaps of 19 key_shared consumers while another one joins and leaves."""
     return in_loop(
         _group(cluster.service_url, new_topic(), ConsumerType.KeyShared, KEYED_RATE, KEYS)
     )
@@ -278,7 +278,7 @@ async def _paced_p99_ms(url: str, topic: str, consumers: int) -> float:
 
 
 def slow_consumers(cluster: ProcessCluster, _quick: bool) -> Figures:
-    """Publish p99 with five consumers that take a second a message, and with none, by turns."""
+    """Compare the p99 publish latency with five slow consumers and with none, alternating."""
     url = cluster.service_url
     alone, beside = [], []
     for _ in range(INTERLEAVED):
@@ -297,9 +297,9 @@ MEASURES: Final[dict[str, Callable[[ProcessCluster, bool], Figures]]] = {
     "secured-clients": partial(secured, plain_storage=True),
     "replication": replication,
     "site-outage": site_outage,
-    "elastic-brokers": brokers_come_and_go,
+    "elastic-brokers": scale_brokers,
     "hand-offs": hand_offs,
-    "elastic-bookies": bookies_come_and_go,
+    "elastic-bookies": scale_bookies,
     "rolling-restart": rolling_restart,
     "backlog": backlog,
     "holes": holes,
@@ -319,4 +319,4 @@ MEASURES: Final[dict[str, Callable[[ProcessCluster, bool], Figures]]] = {
     "scheduled-killed": scheduled_killed,
     "overdue": overdue,
 }
-"""By the name of their row in `bench.rows`."""
+"""The function of each benchmark, by its name in `bench.rows`."""

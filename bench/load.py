@@ -1,6 +1,6 @@
 """Magnetar's clients for the measurements, each in a process of its own.
 
-`python -m bench.load saturate|paced|drink …` prints its figures as the last line, as JSON.
+`python -m bench.load saturate|paced|consume …` prints its figures as the last line, as JSON.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ from magnetar.errors import ProducerQueueFull
 
 AnyProducer = Producer | PartitionedProducer
 
-MESSAGES_A_CALL: Final = 512
-SENDS_A_TURN: Final = 64
-"""`send` does not wait, so a loop of it gives the event loop its turn by itself."""
+MESSAGES_PER_CALL: Final = 512
+SENDS_PER_YIELD: Final = 64
+"""`send` does not block, so the loop yields to the event loop after this many calls."""
 PACED_SIZE_BYTES: Final = 1024
 RECEIVED_TOGETHER: Final = 10_000
 
@@ -38,19 +38,19 @@ async def _send_each(producer: AnyProducer, payload: bytes, count: int) -> None:
         except ProducerQueueFull:
             await producer.ready()
             send(payload)
-        if number % SENDS_A_TURN == 0:
+        if number % SENDS_PER_YIELD == 0:
             await asyncio.sleep(0)
 
 
 async def _send_many(producer: AnyProducer, payload: bytes, count: int) -> None:
-    chunk = [payload] * MESSAGES_A_CALL
-    for _ in range(count // MESSAGES_A_CALL):
+    chunk = [payload] * MESSAGES_PER_CALL
+    for _ in range(count // MESSAGES_PER_CALL):
         await producer.send_many(chunk)
-    await producer.send_many([payload] * (count % MESSAGES_A_CALL))
+    await producer.send_many([payload] * (count % MESSAGES_PER_CALL))
 
 
 async def saturate(url: str, topic: str, count: int, size_bytes: int, call: str) -> Figures:
-    """`count` messages as fast as they go; rates until the last one is acknowledged."""
+    """Publish `count` messages at full speed and return the rates up to the last receipt."""
     send_all = _send_many if call == "send_many" else _send_each
     payload = os.urandom(size_bytes)
     async with Client(url) as client, await client.create_producer(topic) as producer:
@@ -69,12 +69,12 @@ async def saturate(url: str, topic: str, count: int, size_bytes: int, call: str)
 
 
 class Paced:
-    """Sends at a fixed rate whatever happens; `latencies_s` run from the intended send time."""
+    """Publishes at a fixed rate. `latencies_s` are measured from the intended send time."""
 
     def __init__(
         self, producer: AnyProducer, rate: int, size_bytes: int = PACED_SIZE_BYTES, keys: int = 0
     ) -> None:
-        """With so many keys by turns; 0: without any."""
+        """Prepare a load that cycles through `keys` different keys. 0 means no keys."""
         self._producer, self._rate = producer, rate
         self._keys: list[str | None] = [f"key-{number}" for number in range(keys)] or [None]
         self._payload = os.urandom(size_bytes)
@@ -87,7 +87,7 @@ class Paced:
         """Called with the intended send time and the time of the acknowledgement."""
 
     async def run(self, seconds: float) -> None:
-        """Send for so long, then wait until everything is acknowledged or failed."""
+        """Send for `seconds`, then wait until every message is acknowledged or has failed."""
         settling = asyncio.create_task(self._settle())
         began_s = time.perf_counter()
         for number in range(int(self._rate * seconds)):
@@ -123,7 +123,7 @@ class Paced:
             while self._tickets and self._tickets[0][1].done():
                 due_s, ticket = self._tickets.popleft()
                 try:
-                    # Does not wait: it is done.
+                    # The ticket is done, so this does not block.
                     await ticket
                 except Exception:
                     self.errors += 1
@@ -133,15 +133,15 @@ class Paced:
 
 
 async def paced(url: str, topic: str, rate: int, seconds: int) -> Figures:
-    """1 KB messages at `rate` for so many seconds."""
+    """Publish 1 KB messages at `rate` for `seconds` and return the latencies."""
     async with Client(url) as client, await client.create_producer(topic) as producer:
         load = Paced(producer, rate)
         await load.run(seconds)
     return {**latencies_ms(load.latencies_s), "errors": load.errors}
 
 
-async def drink(url: str, topic: str, count: int) -> Figures:
-    """Consume and acknowledge `count` messages; every payload is taken out of its entry."""
+async def consume(url: str, topic: str, count: int) -> Figures:
+    """Consume and acknowledge `count` messages, reading every payload."""
     taken_bytes = taken = 0
     async with (
         Client(url) as client,
@@ -170,17 +170,17 @@ async def _run(arguments: argparse.Namespace) -> Figures:
         )
     if arguments.role == "paced":
         return await paced(url, topic, arguments.rate, arguments.seconds)
-    return await drink(url, topic, arguments.count)
+    return await consume(url, topic, arguments.count)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.load", description=__doc__)
-    parser.add_argument("role", choices=["saturate", "paced", "drink"])
+    parser.add_argument("role", choices=["saturate", "paced", "consume"])
     parser.add_argument("url")
     parser.add_argument("topic")
     parser.add_argument("--count", type=int, default=0)
     parser.add_argument("--size", type=int, default=1024)
-    parser.add_argument("--each", action="store_true", help="`send` a message, not `send_many`")
+    parser.add_argument("--each", action="store_true", help="use `send` instead of `send_many`")
     parser.add_argument("--rate", type=int, default=0)
     parser.add_argument("--seconds", type=int, default=10)
     arguments = parser.parse_args()

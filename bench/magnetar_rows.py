@@ -1,4 +1,4 @@
-"""Each kind of row, measured on Magnetar."""
+"""The basic benchmarks of Magnetar, and functions that other benchmarks share."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import Any, Final, TypeVar
 
 import uvloop
 
-from bench.children import answer
+from bench.children import collect_figures
 from bench.load import Paced
 from bench.percentiles import Figures
 from bench.rows import Row
@@ -35,12 +35,12 @@ T = TypeVar("T")
 
 
 def next_number() -> int:
-    """For names that were not used before."""
+    """Return a new number, for unique names."""
     return next(_numbers)
 
 
 def new_topic() -> str:
-    """A topic nobody used before."""
+    """Return an unused topic name."""
     return f"persistent://public/default/bench-{next(_numbers)}"
 
 
@@ -52,10 +52,10 @@ def start_load(
     return start(name, command, log, {**tree_environment(), **(variables or {})})
 
 
-def beside(
+def run_load(
     cluster: ProcessCluster, row: Row, url: str = "", variables: Mapping[str, str] | None = None
 ) -> Figures:
-    """The row's load with clients in processes of their own; raises ProcessFailed."""
+    """Run the row's load with each client in its own process, and return the figures."""
     load, topic, url = row.load, new_topic(), url or cluster.service_url
     assert load is not None
     children: list[Child] = []
@@ -65,7 +65,7 @@ def beside(
             consumer = start_load(
                 cluster,
                 "consumer",
-                "drink",
+                "consume",
                 url,
                 topic,
                 "--count",
@@ -89,17 +89,17 @@ def beside(
             wanted = ["paced", url, topic, "--rate", str(load.first), "--seconds", str(load.second)]
         producer = start_load(cluster, "producer", *wanted, variables=variables)
         children.append(producer)
-        return answer(producer, consumer, load.messages)
+        return collect_figures(producer, consumer, load.messages)
     finally:
         for child in children:
             child.kill()
 
 
 def catch_up(cluster: ProcessCluster, quick: bool) -> Figures:
-    """A reader from the first message on, while others are published; raises ProcessFailed."""
+    """Measure a reader that starts at the first message while new ones are published."""
     count, topic, url = CATCH_UP_MESSAGES // (4 if quick else 1), new_topic(), cluster.service_url
     backlog = start_load(cluster, "backlog", "saturate", url, topic, "--count", str(count))
-    answer(backlog, None, count)
+    collect_figures(backlog, None, count)
     seconds = max(5, count // 20_000)
     publisher = start_load(
         cluster, "publisher", "paced", url, topic, "--rate", str(CATCH_UP_RATE), "--seconds",
@@ -107,7 +107,7 @@ def catch_up(cluster: ProcessCluster, quick: bool) -> Figures:
     )  # fmt: skip
     try:
         figures = in_loop(_read(url, topic, count))
-        return {**figures, "publish_p99_ms": answer(publisher, None, 0)["p99_ms"]}
+        return {**figures, "publish_p99_ms": collect_figures(publisher, None, 0)["p99_ms"]}
     finally:
         publisher.kill()
 
@@ -129,13 +129,13 @@ async def _read(url: str, topic: str, count: int) -> Figures:
 
 
 def in_loop(work: Coroutine[Any, Any, T]) -> T:
-    """Run it on an event loop of its own."""
+    """Run a coroutine on a new uvloop event loop."""
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         return runner.run(work)
 
 
 def owner_killed(cluster: ProcessCluster) -> Figures:
-    """SIGKILL the owner while 1,000/s are published; then start it again."""
+    """Kill the topic's owner while 1,000 messages per second are published, then restart it."""
     topic = new_topic()
     owner = asyncio.run(cluster.owner_of(topic))
     try:
@@ -145,7 +145,7 @@ def owner_killed(cluster: ProcessCluster) -> Figures:
 
 
 def bookie_killed(cluster: ProcessCluster) -> Figures:
-    """SIGKILL a bookie while 1,000/s are published; then start it again."""
+    """Kill a bookie while 1,000 messages per second are published, then restart it."""
     victim = cluster.bookie_names[0]
     try:
         return in_loop(_publish_and_kill(cluster, new_topic(), victim))
@@ -154,8 +154,11 @@ def bookie_killed(cluster: ProcessCluster) -> Figures:
 
 
 async def _publish_and_kill(cluster: ProcessCluster, topic: str, victim: str) -> Figures:
-    """Answers with `silence_s`, from the kill until the first acknowledgement of a message sent
-    after it, and `added_ms`, the worst latency after the kill above the median before it."""
+    """Kill `victim` while publishing, and return the effect on the producer.
+
+    `silence_s` runs from the kill to the first receipt of a message that was sent after it.
+    `added_ms` is the worst latency after the kill minus the median before it.
+    """
     settled: list[tuple[float, float]] = []
     async with (
         Client(cluster.service_url) as client,
@@ -179,7 +182,7 @@ async def _publish_and_kill(cluster: ProcessCluster, topic: str, victim: str) ->
 
 
 def standalone(directory: Path) -> Figures:
-    """From the start of the process to the first durable message, and its memory then."""
+    """Measure the time from process start to the first durable message, and the memory then."""
     port, name = free_port(), f"standalone-{next(_numbers)}"
     command = magnetar(
         "standalone", "--data", str(directory / name), "--port", str(port), "--admin-port",
@@ -210,7 +213,7 @@ async def _first_message(url: str, child: Child) -> None:
 
 
 def resident_mb(pid: int) -> float:
-    """Memory a process holds now."""
+    """Return the current resident memory of a process."""
     for line in Path(f"/proc/{pid}/status").read_text().splitlines():
         if line.startswith("VmRSS:"):
             return round(int(line.split()[1]) / 1024, 1)

@@ -1,4 +1,4 @@
-"""100,000 topics in one namespace, 1 % of them active, and the death of the owner of half."""
+"""A benchmark of 100,000 topics, 1 % of them active, in which the owner of half is killed."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ from tests.zookeeper_server import ZooKeeperServer
 TOPICS: Final = 100_000
 QUICK_TOPICS: Final = 2_000
 AT_ONCE: Final = 64
-PATIENCE_S: Final = 300
+TIMEOUT_S: Final = 300
 AS_SHIPPED: Final = ("-Xmx1000m", "-Dzookeeper.forceSync=yes")
 """ZooKeeper's own defaults. Its limit of 1 MB for a packet is never changed."""
 
 
-def many_topics(beside: ProcessCluster, quick: bool) -> Figures:
-    """On a cluster of its own, whose second broker joins just before the first is killed."""
-    with tempfile.TemporaryDirectory(dir=beside.directory.parent) as folder:
+def many_topics(outer: ProcessCluster, quick: bool) -> Figures:
+    """Run the benchmark on a new cluster, whose second broker joins just before the kill."""
+    with tempfile.TemporaryDirectory(dir=outer.directory.parent) as folder:
         zookeeper = ZooKeeperServer(Path(folder, "zookeeper"), java_options=AS_SHIPPED)
         zookeeper.start()
         try:
@@ -58,10 +58,10 @@ async def _measure(cluster: ProcessCluster, count: int) -> Figures:
         figures[name] = round(value, 2)
         print(f"  {name} {figures[name]}", flush=True)
 
-    async with Client(cluster.service_url, operation_timeout_seconds=PATIENCE_S) as client:
+    async with Client(cluster.service_url, operation_timeout_seconds=TIMEOUT_S) as client:
 
         async def activate(name: str) -> None:
-            producer = await client.create_producer(name, send_timeout_millis=PATIENCE_S * 1000)
+            producer = await client.create_producer(name, send_timeout_millis=TIMEOUT_S * 1000)
             producers.append(producer)
             await producer.send(b"first")
 
@@ -79,16 +79,19 @@ async def _measure(cluster: ProcessCluster, count: int) -> Figures:
         await asyncio.gather(*(producer.send(b"again") for producer in producers))
         note("active_back_s", time.monotonic() - killed_s)
         note("active_taken_per_s", len(active) / figures["active_back_s"])
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             while len(await client.admin.brokers.list()) > 1:
                 await asyncio.sleep(0.2)
-        # Nobody takes an idle topic over until it is asked for, so a sample gives the rate.
+        # An idle topic is taken over only when it is used, so a sample gives the rate.
         note("idle_taken_per_s", await _load(cluster.broker_addresses[1], idle[::10]))
     return figures
 
 
 async def _slowest_send_ms(producers: Sequence[Producer], seconds: float) -> float:
-    """One send at a time; 12 s include a round of maintenance over all loaded topics."""
+    """Return the longest latency of sequential sends.
+
+    A duration of 12 s includes one maintenance pass over all loaded topics.
+    """
     turns, end_s, slowest_s = cycle(producers), time.monotonic() + seconds, 0.0
     while (began_s := time.monotonic()) < end_s:
         await next(turns).send(b"next")
@@ -97,14 +100,14 @@ async def _slowest_send_ms(producers: Sequence[Producer], seconds: float) -> flo
 
 
 async def _load(address: str, names: Sequence[str]) -> float:
-    """A lookup has the only broker take the topic and load it."""
+    """Make the only broker load these topics by looking them up, and return the rate."""
     async with grpc.aio.insecure_channel(address) as channel:
         stub = BrokerStub(channel)
 
         async def look_up(name: str) -> None:
-            reply = await stub.Lookup(LookupRequest(topic=name), timeout=PATIENCE_S)
+            reply = await stub.Lookup(LookupRequest(topic=name), timeout=TIMEOUT_S)
             if reply.owner_address != address:
-                raise ValueError(f"{address} did not take {name}: {reply}")
+                raise ValueError(f"{address} did not become the owner of {name}: {reply}")
 
         return await _rate(look_up, names)
 

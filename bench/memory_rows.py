@@ -1,5 +1,4 @@
-"""What a broker's memory comes to: with thousands of clients, and with a burst that is worked off
-slowly."""
+"""Benchmarks of a broker's memory with thousands of clients, and during a burst."""
 
 from __future__ import annotations
 
@@ -30,7 +29,7 @@ CONSUMED_PER_S: Final = 500
 
 
 async def _opened(stack: AsyncExitStack, url: str, topic: str) -> tuple[AnyProducer, Consumer]:
-    """A producer and a consumer of clients of their own."""
+    """Open a producer and a consumer, each with its own client."""
     producing = await stack.enter_async_context(Client(url, operation_timeout_seconds=60))
     consuming = await stack.enter_async_context(Client(url, operation_timeout_seconds=60))
     consumer = await consuming.subscribe(topic, "s", initial_position=InitialPosition.Latest)
@@ -38,7 +37,7 @@ async def _opened(stack: AsyncExitStack, url: str, topic: str) -> tuple[AnyProdu
 
 
 async def _exchange(producer: AnyProducer, consumer: Consumer) -> None:
-    """What the producer sends comes to the consumer; raises OperationTimeout."""
+    """Send a few messages, then receive and acknowledge them."""
     for number in range(MESSAGES_EACH):
         await producer.send(b"%d" % number)
     for _ in range(MESSAGES_EACH):
@@ -63,14 +62,16 @@ async def _many_clients(url: str, pairs: int, memory_mb: Callable[[], float]) ->
         clients_mb = memory_mb()
     return {
         "owner_mb": clients_mb,
-        "kb_a_topic": round((topics_mb - before_mb) * 1024 / pairs, 1),
-        "kb_a_client": round((clients_mb - topics_mb) * 1024 / (2 * pairs), 1),
+        "kb_per_topic": round((topics_mb - before_mb) * 1024 / pairs, 1),
+        "kb_per_client": round((clients_mb - topics_mb) * 1024 / (2 * pairs), 1),
     }
 
 
 def many_clients(cluster: ProcessCluster, quick: bool) -> Figures:
-    """A thousand producers and a thousand consumers of one broker, a topic for each two: memory
-    for a topic with an open ledger, and for a connected client that was served."""
+    """Measure a broker's memory per topic and per client.
+
+    Each of 1,000 topics has an open ledger, one producer and one consumer.
+    """
     owner, *others = cluster.broker_names
     pairs, pid = PAIRS // (QUICK_SHARE if quick else 1), cluster.children[owner].pid
     for name in others:
@@ -83,11 +84,11 @@ def many_clients(cluster: ProcessCluster, quick: bool) -> Figures:
 
 
 class _Peak:
-    """The most that a measure came to while it was looked at."""
+    """Tracks the maximum of a periodically sampled value."""
 
     def __init__(self, measure: Callable[[], float]) -> None:
         self._measure = measure
-        self.most = measure()
+        self.maximum = measure()
 
     @asynccontextmanager
     async def watched(self) -> AsyncIterator[None]:
@@ -100,20 +101,20 @@ class _Peak:
 
     async def _watch(self) -> None:
         while True:
-            self.most = max(self.most, self._measure())
+            self.maximum = max(self.maximum, self._measure())
             await asyncio.sleep(SAMPLED_EACH_S)
 
 
 async def _consume_steadily(consumer: Consumer, count: int) -> int:
-    """How many of the messages that are numbered from 0 came in their turn."""
-    in_turn, began_s = 0, time.perf_counter()
+    """Consume at a fixed rate and return how many messages arrived in order."""
+    in_order, began_s = 0, time.perf_counter()
     for number in range(count):
         if (delay_s := began_s + number / CONSUMED_PER_S - time.perf_counter()) > 0:
             await asyncio.sleep(delay_s)
         message = await consumer.receive(RECEIVE_LIMIT_MS)
-        in_turn += int(message.data) == number
+        in_order += int(message.data) == number
         consumer.acknowledge(message)
-    return in_turn
+    return in_order
 
 
 async def _peak_shaving(
@@ -135,20 +136,19 @@ async def _peak_shaving(
             consuming = asyncio.create_task(_consume_steadily(consumer, count))
             await (await producer.send_many(payloads))
             burst_s = time.perf_counter() - began_s
-            in_turn = await consuming
+            in_order = await consuming
             consumed_s = time.perf_counter() - began_s
     return {
-        "grown_mb": round(peak.most - before_mb, 1),
-        "out_of_turn": count - in_turn,
-        "owner_mb": peak.most,
+        "grown_mb": round(peak.maximum - before_mb, 1),
+        "out_of_turn": count - in_order,
+        "owner_mb": peak.maximum,
         "burst_per_s": round(count / burst_s),
         "consumed_per_s": round(count / consumed_s),
     }
 
 
 def peak_shaving(cluster: ProcessCluster, quick: bool) -> Figures:
-    """200,000 messages published at once, consumed at 500 a second to the last one: the most
-    memory that the owner came to all the while."""
+    """Measure the owner's peak memory while a burst is published and slowly consumed."""
     topic, count = new_topic(), BURST // (QUICK_SHARE if quick else 1)
     pid = cluster.children[asyncio.run(cluster.owner_of(topic))].pid
     return in_loop(_peak_shaving(cluster.service_url, topic, count, lambda: resident_mb(pid)))

@@ -1,4 +1,4 @@
-"""One tenant's publish latency while another, on the same broker, tries ten times its rate."""
+"""A benchmark of one tenant's publish latency beside a tenant that exceeds its rate limit."""
 
 from __future__ import annotations
 
@@ -6,14 +6,14 @@ import asyncio
 import statistics
 from typing import Final
 
-from bench.children import answer
+from bench.children import collect_figures
 from bench.magnetar_rows import in_loop, next_number, start_load
 from bench.percentiles import Figures
 from demo.cluster import ProcessCluster
 from magnetar import Client
 
 RATE: Final = 1_000
-"""Messages of 1 KB per second: what the quiet tenant sends, and the limit of the noisy one."""
+"""The quiet tenant's rate and the noisy tenant's limit, in messages of 1 KB per second."""
 PAIRS: Final = 5
 SECONDS: Final = 12
 NOISE_LIMIT_S: Final = 600
@@ -21,7 +21,7 @@ THROTTLED_WITHIN_S: Final = 30
 
 
 async def _topics(cluster: ProcessCluster) -> tuple[str, str]:
-    """A topic of each tenant, both with the same owner."""
+    """Create two tenants and return a topic of each, both with the same owner."""
     quiet, noisy = f"quiet-{next_number()}", f"noisy-{next_number()}"
     async with Client(cluster.service_url) as client:
         for tenant in (quiet, noisy):
@@ -35,7 +35,7 @@ async def _topics(cluster: ProcessCluster) -> tuple[str, str]:
 
 
 async def _stored_when_throttled(url: str, topic: str) -> tuple[int, float]:
-    """Wait until the rate holds the producer back; returns the messages stored, and the time."""
+    """Wait until the producer is throttled, and return the stored messages and the time."""
     async with Client(url) as client, asyncio.timeout(THROTTLED_WITHIN_S):
         while not (stats := await client.admin.topics.stats(topic)).blocked:
             await asyncio.sleep(0.1)
@@ -43,7 +43,7 @@ async def _stored_when_throttled(url: str, topic: str) -> tuple[int, float]:
 
 
 def noisy_neighbour(cluster: ProcessCluster, quick: bool) -> Figures:
-    """Pairs of runs, alone and beside the noisy tenant; each producer is a process."""
+    """Alternate runs without and with the noisy tenant. Each producer is a process."""
     url, (quiet, noisy) = cluster.service_url, in_loop(_topics(cluster))
 
     def paced(topic: str, rate: int, seconds: int) -> list[str]:
@@ -51,7 +51,7 @@ def noisy_neighbour(cluster: ProcessCluster, quick: bool) -> Figures:
 
     def p99_ms() -> float:
         producer = start_load(cluster, "quiet", *paced(quiet, RATE, 3 if quick else SECONDS))
-        return answer(producer, None, 0)["p99_ms"]
+        return collect_figures(producer, None, 0)["p99_ms"]
 
     alone, beside, noisy_per_s = [], [], []
     for _ in range(1 if quick else PAIRS):

@@ -1,5 +1,4 @@
-"""What order costs: all producers of a topic in one log beside a log a partition, and how soon a
-group that keeps the order of keys is faster with more members."""
+"""Benchmarks of global order, and of adding consumers to a key_shared subscription."""
 
 from __future__ import annotations
 
@@ -8,7 +7,7 @@ import statistics
 import time
 from typing import Final
 
-from bench.load import MESSAGES_A_CALL, AnyProducer
+from bench.load import MESSAGES_PER_CALL, AnyProducer
 from bench.magnetar_rows import in_loop, new_topic
 from bench.percentiles import Figures
 from demo.cluster import ProcessCluster
@@ -22,20 +21,20 @@ QUICK_SHARE: Final = 10
 
 KEYS: Final = 60
 WORK_S: Final = 0.01
-"""Of a worker for one message, so that the rate is the number of workers."""
+"""A worker's time per message. It makes the rate proportional to the number of workers."""
 ALONE_S: Final = 3.0
 JOINING: Final = 3
 WATCHED_S: Final = 6.0
 WINDOW_S: Final = 0.5
 FASTER: Final = 2.0
-"""Times the rate before; four workers come to four times."""
+"""The speed-up to wait for. Four workers can reach 4."""
 KEYED_BACKLOG: Final = 4_000
 
 
 async def _together_per_s(url: str, topic: str, count: int) -> float:
-    """Messages a second of several producers of one topic, each with its share of the count."""
-    chunk = [b"x" * ORDERED_BYTES] * MESSAGES_A_CALL
-    calls = count // PRODUCERS // MESSAGES_A_CALL
+    """Return the total rate of several producers that together publish `count` messages."""
+    chunk = [b"x" * ORDERED_BYTES] * MESSAGES_PER_CALL
+    calls = count // PRODUCERS // MESSAGES_PER_CALL
     async with Client(url) as client:
         producers = [await client.create_producer(topic) for _ in range(PRODUCERS)]
 
@@ -49,7 +48,7 @@ async def _together_per_s(url: str, topic: str, count: int) -> float:
             for producer in producers:
                 publishing.create_task(publish(producer))
         elapsed_s = time.perf_counter() - began_s
-    return calls * MESSAGES_A_CALL * PRODUCERS / elapsed_s
+    return calls * MESSAGES_PER_CALL * PRODUCERS / elapsed_s
 
 
 async def _ordered(url: str) -> str:
@@ -67,8 +66,7 @@ async def _partitioned(url: str) -> str:
 
 
 def global_order(cluster: ProcessCluster, quick: bool) -> Figures:
-    """Four producers publish to one topic with the policy `global_order`, and to one of four
-    partitions, which orders nothing between them; by turns."""
+    """Compare four producers on a `global_order` topic and on a topic of four partitions."""
     url, count = cluster.service_url, ORDERED_MESSAGES // (QUICK_SHARE if quick else 1)
     ordered, apart = [], []
     for _ in range(1 if quick else INTERLEAVED):
@@ -83,7 +81,7 @@ def global_order(cluster: ProcessCluster, quick: bool) -> Figures:
 
 
 class _Workers:
-    """Consumers that take a while for each message, and what they did."""
+    """Slow consumers that record when they finish messages, and any reordering within a key."""
 
     def __init__(self) -> None:
         self.done_s: list[float] = []
@@ -153,16 +151,15 @@ async def _scaling_up(url: str, topic: str) -> Figures:
 
 
 def _risen_s(workers: _Workers, joined_s: float, wanted: float) -> float:
-    """When the first window of that rate is over, from the first one's joining on."""
+    """Return the time from the first join to the end of the first window at the wanted rate."""
     step_s = WINDOW_S / 5
     for step in range(round((WATCHED_S - WINDOW_S) / step_s)):
         start_s = joined_s + step * step_s
         if workers.rate(start_s, start_s + WINDOW_S) >= wanted:
             return round(start_s + WINDOW_S - joined_s, 2)
-    raise ValueError(f"the group did not come to {wanted:.0f} messages a second")
+    raise ValueError(f"the consumers did not reach {wanted:.0f} messages per second")
 
 
 def scaling_up(cluster: ProcessCluster, _quick: bool) -> Figures:
-    """Three members join one that works on a backlog in the order of keys: how soon the group is
-    at twice its rate."""
+    """Measure how soon a key_shared subscription doubles its rate after three consumers join."""
     return in_loop(_scaling_up(cluster.service_url, new_topic()))

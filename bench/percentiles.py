@@ -1,4 +1,4 @@
-"""Latency percentiles, and what a measurement answers."""
+"""Percentiles and medians of measured values."""
 
 from __future__ import annotations
 
@@ -6,13 +6,13 @@ from collections.abc import Sequence
 from statistics import median
 
 Figures = dict[str, float]
-"""Names with their unit last, such as `p50_ms`."""
+"""Measured values by name. A name ends with its unit, as in `p50_ms`."""
 
 PERCENTILES = (50.0, 99.0, 99.9)
 
 
 def latencies_ms(latencies_s: Sequence[float]) -> Figures:
-    """`p50_ms`, `p99_ms`, `p99.9_ms` and `max_ms` of latencies in seconds; raises on none."""
+    """Return `p50_ms`, `p99_ms`, `p99.9_ms` and `max_ms` of latencies given in seconds."""
     if not latencies_s:
         raise ValueError("no latency was measured")
     ordered = sorted(latencies_s)
@@ -26,6 +26,6 @@ def latencies_ms(latencies_s: Sequence[float]) -> Figures:
 
 
 def medians(runs: Sequence[Figures]) -> Figures:
-    """Each figure's median over the runs that have it."""
+    """Return the median of each figure, over the runs that have it."""
     names = dict.fromkeys(name for run in runs for name in run)
     return {name: median(run[name] for run in runs if name in run) for name in names}

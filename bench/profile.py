@@ -1,4 +1,4 @@
-"""Which process works hardest under load, and what it does: processor time, then py-spy."""
+"""Finds the busiest process by its processor time, and profiles it with py-spy."""
 
 from __future__ import annotations
 
@@ -12,28 +12,27 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-SAMPLES_A_SECOND: Final = 200
+SAMPLES_PER_SECOND: Final = 200
 SHOWN_FUNCTIONS: Final = 25
 STOP_LIMIT_S: Final = 20.0
-_TICKS_A_SECOND: Final = os.sysconf("SC_CLK_TCK")
+_TICKS_PER_SECOND: Final = os.sysconf("SC_CLK_TCK")
 
 
 def processor_s(pid: int) -> float:
-    """Seconds of processor time a process has used; 0 once it is gone."""
+    """Return the processor time that a process has used, or 0 if it no longer exists."""
     try:
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     except OSError:
         return 0.0
-    return (int(fields[11]) + int(fields[12])) / _TICKS_A_SECOND
+    return (int(fields[11]) + int(fields[12])) / _TICKS_PER_SECOND
 
 
 def processor_times(pids: Mapping[str, int]) -> dict[str, float]:
-    """Of each process by name."""
     return {name: processor_s(pid) for name, pid in pids.items()}
 
 
 def spy() -> str | None:
-    """Path of py-spy, if it is installed."""
+    """Return the path of py-spy, or None if it is not installed."""
     beside = Path(sys.executable).parent / "py-spy"
     return str(beside) if beside.exists() else shutil.which("py-spy")
 
@@ -46,19 +45,19 @@ class Recording:
         self._process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
-        """Does nothing without py-spy."""
+        """Start sampling, if py-spy is installed."""
         path = spy()
         if path is None:
             return
         self._process = subprocess.Popen(
             [path, "record", "--pid", str(self._pid), "--format", "raw", "--threads", "--rate",
-             str(SAMPLES_A_SECOND), "--duration", "3600", "--nonblocking", "--output",
+             str(SAMPLES_PER_SECOND), "--duration", "3600", "--nonblocking", "--output",
              str(self._file)],
             stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL,
         )  # fmt: skip
 
     def stop(self) -> list[str]:
-        """The functions most of the time was spent in, with their share of the samples."""
+        """Stop sampling and return the hottest functions, with their share of the samples."""
         if self._process is None:
             return ["py-spy is not installed"]
         self._process.send_signal(signal.SIGINT)
@@ -71,7 +70,7 @@ class Recording:
 
 
 def hottest(folded: str) -> list[str]:
-    """Functions by the samples taken inside them, from stacks as `a;b;c COUNT` lines."""
+    """Rank functions by their own samples, given stacks as `a;b;c COUNT` lines."""
     inside: Counter[str] = Counter()
     for line in folded.splitlines():
         stack, _, count = line.rpartition(" ")

@@ -1,4 +1,4 @@
-"""The time in which a bookie with a wiped disk gets a gigabyte back."""
+"""A benchmark of the time that a bookie with a wiped disk needs to get a gigabyte back."""
 
 from __future__ import annotations
 
@@ -23,18 +23,18 @@ LIMIT_S: Final = 600
 RATES: Final = {"default": (), "unthrottled": ("--set", f"repair.rate_bytes={64 << 30}")}
 
 
-def repair(beside: ProcessCluster, quick: bool) -> Figures:
-    """From the bookie's readiness to the end of its limbo; `fsck` then counts the copies."""
+def repair(outer: ProcessCluster, quick: bool) -> Figures:
+    """Measure from the bookie's readiness to the end of its limbo, then run `fsck`."""
     size_bytes = GB // 20 if quick else GB
     with (
-        tempfile.TemporaryDirectory(dir=beside.directory.parent) as folder,
+        tempfile.TemporaryDirectory(dir=outer.directory.parent) as folder,
         ProcessCluster(
             Path(folder), brokers=1, bookie_options=("--set", "repair.check_interval_s=0.2")
         ) as cluster,
     ):
         in_loop(_fill(cluster.service_url, size_bytes))
         figures: Figures = {
-            f"{rate}_s_a_gb": round(_refill_s(cluster, bookie, *options) * GB / size_bytes, 1)
+            f"{rate}_s_per_gb": round(_refill_s(cluster, bookie, *options) * GB / size_bytes, 1)
             for bookie, (rate, options) in zip(cluster.bookie_names, RATES.items(), strict=False)
         }
         checked = subprocess.run(

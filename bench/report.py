@@ -1,4 +1,4 @@
-"""The report: ratios first, absolute figures second, the machine last."""
+"""Formats benchmark results as JSON for bench/results, and as a table for the terminal."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ PACKAGES = ("grpcio", "protobuf", "uvloop", "rocksdict", "crc32c", "kazoo")
 
 @dataclass(frozen=True, slots=True)
 class Measured:
-    """The runs of one row; `baseline` is empty where there is none to compare with."""
+    """The runs of one benchmark. `baseline` is empty if the benchmark has no baseline."""
 
     row: Row
     magnetar: tuple[Figures, ...]
@@ -27,7 +27,7 @@ class Measured:
     failure: str = ""
 
     def value(self, target: Target) -> float | None:
-        """What is held against the target: a ratio of medians, or a median."""
+        """Return the value to compare with the target: a median, or a ratio of medians."""
         ours = medians(self.magnetar).get(target.figure)
         if not target.ratio or ours is None:
             return ours
@@ -42,7 +42,7 @@ class Measured:
 
 
 def machine() -> dict[str, Any]:
-    """What the figures were measured on."""
+    """Return a description of the machine, the libraries and the settings."""
     versions = {}
     for package in PACKAGES:
         try:
@@ -86,39 +86,41 @@ def as_json(measured: list[Measured], about: dict[str, Any], more: dict[str, Any
 
 
 def _figures(figures: Figures) -> str:
-    return ", ".join(f"{name} {value:,g}" for name, value in figures.items()) or "–"
+    return ", ".join(f"{name} {value:,.10g}" for name, value in figures.items()) or "–"
 
 
 def as_markdown(measured: list[Measured], about: dict[str, Any]) -> str:
     lines = [
-        "# Measurements",
-        "",
-        "| what | figure | reached | to reach | met |",
+        "| benchmark | figure | value | target | met |",
         "|---|---|---:|---|---|",
     ]
     for one in measured:
         for target in one.row.targets:
             value = one.value(target)
-            shown = "–" if value is None else f"{value:,g}{' ×' if target.ratio else ''}"
+            shown = "–" if value is None else f"{value:,.10g}{' ×' if target.ratio else ''}"
             lines.append(
                 f"| {one.row.title} | {target.figure} | {shown} | {target.bound} |"
                 f" {one.verdict(target)} |"
             )
-    lines += ["", "Medians of all figures:", "", "| what | Magnetar | baseline |", "|---|---|---|"]
+    lines += [
+        "",
+        "Medians of all figures:",
+        "",
+        "| benchmark | Magnetar | baseline |",
+        "|---|---|---|",
+    ]
     for one in measured:
         ours = one.failure or _figures(medians(one.magnetar))
         lines.append(f"| {one.row.title} | {ours} | {_figures(medians(one.baseline))} |")
     lines.append("")
-    for name, about_it in about.items():
-        if isinstance(about_it, dict):
-            about_it = ", ".join(f"{part} {text}" for part, text in about_it.items())
-        lines.append(f"- {name}: {about_it}")
+    for name, entry in about.items():
+        if isinstance(entry, dict):
+            entry = ", ".join(f"{part} {text}" for part, text in entry.items())
+        lines.append(f"- {name}: {entry}")
     return "\n".join(lines) + "\n"
 
 
 def write(folder: Path, name: str, measured: list[Measured], more: dict[str, Any]) -> None:
-    """`name`.json and `name`.md in `folder`."""
+    """Write the results to NAME.json in `folder`."""
     folder.mkdir(parents=True, exist_ok=True)
-    about = machine()
-    (folder / f"{name}.json").write_text(as_json(measured, about, more))
-    (folder / f"{name}.md").write_text(as_markdown(measured, about))
+    (folder / f"{name}.json").write_text(as_json(measured, machine(), more))

@@ -1,4 +1,4 @@
-"""The rows that are measured, and what each is to reach."""
+"""The list of benchmarks, with the targets that reveal a regression."""
 
 from __future__ import annotations
 
@@ -10,41 +10,41 @@ from bench.baseline.cluster import Load
 
 
 class Kind(Enum):
-    """How a row is measured."""
+    """The way in which a benchmark is run."""
 
-    BESIDE = "beside"
-    """The same load on the baseline and on Magnetar."""
+    COMPARED = "compared"
+    """The same load runs on the baseline and on Magnetar."""
     CATCH_UP = "catch-up"
     OWNER_KILLED = "owner-killed"
     BOOKIE_KILLED = "bookie-killed"
     STANDALONE = "standalone"
     FEATURE = "feature"
-    """By `bench.feature_rows.MEASURES`, under the row's name."""
+    """The function with the row's name in `bench.feature_rows.MEASURES` runs it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """`figure` is to be at least `least` or at most `most`; of the baseline's where `ratio`."""
+    """Bounds for a figure. With `ratio`, they apply to the figure divided by the baseline's."""
 
     figure: str
-    least: float | None = None
-    most: float | None = None
+    minimum: float | None = None
+    maximum: float | None = None
     ratio: bool = False
 
     def met(self, value: float) -> bool:
-        if self.least is not None and value < self.least:
+        if self.minimum is not None and value < self.minimum:
             return False
-        return self.most is None or value <= self.most
+        return self.maximum is None or value <= self.maximum
 
     @property
     def bound(self) -> str:
-        sign, value = ("≥", self.least) if self.least is not None else ("≤", self.most)
-        return f"{sign} {value:,g} × baseline" if self.ratio else f"{sign} {value:,g}"
+        sign, value = ("≥", self.minimum) if self.minimum is not None else ("≤", self.maximum)
+        return f"{sign} {value:,.10g} × baseline" if self.ratio else f"{sign} {value:,.10g}"
 
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """One line of the report."""
+    """One benchmark, shown as a row of the report."""
 
     name: str
     title: str
@@ -53,10 +53,10 @@ class Row:
     load: Load | None = None
     call: str = "send_many"
     runs: int | None = None
-    """So many, whatever is asked for: the row repeats by itself, or takes long."""
+    """The maximum number of runs, for benchmarks that take long or repeat internally."""
 
     def quicker(self) -> Row:
-        """The same with a quarter of the messages, for a first look."""
+        """Return a shorter version of this benchmark, for `--quick`."""
         if self.load is None:
             return self
         if self.load.kind == "saturate":
@@ -64,89 +64,92 @@ class Row:
         return replace(self, load=replace(self.load, second=max(3, self.load.second // 3)))
 
 
-LATENCY: Final = (Target("p50_ms", most=1.5, ratio=True), Target("p99_ms", most=1.5, ratio=True))
-UNNOTICED: Final = tuple(
-    Target(figure, most=0) for figure in ("errors", "missing", "repeated", "out_of_order")
+LATENCY: Final = (
+    Target("p50_ms", maximum=1.5, ratio=True),
+    Target("p99_ms", maximum=1.5, ratio=True),
+)
+NO_FAULTS: Final = tuple(
+    Target(figure, maximum=0) for figure in ("errors", "missing", "repeated", "out_of_order")
 )
 
 ROWS: Final = (
     Row(
-        "1kb", "1 KB with `send_many`, one topic, published and consumed", Kind.BESIDE,
-        (Target("through_per_s", least=0.6, ratio=True),),
+        "1kb", "1 KB with `send_many`, one topic, published and consumed", Kind.COMPARED,
+        (Target("through_per_s", minimum=0.6, ratio=True),),
         Load("saturate", 300_000, 1024),
     ),
     Row(
-        "1kb-send", "1 KB with `send`, one topic, published and consumed", Kind.BESIDE,
-        (Target("through_per_s", least=0.6, ratio=True),),
+        "1kb-send", "1 KB with `send`, one topic, published and consumed", Kind.COMPARED,
+        (Target("through_per_s", minimum=0.6, ratio=True),),
         Load("saturate", 300_000, 1024), call="send",
     ),
     Row(
-        "100b", "100 B with `send_many`, published and consumed", Kind.BESIDE,
-        (Target("through_per_s", least=0.5, ratio=True),),
+        "100b", "100 B with `send_many`, published and consumed", Kind.COMPARED,
+        (Target("through_per_s", minimum=0.5, ratio=True),),
         Load("saturate", 2_000_000, 100),
     ),
     Row(
-        "100b-send", "100 B with `send`, published and consumed", Kind.BESIDE,
-        (Target("through_per_s", least=100_000),),
+        "100b-send", "100 B with `send`, published and consumed", Kind.COMPARED,
+        (Target("through_per_s", minimum=100_000),),
         Load("saturate", 1_000_000, 100), call="send",
     ),
     Row(
-        "100kb", "100 KB, publish only", Kind.BESIDE,
-        (Target("through_per_s", least=0.8, ratio=True),),
+        "100kb", "100 KB, publish only", Kind.COMPARED,
+        (Target("through_per_s", minimum=0.8, ratio=True),),
         Load("saturate", 8_000, 102_400, consume=False),
     ),
     Row(
-        "latency-1k", "1 KB at 1,000/s, publish latency", Kind.BESIDE, LATENCY,
+        "latency-1k", "1 KB at 1,000/s, publish latency", Kind.COMPARED, LATENCY,
         Load("paced", 1_000, 10),
     ),
     Row(
-        "latency-20k", "1 KB at 20,000/s, publish latency", Kind.BESIDE, LATENCY,
+        "latency-20k", "1 KB at 20,000/s, publish latency", Kind.COMPARED, LATENCY,
         Load("paced", 20_000, 10),
     ),
     Row(
         "secured", "1 KB with authentication and TLS on every link, compared with neither",
-        Kind.FEATURE, (Target("secured_ratio", least=0.8),), runs=1,
+        Kind.FEATURE, (Target("secured_ratio", minimum=0.8),), runs=1,
     ),
     Row(
         "secured-clients", "1 KB with authentication and TLS, but `--plain-storage`",
-        Kind.FEATURE, (Target("secured_ratio", least=0.8),), runs=1,
+        Kind.FEATURE, (Target("secured_ratio", minimum=0.8),), runs=1,
     ),
     Row(
         "replication", "a million messages of 1 KB over a link of 50 ms, compared with one site",
-        Kind.FEATURE, (Target("replication_ratio", least=0.6),),
+        Kind.FEATURE, (Target("replication_ratio", minimum=0.6),),
     ),
     Row(
         "site-outage", "the other site is cut off for 2 minutes, at 30 % of the load", Kind.FEATURE,
-        (Target("p99_ratio", most=1.2), Target("memory_ratio", most=1.1),
-         Target("catch_up_ratio", least=2), Target("errors", most=0)), runs=1,
+        (Target("p99_ratio", maximum=1.2), Target("memory_ratio", maximum=1.1),
+         Target("catch_up_ratio", minimum=2), Target("errors", maximum=0)), runs=1,
     ),
     Row(
         "catch-up", "catch-up reads of 1 KB while publishing 10,000/s", Kind.CATCH_UP,
-        (Target("read_per_s", least=60_000),),
+        (Target("read_per_s", minimum=60_000),),
     ),
     Row(
         "owner-killed", "owner broker killed, until the next acknowledged publish",
-        Kind.OWNER_KILLED, (Target("silence_s", most=3),),
+        Kind.OWNER_KILLED, (Target("silence_s", maximum=3),),
     ),
     Row(
         "bookie-killed", "bookie killed, added publish latency at 1,000/s", Kind.BOOKIE_KILLED,
-        (Target("added_ms", most=500), Target("errors", most=0)),
+        (Target("added_ms", maximum=500), Target("errors", maximum=0)),
     ),
     Row(
         "standalone", "`magnetar standalone`, from its start", Kind.STANDALONE,
-        (Target("first_durable_s", most=2), Target("resident_mb", most=200)),
+        (Target("first_durable_s", maximum=2), Target("resident_mb", maximum=200)),
     ),
     Row(
         "backlog", "10 million of 100 B of backlog on one topic", Kind.FEATURE,
         (
-            Target("p50_ratio", most=1.2), Target("grown_mb", most=20),
-            Target("drained_per_s", least=200_000),
+            Target("p50_ratio", maximum=1.2), Target("grown_mb", maximum=20),
+            Target("drained_per_s", minimum=200_000),
         ),
         runs=1,
     ),
     Row(
         "holes", "10 million, every second one acknowledged, owner killed", Kind.FEATURE,
-        (Target("lost", most=0), Target("acknowledged_again", most=0)),
+        (Target("lost", maximum=0), Target("acknowledged_again", maximum=0)),
         runs=1,
     ),
     Row(
@@ -154,15 +157,15 @@ ROWS: Final = (
     ),
     Row(
         "group-changes", "1 of 20 shared consumers joins and leaves at 4,000/s", Kind.FEATURE,
-        (Target("changing_gap_ms", most=1_000),),
+        (Target("changing_gap_ms", maximum=1_000),),
     ),
     Row(
         "keyed-group-changes", "1 of 20 key_shared consumers joins and leaves at 1,000/s",
-        Kind.FEATURE, (Target("changing_gap_ms", most=1_000),),
+        Kind.FEATURE, (Target("changing_gap_ms", maximum=1_000),),
     ),
     Row(
         "scaling-up", "three join one key_shared consumer, until the rate is twice as high",
-        Kind.FEATURE, (Target("rise_s", most=2), Target("disorder", most=0)),
+        Kind.FEATURE, (Target("rise_s", maximum=2), Target("disorder", maximum=0)),
     ),
     Row(
         "global-order", "four producers: one topic in one order beside one of four partitions",
@@ -170,11 +173,11 @@ ROWS: Final = (
     ),
     Row(
         "slow-consumers", "publish p99 at 1,000/s beside five slow consumers", Kind.FEATURE,
-        (Target("p99_ratio", most=1.2),), runs=1,
+        (Target("p99_ratio", maximum=1.2),), runs=1,
     ),
     Row(
         "noisy-neighbour", "publish p99 at 1,000/s beside a tenant at ten times its rate limit",
-        Kind.FEATURE, (Target("p99_ratio", most=1.2),), runs=1,
+        Kind.FEATURE, (Target("p99_ratio", maximum=1.2),), runs=1,
     ),
     Row(
         "many-clients", "1,000 producers and 1,000 consumers of one broker, over 1,000 topics",
@@ -185,40 +188,40 @@ ROWS: Final = (
         Kind.FEATURE, (), runs=1,
     ),
     Row(
-        "repair", "a wiped bookie gets 1 GB back", Kind.FEATURE, (Target("fsck_status", most=0),),
-        runs=1,
+        "repair", "a wiped bookie gets 1 GB back", Kind.FEATURE,
+        (Target("fsck_status", maximum=0),), runs=1,
     ),
     Row(
         "peak-shaving", "200,000 of 100 B at once, consumed at 500/s", Kind.FEATURE,
-        (Target("grown_mb", most=50), Target("out_of_turn", most=0)), runs=1,
+        (Target("grown_mb", maximum=50), Target("out_of_turn", maximum=0)), runs=1,
     ),
     Row(
         "soak", "an hour of random kills of bookies and brokers at 200/s", Kind.FEATURE,
         (
-            Target("lost", most=0), Target("repeated", most=0), Target("out_of_order", most=0),
-            Target("errors", most=0),
+            Target("lost", maximum=0), Target("repeated", maximum=0),
+            Target("out_of_order", maximum=0), Target("errors", maximum=0),
         ),
         runs=1,
     ),
     Row(
         "elastic-brokers", "1 → 4 → 1 brokers in a loop, at half load", Kind.FEATURE,
-        (*UNNOTICED, Target("gap_p99_ms", most=100), Target("spread", most=1.3)), runs=1,
+        (*NO_FAULTS, Target("gap_p99_ms", maximum=100), Target("spread", maximum=1.3)), runs=1,
     ),
     Row(
         "hand-offs", "1 → 4 → 1 brokers in a loop, at 10,000/s", Kind.FEATURE,
-        (*UNNOTICED, Target("gap_p99_ms", most=100)), runs=1,
+        (*NO_FAULTS, Target("gap_p99_ms", maximum=100)), runs=1,
     ),
-    Row("elastic-bookies", "3 → 6 → 3 bookies, at half load", Kind.FEATURE, UNNOTICED, runs=1),
+    Row("elastic-bookies", "6 → 3 → 6 → 3 bookies, at half load", Kind.FEATURE, NO_FAULTS, runs=1),
     Row(
         "rolling-restart", "every process restarted in turn, at half load", Kind.FEATURE,
-        UNNOTICED, runs=1,
+        NO_FAULTS, runs=1,
     ),
     Row(
         "scheduled", "10 million of 100 B scheduled over 30 minutes, 10,000 in one second",
         Kind.FEATURE,
         (
-            Target("owner_mb", most=300), Target("late_p99_ms", most=100),
-            Target("early", most=0), Target("repeated", most=0), Target("missing", most=0),
+            Target("owner_mb", maximum=300), Target("late_p99_ms", maximum=100),
+            Target("early", maximum=0), Target("repeated", maximum=0), Target("missing", maximum=0),
         ),
         runs=1,
     ),
@@ -226,16 +229,16 @@ ROWS: Final = (
         "scheduled-killed", "10 million scheduled at 5,000/s, owner and a bookie killed meanwhile",
         Kind.FEATURE,
         (
-            Target("missing", most=0), Target("repeated", most=0), Target("early", most=0),
-            Target("out_of_order", most=0), Target("brokers_mb", most=300),
+            Target("missing", maximum=0), Target("repeated", maximum=0), Target("early", maximum=0),
+            Target("out_of_order", maximum=0), Target("brokers_mb", maximum=300),
         ),
         runs=1,
     ),
     Row(
         "overdue", "a million overdue after all brokers were stopped", Kind.FEATURE,
         (
-            Target("overdue_per_s", least=20_000), Target("early", most=0),
-            Target("repeated", most=0), Target("missing", most=0),
+            Target("overdue_per_s", minimum=20_000), Target("early", maximum=0),
+            Target("repeated", maximum=0), Target("missing", maximum=0),
         ),
         runs=1,
     ),

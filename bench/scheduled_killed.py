@@ -1,4 +1,4 @@
-"""Delayed messages whose owner and a bookie are killed while they fire; the log is read raw."""
+"""A benchmark that kills the owner and a bookie while delayed messages become due."""
 
 from __future__ import annotations
 
@@ -20,16 +20,19 @@ from tests.features.raw_log import raw_log
 COUNT: Final = 10_000_000
 QUICK_COUNT: Final = 50_000
 PER_S: Final = 5_000
-SPAN_LEAST_MS: Final = 8_000
+MIN_SPAN_MS: Final = 8_000
 FILL_PER_S: Final = 20_000
-"""Slower than it goes: how far ahead the first one is due."""
+"""A low estimate of the scheduling rate, which sets how far ahead the first message is due."""
 LAST: Final = b"the last one, at once"
-SEEN_MOST: Final = 255
+MAX_SEEN: Final = 255
 
 
-class _Deaths:
-    """What happens to the cluster at which part of the time in which they fire: the owner dies at
-    a quarter; at half it is back, and a bookie dies; at three quarters that is back as well."""
+class _KillSchedule:
+    """Kills and restarts servers during the time span in which the messages become due.
+
+    The owner is killed after a quarter of the span. At half, it restarts and a bookie is killed.
+    The bookie restarts after three quarters.
+    """
 
     def __init__(self, cluster: ProcessCluster, topic: str, start_ms: int, span_ms: int) -> None:
         self._cluster = cluster
@@ -41,10 +44,10 @@ class _Deaths:
             (start_ms + span_ms * quarter // 4, act) for quarter, act in enumerate(acts, 1)
         ]
         self.brokers_mb = 0.0
-        """The most that one of them held."""
+        """The peak resident memory of any broker."""
 
-    def look(self) -> None:
-        """Do what is due, and see what the brokers hold."""
+    def poll(self) -> None:
+        """Run the kills and restarts that are due, and sample the brokers' memory."""
         while self._left and time.time_ns() // 1_000_000 >= self._left[0][0]:
             self._left.pop(0)[1]()
         for name in self._cluster.broker_names:
@@ -53,8 +56,8 @@ class _Deaths:
                 self.brokers_mb = max(self.brokers_mb, resident_mb(broker.pid))
 
     @property
-    def all_came(self) -> bool:
-        """Only the bookie's return may be left."""
+    def all_killed(self) -> bool:
+        """Whether both the owner and the bookie have been killed."""
         return len(self._left) <= 1
 
     def _kill_owner(self) -> None:
@@ -70,32 +73,33 @@ class _Deaths:
 
 
 def scheduled_killed(cluster: ProcessCluster, quick: bool) -> Figures:
-    """See `killed_while_firing`."""
     return killed_while_firing(cluster, QUICK_COUNT if quick else COUNT)
 
 
 def killed_while_firing(cluster: ProcessCluster, count: int) -> Figures:
-    """`missing`, `repeated`, `early` and `out_of_order` are of the log as the bookies have it;
-    raises ValueError when the clients fail, or all have fired before the deaths."""
+    """Run the benchmark with `count` messages, and check the log as the bookies store it.
+
+    Raises ValueError if a client fails, or if all messages are delivered before the kills.
+    """
     topic = new_topic()
-    span_ms = max(SPAN_LEAST_MS, count * 1000 // PER_S)
+    span_ms = max(MIN_SPAN_MS, count * 1000 // PER_S)
     asyncio.run(_prepare(cluster.service_url, topic))
     start_ms = time.time_ns() // 1_000_000 + 3_000 + count * 1000 // FILL_PER_S
-    deaths = _Deaths(cluster, topic, start_ms, span_ms)
+    kills = _KillSchedule(cluster, topic, start_ms, span_ms)
     taker = child(cluster, "take", topic, count=count)
     try:
         taker.wait_until_ready("ready")
         filler = child(cluster, "fill", topic, count=count, start_ms=start_ms, span_ms=span_ms)
-        finished(filler, deaths.look)
-        taken = finished(taker, deaths.look)
+        finished(filler, kills.poll)
+        taken = finished(taker, kills.poll)
     finally:
         taker.kill()
-    if not deaths.all_came:
-        raise ValueError("all have fired before the owner and a bookie were killed")
+    if not kills.all_killed:
+        raise ValueError("all messages were delivered before the owner and a bookie were killed")
     return {
         **asyncio.run(_in_log(cluster, topic, count)),
         "not_received": taken["missing"],
-        "brokers_mb": deaths.brokers_mb,
+        "brokers_mb": kills.brokers_mb,
     }
 
 
@@ -119,7 +123,7 @@ async def _in_log(cluster: ProcessCluster, topic: str, count: int) -> Figures:
             if payload == LAST:
                 continue
             number, due_ms = HEAD.unpack_from(payload)
-            times[number] = min(times[number] + 1, SEEN_MOST)
+            times[number] = min(times[number] + 1, MAX_SEEN)
             early += append_ms < due_ms
             out_of_order += due_ms < latest_due_ms
             latest_due_ms = max(latest_due_ms, due_ms)

@@ -1,7 +1,6 @@
-"""Clients for the measurements of delayed messages, each in a process of its own.
+"""Clients for the benchmarks of delayed messages, each in a process of its own.
 
-Each message begins with its number and its due time, so that whoever receives it knows how late
-it is.
+Each message begins with its number and due time, so that the consumer can compute its lateness.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ from magnetar.errors import ProducerQueueFull
 HEAD: Final = struct.Struct("<QQ")
 SUBSCRIPTION: Final = "bench"
 TOGETHER: Final = 10_000
-SENDS_A_TURN: Final = 64
+SENDS_PER_YIELD: Final = 64
 
 
 def _now_ms() -> int:
@@ -33,8 +32,10 @@ def _now_ms() -> int:
 async def fill(
     url: str, topic: str, count: int, size_bytes: int, start_ms: int, span_ms: int, burst: int
 ) -> Figures:
-    """Schedule `count` messages evenly over the span from `start_ms` on, in scattered order,
-    `burst` of them within the second in its middle."""
+    """Schedule `count` messages evenly over `span_ms` from `start_ms`, in scattered order.
+
+    `burst` of them are due within one second in the middle of the span.
+    """
     filler = b"x" * (size_bytes - HEAD.size)
     async with Client(url, operation_timeout_seconds=120) as client:
         producer = await client.create_producer(topic, "filler", send_timeout_millis=300_000)
@@ -50,7 +51,7 @@ async def fill(
             except ProducerQueueFull:
                 await producer.ready()
                 producer.send(payload, deliver_at=due_ms)
-            if number % SENDS_A_TURN == 0:
+            if number % SENDS_PER_YIELD == 0:
                 await asyncio.sleep(0)
         await producer.flush()
         elapsed_s = time.perf_counter() - began_s
@@ -58,7 +59,7 @@ async def fill(
 
 
 async def take(url: str, topic: str, count: int) -> Figures:
-    """Receive them all: none early, each once; lateness of all but those overdue at the start."""
+    """Receive all messages, and return their lateness and the early and repeated ones' counts."""
     late_ms: list[int] = []
     seen = bytearray(count)
     early = repeated = different = 0

@@ -1,4 +1,4 @@
-"""Delayed messages at length: ten million over half an hour, then a million that are overdue."""
+"""Benchmarks of ten million delayed messages, and of a million overdue ones."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ BURST: Final = 10_000
 OVERDUE: Final = 1_000_000
 QUICK_SHARE: Final = 100
 FILL_PER_S: Final = 30_000
-"""Slower than it goes: how far ahead the first one is due."""
+"""A low estimate of the scheduling rate, which sets how far ahead the first message is due."""
 LIMIT_S: Final = 7_200.0
 POLL_S: Final = 1.0
 STOPPED_S: Final = 3.0
 
 
 def child(cluster: ProcessCluster, role: str, topic: str, **options: int) -> Child:
-    """A client of `bench.scheduled_load` in a process of its own."""
+    """Start a client of `bench.scheduled_load` in its own process."""
     command = [sys.executable, "-m", "bench.scheduled_load", role, cluster.service_url, topic]
     for name, value in options.items():
         command += [f"--{name.replace('_', '-')}", str(value)]
@@ -36,28 +36,31 @@ def child(cluster: ProcessCluster, role: str, topic: str, **options: int) -> Chi
     return start(role, command, log, tree_environment())
 
 
-def finished(client: Child, look: Callable[[], None]) -> Figures:
-    """The client's figures, once it ended; `look` is called all the while. Raises ValueError."""
+def finished(client: Child, poll: Callable[[], None]) -> Figures:
+    """Call `poll` regularly until the client ends, and return the client's figures.
+
+    Raises ValueError if the client fails or does not end in time.
+    """
     deadline_s = time.monotonic() + LIMIT_S
     while client.alive and time.monotonic() < deadline_s:
-        look()
+        poll()
         time.sleep(POLL_S)
     if client.alive:
         raise ValueError(f"{client.name} did not end within {LIMIT_S:g} s: {client.log_end()}")
     if client.process.returncode:
-        raise ValueError(f"{client.name} ended badly: {client.log_end()}")
+        raise ValueError(f"{client.name} failed: {client.log_end()}")
     figures: Figures = json.loads(client.log_end().splitlines()[-1])
     return figures
 
 
 class _Peak:
-    """The most memory that a process held."""
+    """Tracks the peak resident memory of a process."""
 
     def __init__(self, pid: int) -> None:
         self._pid = pid
         self.mb = 0.0
 
-    def look(self) -> None:
+    def poll(self) -> None:
         self.mb = max(self.mb, resident_mb(self._pid))
 
 
@@ -67,7 +70,7 @@ async def _subscribe(url: str, topic: str) -> None:
 
 
 def scheduled(cluster: ProcessCluster, quick: bool) -> Figures:
-    """Memory of the owner, and how late they are over the whole time."""
+    """Measure the owner's memory and the lateness of the delayed messages."""
     share = QUICK_SHARE if quick else 1
     count, span_ms, topic = (
         COUNT // share,
@@ -90,8 +93,8 @@ def scheduled(cluster: ProcessCluster, quick: bool) -> Figures:
             span_ms=span_ms,
             burst=BURST // (1 if not quick else 10),
         )
-        filled = finished(filler, owner.look)
-        taken = finished(taker, owner.look)
+        filled = finished(filler, owner.poll)
+        taken = finished(taker, owner.poll)
     finally:
         taker.kill()
     return {
@@ -103,7 +106,7 @@ def scheduled(cluster: ProcessCluster, quick: bool) -> Figures:
 
 
 def overdue(cluster: ProcessCluster, quick: bool) -> Figures:
-    """A million become due while no broker runs; the rate at which they come afterwards."""
+    """Measure the delivery rate of messages that became due while no broker was running."""
     count, topic = OVERDUE // (10 if quick else 1), new_topic()
     asyncio.run(_subscribe(cluster.service_url, topic))
     start_ms = time.time_ns() // 1_000_000 + 5_000 + count * 1000 // FILL_PER_S
@@ -117,7 +120,7 @@ def overdue(cluster: ProcessCluster, quick: bool) -> Figures:
     taker = child(cluster, "take", topic, count=count)
     taker.wait_until_ready("ready")
     owner = _Peak(cluster.children[asyncio.run(cluster.owner_of(topic))].pid)
-    taken = finished(taker, owner.look)
+    taken = finished(taker, owner.poll)
     return {
         "overdue_per_s": taken["taken_per_s"],
         "early": taken["early"],

@@ -1,4 +1,4 @@
-"""What authentication and TLS cost: the row `1kb` on an open and a secured cluster, in turns."""
+"""A benchmark of the cost of authentication and TLS."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 from statistics import median
 from typing import Final
 
-from bench.magnetar_rows import beside
+from bench.magnetar_rows import run_load
 from bench.percentiles import Figures
 from bench.rows import ROWS
 from demo.cluster import ProcessCluster
@@ -21,8 +21,11 @@ PAIRS: Final = 5
 
 
 def secured(cluster: ProcessCluster, quick: bool, *, plain_storage: bool = False) -> Figures:
-    """Both clusters are new, so that they differ in nothing else. The clients of the secured one
-    have the token of a role with grants."""
+    """Run the benchmark `1kb` alternately on an open and a secured cluster.
+
+    Both clusters are new, so that they differ in nothing else. The clients of the secured cluster
+    use the token of a role with grants.
+    """
     row = next(row.quicker() if quick else row for row in ROWS if row.name == "1kb")
     with tempfile.TemporaryDirectory(dir=cluster.directory) as name:
         folder = Path(name)
@@ -38,7 +41,7 @@ def secured(cluster: ProcessCluster, quick: bool, *, plain_storage: bool = False
             turns = [(plain, "", {}), (guarded, url, clients)]
             for _ in range(1 if quick else PAIRS):
                 for measured, *access in turns:
-                    rates[measured].append(beside(measured, row, *access)["through_per_s"])
+                    rates[measured].append(run_load(measured, row, *access)["through_per_s"])
                 turns.reverse()
     ratios = [on / off for off, on in zip(rates[plain], rates[guarded], strict=True)]
     return {

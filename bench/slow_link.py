@@ -1,5 +1,8 @@
-"""`python -m bench.slow_link PORT TARGET_PORT ROUND_TRIP_MS`: a proxy on loopback that delays both
-directions. It buffers as much as the flow control of the two ends lets through."""
+"""A loopback proxy that delays both directions.
+
+Run it as `python -m bench.slow_link PORT TARGET_PORT ROUND_TRIP_MS`. It buffers as much as the flow
+control of the two ends lets through.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ from demo.ports import LOOPBACK
 
 
 class _End(asyncio.Protocol):
-    """Passes what it receives to `other`, late."""
+    """One end of the proxy, which passes received data to `other` after a delay."""
 
     other: _End
 

@@ -1,4 +1,4 @@
-"""An hour of kills: a bookie and a broker at random, again and again, under steady traffic."""
+"""A benchmark that kills random bookies and brokers for an hour, under steady traffic."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ READ_LIMIT_MS: Final = 60_000
 
 
 class _Traffic:
-    """Numbers at a steady rate, and when each was confirmed."""
+    """Publishes numbered messages at a steady rate, and records which were confirmed."""
 
     def __init__(self) -> None:
         self.sent = 0
@@ -94,5 +94,5 @@ async def _soak(cluster: ProcessCluster, topic: str, seconds: float) -> Figures:
 
 
 def soak(cluster: ProcessCluster, quick: bool) -> Figures:
-    """Nothing confirmed is lost, repeated or out of order."""
+    """Run the kills, and count lost, repeated and reordered messages."""
     return in_loop(_soak(cluster, new_topic(), QUICK_S if quick else SOAK_S))

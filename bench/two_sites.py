@@ -11,7 +11,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Final
 
-from bench.children import answer
+from bench.children import collect_figures
 from bench.magnetar_rows import resident_mb, start_load
 from bench.percentiles import Figures
 from demo.cluster import ProcessCluster, tree_environment
@@ -30,7 +30,7 @@ TOPIC: Final = "replicated"
 
 
 class _Sites:
-    """Clients publish in the east."""
+    """Two clusters, east and west, joined by a slow link. Clients publish in the east."""
 
     def __init__(self, stack: ExitStack, folder: Path) -> None:
         clusters = {
@@ -66,7 +66,7 @@ class _Sites:
         producer = start_load(
             self.east, "producer", "saturate", self.east.service_url, TOPIC, "--count", str(count)
         )
-        return answer(producer, None, count)["messages_per_s"]
+        return collect_figures(producer, None, count)["messages_per_s"]
 
     def pace(self, rate: int, seconds: int) -> Child:
         return start_load(
@@ -91,13 +91,13 @@ class _Sites:
 
 
 @contextmanager
-def _sites(beside: ProcessCluster) -> Iterator[_Sites]:
-    with tempfile.TemporaryDirectory(dir=beside.directory) as folder, ExitStack() as stack:
+def _sites(outer: ProcessCluster) -> Iterator[_Sites]:
+    with tempfile.TemporaryDirectory(dir=outer.directory) as folder, ExitStack() as stack:
         yield _Sites(stack, Path(folder))
 
 
 def replication(cluster: ProcessCluster, quick: bool) -> Figures:
-    """The east stores the messages alone; then the clock starts and replication is turned on."""
+    """Store messages in the east, then measure how fast they are replicated."""
     count = MESSAGES // (10 if quick else 1)
     with _sites(cluster) as sites:
         alone_per_s, began_s = sites.saturate(count), time.monotonic()
@@ -113,7 +113,7 @@ def replication(cluster: ProcessCluster, quick: bool) -> Figures:
 
 
 def site_outage(cluster: ProcessCluster, quick: bool) -> Figures:
-    """The link goes silent. Publishing goes on at the same rate while the west catches up."""
+    """Freeze the link and resume it, while the east keeps publishing at a fixed rate."""
     shrink = 10 if quick else 1
     count, outage_s = MESSAGES // 4 // shrink, OUTAGE_S // shrink
     with _sites(cluster) as sites:
@@ -122,14 +122,14 @@ def site_outage(cluster: ProcessCluster, quick: bool) -> Figures:
         sites.saturate(count)
         sites.when_backlog_is_at_most(0)
         rate = round(LOAD_SHARE * count / (time.monotonic() - began_s))
-        connected = answer(sites.pace(rate, outage_s // 6), None, 0)
+        connected = collect_figures(sites.pace(rate, outage_s // 6), None, 0)
 
         sites.signal_links(signal.SIGSTOP)
         producer, memory_mb = sites.pace(rate, outage_s), []
         for _ in range(outage_s):
             memory_mb.append(resident_mb(sites.east.children["broker-1"].pid))
             time.sleep(1)
-        cut_off = answer(producer, None, 0)
+        cut_off = collect_figures(producer, None, 0)
 
         before, began_s = sites.when_backlog_is_at_most(sys.maxsize), time.monotonic()
         sites.signal_links(signal.SIGCONT)

@@ -1,7 +1,9 @@
-"""The baseline: what the machine allows Python, with all safety left out.
+"""The baseline: a bare data path that shows how fast Python can be on this machine.
 
-One topic, one producer, one consumer, one broker and three bookies with a write-once log and
-fdatasync; CRC32C at every hop, gRPC with raw frames for clients, framed TCP to the bookies,
-acknowledged when two of three have synced. No metadata, no recovery, no errors, so nothing to
-build on. Start reading at `bench.baseline.cluster`; alone: `python -m bench.baseline`.
+It has one topic, producer, consumer and broker, and three bookies with a write-once log and
+fdatasync. Every hop checks a CRC32C. Clients use gRPC with raw frames, and bookies use framed TCP.
+An entry is acknowledged when two bookies have synced it. There is no metadata, recovery or error
+handling, so do not build on this code.
+
+Start reading at `bench.baseline.cluster`. `python -m bench.baseline` runs it alone.
 """

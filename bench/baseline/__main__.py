@@ -1,4 +1,4 @@
-"""`python -m bench.baseline`: measure alone, or play one role in a process of its own."""
+"""Measure the baseline alone, or with --role run one of its processes."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from bench.baseline.cluster import LOADS, measured
 from bench.baseline.wire import SWITCH_INTERVAL_S
 
 
-async def play(role: str, port: int, argument: str) -> None:
+async def run_role(role: str, port: int, argument: str) -> None:
     gc.freeze()
     gc.set_threshold(50_000, 20, 20)
     if role == "bookie":
@@ -29,8 +29,8 @@ async def play(role: str, port: int, argument: str) -> None:
         grpc_server = await broker.serve(port, ports)
         print("baseline broker ready", flush=True)
         await grpc_server.wait_for_termination()
-    elif role == "drink":
-        print(json.dumps(await load.drink(port, int(argument))), flush=True)
+    elif role == "consume":
+        print(json.dumps(await load.consume(port, int(argument))), flush=True)
     else:
         kind, first, second = argument.split(",")
         run = load.saturate if kind == "saturate" else load.paced
@@ -53,7 +53,7 @@ def main() -> None:
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     role, port, argument = arguments.role
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        runner.run(play(role, int(port), argument))
+        runner.run(run_role(role, int(port), argument))
 
 
 if __name__ == "__main__":

@@ -18,7 +18,7 @@ VECTOR_PARTS = 1_000
 
 
 class Log:
-    """One thread that writes and syncs; while it syncs, the next group collects."""
+    """A log with one thread that writes and syncs. The next group collects during each sync."""
 
     def __init__(self, folder: Path) -> None:
         options = Options(raw_mode=True)
@@ -69,7 +69,7 @@ class Log:
 
 
 class Peer(asyncio.Protocol):
-    """A broker's connection: takes entries apart and hands them to the log."""
+    """A broker's connection, which parses entries and passes them to the log."""
 
     transport: asyncio.Transport
 
@@ -77,7 +77,7 @@ class Peer(asyncio.Protocol):
         self._log, self._buffer, self._wanted = log, bytearray(), 0
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        # No isinstance: with uvloop the transport is of its own kind.
+        # No isinstance: uvloop's transports are not asyncio.Transport.
         self.transport = transport  # type: ignore[assignment]
 
     def data_received(self, data: bytes) -> None:

@@ -25,7 +25,7 @@ class Link(asyncio.Protocol):
         self.writable.set()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        # No isinstance: with uvloop the transport is of its own kind.
+        # No isinstance: uvloop's transports are not asyncio.Transport.
         self.transport = transport  # type: ignore[assignment]
         self.transport.set_write_buffer_limits(LINK_BUFFER_BYTES)
 
@@ -44,7 +44,7 @@ class Link(asyncio.Protocol):
 
 
 class Broker:
-    """Entry ids run on for ever; the tail is kept only while somebody consumes."""
+    """The broker of the only topic. It keeps entries in memory only while a consumer is open."""
 
     def __init__(self) -> None:
         self._links: list[Link] = []
@@ -91,13 +91,13 @@ class Broker:
         self._waiting.remove(moved)
 
     async def _confirm(self, context: Any, moved: asyncio.Event, base: int) -> None:
-        told = base - 1
+        reported = base - 1
         while True:
             await moved.wait()
             moved.clear()
-            if self._confirmed > told:
-                told = self._confirmed
-                await context.write((told - base).to_bytes(8, "big"))
+            if self._confirmed > reported:
+                reported = self._confirmed
+                await context.write((reported - base).to_bytes(8, "big"))
 
     async def consume(self, frames: AsyncIterator[bytes], context: Any) -> None:
         moved, position = asyncio.Event(), self._next_id

@@ -1,4 +1,4 @@
-"""The baseline's processes, and one measurement with them."""
+"""Starts the baseline's processes and runs one measurement on them."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Literal, Self
 
-from bench.children import answer
+from bench.children import collect_figures
 from bench.percentiles import Figures
 from demo.cluster import tree_environment
 from demo.ports import free_port
@@ -18,8 +18,11 @@ BOOKIES: Final = 3
 
 @dataclass(frozen=True, slots=True)
 class Load:
-    """What the producer does: `saturate` takes a count and a size in bytes, `paced` a rate a
-    second and a length in seconds (of 1 KB messages)."""
+    """The producer's workload.
+
+    For `saturate`, `first` is the message count and `second` the size in bytes. For `paced`,
+    `first` is the rate of 1 KB messages per second and `second` the duration in seconds.
+    """
 
     kind: Literal["saturate", "paced"]
     first: int
@@ -41,7 +44,7 @@ LOADS: Final = {
 
 
 class BaselineCluster:
-    """Three bookies and a broker; stopped by process id."""
+    """Three bookies and a broker, as child processes."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -55,7 +58,7 @@ class BaselineCluster:
         return child
 
     def start(self) -> None:
-        """Start all and wait until they are ready; raises ProcessFailed."""
+        """Start all servers and wait until they are ready, or raise ProcessFailed."""
         try:
             ports = [free_port() for _ in range(BOOKIES)]
             for number, port in enumerate(ports):
@@ -71,8 +74,8 @@ class BaselineCluster:
             raise
 
     def consumer(self, count: int) -> Child:
-        """A process that takes `count` messages from now on, ready when this returns."""
-        child = self._start("baseline-consumer", "drink", self._port, str(count))
+        """Start a process that consumes `count` new messages, and wait until it is ready."""
+        child = self._start("baseline-consumer", "consume", self._port, str(count))
         child.wait_until_ready("ready")
         return child
 
@@ -93,7 +96,7 @@ class BaselineCluster:
 
 
 def measured(directory: Path, load: Load) -> Figures:
-    """A cluster of its own, one load, and what it showed; raises ProcessFailed."""
+    """Run a load on a new baseline cluster and return its figures."""
     with BaselineCluster(directory) as cluster:
         consumer = cluster.consumer(load.messages) if load.consume else None
-        return answer(cluster.producer(load), consumer, load.messages)
+        return collect_figures(cluster.producer(load), consumer, load.messages)

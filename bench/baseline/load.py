@@ -29,7 +29,7 @@ def _call(port: int, method: str) -> Any:
 
 
 class ProducerLink:
-    """A publishing stream and how far it is confirmed, in batches."""
+    """A publishing stream. `confirmed` is the number of its last confirmed batch."""
 
     def __init__(self, port: int) -> None:
         self.call = _call(port, METHOD_PRODUCE)
@@ -38,8 +38,8 @@ class ProducerLink:
         self._listening = asyncio.create_task(self._listen())
 
     async def _listen(self) -> None:
-        while (answer := await self.call.read()) is not grpc.aio.EOF:
-            self.confirmed = int.from_bytes(answer, "big")
+        while (response := await self.call.read()) is not grpc.aio.EOF:
+            self.confirmed = int.from_bytes(response, "big")
             self._moved.set()
 
     async def until(self, batch: int) -> None:
@@ -49,7 +49,7 @@ class ProducerLink:
 
 
 async def saturate(port: int, count: int, size_bytes: int) -> Figures:
-    """`count` messages as fast as they go; rates until the last one is confirmed."""
+    """Publish `count` messages at full speed and return the rates up to the last confirmation."""
     link, payload = ProducerLink(port), os.urandom(size_bytes)
     waiting: list[bytes] = []
     held_bytes, batch = 0, 0
@@ -73,9 +73,9 @@ async def saturate(port: int, count: int, size_bytes: int) -> Figures:
 
 
 async def paced(port: int, rate: int, seconds: int) -> Figures:
-    """1 KB messages at `rate`, latency from the intended send time.
+    """Publish 1 KB messages at `rate` and return their latencies from the intended send time.
 
-    What waits while frames are in flight goes out together.
+    Messages that wait while frames are in flight are sent as one batch.
     """
     link, payload = ProducerLink(port), os.urandom(1024)
     due_times: list[float] = []
@@ -115,8 +115,8 @@ async def paced(port: int, rate: int, seconds: int) -> Figures:
     return latencies_ms(latencies_s)
 
 
-async def drink(port: int, count: int) -> Figures:
-    """Consume `count` messages: check every entry and take every message out of it."""
+async def consume(port: int, count: int) -> Figures:
+    """Consume `count` messages, checking every entry and copying every payload."""
     call = _call(port, METHOD_CONSUME)
     await call.write(b"go")
     await call.read()

@@ -1,4 +1,4 @@
-"""Frames and entries of the baseline, and the limits both sides keep."""
+"""The frames, entries and limits of the baseline."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ LINK_BUFFER_BYTES: Final = 8 << 20
 MESSAGE_OVERHEAD_BYTES: Final = 32
 
 FRAME: Final = struct.Struct(">IQ")
-"""Length and entry id, before every entry to a bookie and in its log."""
+"""The length and entry id that precede each entry, on the way to a bookie and in its log."""
 
 CHANNEL_OPTIONS: Final = [
     ("grpc.max_receive_message_length", 64 << 20),
@@ -32,21 +32,21 @@ Buffer = bytes | memoryview
 
 
 def encode(payloads: list[bytes]) -> bytes:
-    """An entry: CRC32C of the rest, count, lengths column, payloads."""
+    """Encode an entry as its CRC32C, message count, payload lengths and payloads."""
     lengths = array("I", map(len, payloads)).tobytes()
     body = b"".join((len(payloads).to_bytes(4, "big"), lengths, *payloads))
     return crc32c(body).to_bytes(4, "big") + body
 
 
 def check(entry: Buffer) -> None:
-    """End the process when an entry is not what was sent."""
+    """Exit the process if the entry's checksum is wrong."""
     view = memoryview(entry)
     if crc32c(view[4:]) != int.from_bytes(view[:4], "big"):
         raise SystemExit("checksum mismatch")
 
 
 def payloads(entry: memoryview) -> Iterator[bytes]:
-    """The messages of an entry, each as bytes of its own."""
+    """Yield a copy of each payload of an entry."""
     count = int.from_bytes(entry[4:8], "big")
     lengths = array("I")
     start = 8 + 4 * count

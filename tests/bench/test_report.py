@@ -1,19 +1,20 @@
-"""What the benchmark's report makes of its runs."""
+"""The report of benchmark results."""
 
 from __future__ import annotations
 
 import json
+from pathlib import Path
 
 import pytest
 
 from bench.percentiles import latencies_ms, medians
 from bench.profile import hottest
-from bench.report import Measured, as_json, as_markdown
+from bench.report import Measured, as_json, as_markdown, write
 from bench.rows import ROWS, Kind, Row, Target
 
 ROW = Row(
-    "row", "a row", Kind.BESIDE,
-    (Target("through_per_s", least=0.6, ratio=True), Target("p99_ms", most=5)),
+    "row", "a row", Kind.COMPARED,
+    (Target("through_per_s", minimum=0.6, ratio=True), Target("p99_ms", maximum=5)),
 )  # fmt: skip
 
 
@@ -61,6 +62,16 @@ def test_the_report_names_every_target_and_can_be_read_by_programs() -> None:
     assert "| a row | through_per_s | 0.5 × | ≥ 0.6 × baseline | no |" in text
     assert "| a row | p99_ms | 7 | ≤ 5 | no |" in text
     assert [target["met"] for target in parsed["rows"][0]["targets"]] == ["no", "no"]
+
+
+def test_only_the_raw_data_is_written(tmp_path: Path) -> None:
+    write(tmp_path, "run", [Measured(ROW, ({"through_per_s": 50.0},))], {})
+
+    assert [path.name for path in tmp_path.iterdir()] == ["run.json"]
+
+
+def test_large_figures_are_shown_without_an_exponent() -> None:
+    assert "rate 1,500,680" in as_markdown([Measured(ROW, ({"rate": 1_500_680},))], {})
 
 
 def test_a_quick_run_keeps_what_is_measured() -> None:
