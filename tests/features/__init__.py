@@ -1,5 +1,5 @@
-"""What people choose a message system for, a test a row of docs/features.md.
+"""End-to-end tests of the features that docs/features.md lists.
 
-Every test takes `cluster` and runs against a cluster in this process; in `make test-all` also
-against real processes, with a ZooKeeper of their own, which are killed with SIGKILL.
+Every test takes `cluster` and runs against a cluster in this process. `make test-all` also runs it
+against real processes with their own ZooKeeper, which are killed with SIGKILL.
 """

@@ -1,4 +1,4 @@
-"""Row 85: any delay, in milliseconds, up to years."""
+"""A delay may range from milliseconds to years."""
 
 from __future__ import annotations
 

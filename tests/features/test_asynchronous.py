@@ -1,7 +1,4 @@
-"""Row 2: a producer does not wait for whoever consumes.
-
-That its latency stays the same too is measured by `make bench`.
-"""
+"""A producer does not wait for consumers. `make bench` measures its latency beside them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Row 81: everything is delivered at least once while owner, bookie and consumers are killed."""
+"""Everything is delivered at least once while owner, bookie and consumers are killed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Row 78: a backlog in one topic is drained in order, and publishing goes on beside it.
+"""A backlog in one topic is drained in order, and publishing goes on beside it.
 
 Ten million, with latency, memory and rate, are measured by `make bench`.
 """

@@ -1,6 +1,6 @@
-"""Row 76: clustering, where members share, and broadcast, where each gets everything.
+"""Shared consumers divide the messages, and each broadcast member gets all of them.
 
-A broadcast member's position is its own, and durable under its name.
+A broadcast member has its own position, which is durable under its name.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Row 1: many services get the same message."""
+"""Many services get the same message."""
 
 from __future__ import annotations
 

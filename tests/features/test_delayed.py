@@ -1,4 +1,4 @@
-"""Row 14: delayed messages come when they are due, never before, in the order of their times."""
+"""Delayed messages come when they are due, never before, in the order of their times."""
 
 from __future__ import annotations
 

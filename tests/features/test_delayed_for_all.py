@@ -1,4 +1,4 @@
-"""Row 67: delayed messages for every type of subscription; cancelled, moved, listed and counted."""
+"""Delayed messages for every type of subscription; cancelled, moved, listed and counted."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Row 4: a handler bound to a topic fires; after a restart it goes on without loss."""
+"""A handler bound to a topic fires; after a restart it goes on without loss."""
 
 from __future__ import annotations
 

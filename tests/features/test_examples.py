@@ -1,4 +1,4 @@
-"""Row 33: a program for each classic use, run as it is written."""
+"""A program for each classic use, run as it is written."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Row 11: what failed succeeds in the end: back-off, dead letters, redrive, and nothing lost.
+"""Failed messages succeed in the end, through back-off, dead letters and redrive.
 
-The back-off of 1, 5 and 30 s is a tenth of that here, and in full in `make test-all`.
+The back-off of 1, 5 and 30 s is a tenth of that here, and at full length in `make test-all`.
 """
 
 from __future__ import annotations

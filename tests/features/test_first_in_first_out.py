@@ -1,4 +1,4 @@
-"""Row 77: strict order for each ordering key, while members change and the owner is killed."""
+"""Strict order for each ordering key, while members change and the owner is killed."""
 
 from __future__ import annotations
 

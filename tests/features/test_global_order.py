@@ -1,4 +1,4 @@
-"""Row 28: several producers, one order, the same for everybody, also when the owner is killed.
+"""Several producers, one order, the same for everybody, also when the owner is killed.
 
 The policy `global_order` promises it: such a topic has one log, also where topics get partitions
 by their first use. What it costs beside partitions is measured by `make bench`.

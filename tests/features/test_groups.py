@@ -1,4 +1,4 @@
-"""Row 73: a group takes many topics, and all its members want the same of them."""
+"""A consumer group takes many topics, and all its members must use the same filter."""
 
 from __future__ import annotations
 

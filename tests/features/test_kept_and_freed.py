@@ -1,5 +1,4 @@
-"""Row 10: what is consumed is kept as the policy of its topic or namespace says, and the space of
-the rest is freed on the bookies, in their files too."""
+"""Consumed messages are kept as the policy says, and the bookies free the space of the rest."""
 
 from __future__ import annotations
 

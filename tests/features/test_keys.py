@@ -1,4 +1,4 @@
-"""Row 18: a message's key picks its partition, and its messages stay in order."""
+"""A message's key picks its partition, and its messages stay in order."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Row 27: a thousand producers and a thousand consumers, all connected, all make progress.
+"""A thousand producers and a thousand consumers all make progress on one broker.
 
-What memory of their broker they take is measured by `make bench`.
+The benchmark `many-clients` measures the broker's memory.
 """
 
 from __future__ import annotations

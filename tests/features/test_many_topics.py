@@ -1,4 +1,4 @@
-"""Row 6: several topics into one consumer, one topic to many, and new topics within 2 s."""
+"""Several topics into one consumer, one topic to many, and new topics within 2 s."""
 
 from __future__ import annotations
 

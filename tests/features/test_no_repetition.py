@@ -1,4 +1,4 @@
-"""Row 31: after a crash of consumer and owner only what was not acknowledged comes again."""
+"""After a crash of consumer and owner only what was not acknowledged comes again."""
 
 from __future__ import annotations
 

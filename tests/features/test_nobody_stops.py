@@ -1,4 +1,4 @@
-"""Row 32: when one of twenty consumers joins or leaves, the others go on.
+"""When one of twenty consumers joins or leaves, the others go on.
 
 That no eligible one is passed over is tested turn by turn in `tests/broker`; the gaps in time are
 measured by `make bench`.

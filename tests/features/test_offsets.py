@@ -1,4 +1,4 @@
-"""Row 21: positions grow, are kept by the servers, and survive a restart."""
+"""Positions grow, are kept by the servers, and survive a restart."""
 
 from __future__ import annotations
 

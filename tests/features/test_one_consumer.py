@@ -1,4 +1,4 @@
-"""Row 20: a partition has one consumer of a group; what two believe to be does not count twice."""
+"""A partition has one active consumer, even if two believe that they are active."""
 
 from __future__ import annotations
 

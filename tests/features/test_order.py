@@ -1,4 +1,4 @@
-"""Row 7: order of a partition, of each producer and of a key, while the topic's owner is killed."""
+"""Order of a partition, of each producer and of a key, while the topic's owner is killed."""
 
 from __future__ import annotations
 

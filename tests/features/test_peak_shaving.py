@@ -1,6 +1,6 @@
-"""Row 3: a burst is taken at once and consumed at the consumer's own pace.
+"""A burst is accepted at once and consumed at the consumer's own pace.
 
-To the last message of the burst it is measured by `make bench`.
+The benchmark `peak-shaving` consumes the whole burst.
 """
 
 from __future__ import annotations

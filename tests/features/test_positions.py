@@ -1,4 +1,4 @@
-"""Row 74: ids of 64 bits, without wrapping, wherever they are carried."""
+"""Message ids keep all 64 bits wherever they are carried."""
 
 from __future__ import annotations
 

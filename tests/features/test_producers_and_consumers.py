@@ -1,4 +1,4 @@
-"""Row 69: a topic has many producers and consumers, a producer's program many topics."""
+"""A topic has many producers and consumers, a producer's program many topics."""
 
 from __future__ import annotations
 

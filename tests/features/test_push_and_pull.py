@@ -1,4 +1,4 @@
-"""Row 75: messages are pushed as permits allow, or pulled: at most so many, within a wait."""
+"""Messages are pushed as permits allow, or pulled with a maximum count and wait."""
 
 from __future__ import annotations
 

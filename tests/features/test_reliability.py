@@ -1,6 +1,6 @@
-"""Row 12: it never happens that B is there and A, confirmed before it, is not.
+"""If a message is stored, so are all that were confirmed before it.
 
-An hour of the same is the row `soak` of `make bench`.
+The benchmark `soak` runs the same for an hour.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Row 10: what is kept by policy is kept, and the space of the rest is really freed on bookies.
+"""What is kept by policy is kept, and the space of the rest is really freed on bookies.
 
 Within a minute of consumption the ledgers that live on the bookies are down to what policy asks
 for plus one ledger, and the bookies' files to 1.3 times that plus one file.

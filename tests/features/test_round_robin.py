@@ -1,4 +1,4 @@
-"""Row 17: without a key, messages go round over the partitions."""
+"""Messages without a key are spread over the partitions in turn."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Row 16: who asks for A only gets no byte of B, not even of a B in the middle of a batch."""
+"""A consumer that filters for tag A gets no byte of tag B, even from within a batch."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Row 8: consumers that join a key-ordered subscription take their share, and reorder no key.
+"""Consumers that join a key_shared subscription take their share, and reorder no key.
 
-How soon the group is faster is measured by the row `scaling-up` of `make bench`.
+The benchmark `scaling-up` measures how soon the rate rises.
 """
 
 from __future__ import annotations

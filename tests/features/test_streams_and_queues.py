@@ -1,4 +1,4 @@
-"""Row 66: streams and queues: every type of subscription, several of them on one topic at once."""
+"""Streams and queues: every type of subscription, several of them on one topic at once."""
 
 from __future__ import annotations
 

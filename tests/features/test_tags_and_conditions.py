@@ -1,4 +1,4 @@
-"""Row 70: tags as `A || B`, and SQL92 conditions over properties, decided at the server."""
+"""Tags as `A || B`, and SQL92 conditions over properties, decided at the server."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Row 13: messages have a time to live: their own, their topic's or their namespace's."""
+"""Messages have a time to live: their own, their topic's or their namespace's."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Row 5: each message is processed once; what failed comes again, what was done does not."""
+"""Each message is processed once, and only failed ones are delivered again."""
 
 from __future__ import annotations
 
