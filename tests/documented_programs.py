@@ -1,4 +1,4 @@
-"""Runs the programs of the documentation against a standalone."""
+"""Runs the programs of the documentation against a standalone server."""
 
 from __future__ import annotations
 
@@ -14,15 +14,15 @@ import pytest
 
 REPOSITORY = Path(__file__).resolve().parent.parent
 URL_IN_README = "magnetar://127.0.0.1:6650"
-OPEN_CLUSTER = (REPOSITORY / "README.md").read_text().partition("## Tenants and access control")[0]
-EXAMPLES = re.findall(r"^```python\n(.*?)^```", OPEN_CLUSTER, re.S | re.M)
+READMES = "".join((REPOSITORY / name).read_text() for name in ("README.md", "client/README.md"))
+EXAMPLES = re.findall(r"^```python\n(.*?)^```", READMES, re.S | re.M)
 READY = re.compile(r"ready on (\S+:\d+)")
 LIMIT_S = 60
 
 
 @pytest.fixture(scope="module")
 def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """Where a fresh `magnetar standalone` listens."""
+    """Run a new `magnetar standalone` and yield its URL."""
     command = [
         sys.executable,
         "-m",
@@ -51,7 +51,7 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 
 def run(*command: str, url: str, given: str = "", limit_s: float = LIMIT_S) -> str:
-    """What the command printed; it must succeed."""
+    """Run a command that must succeed, and return its output."""
     done = subprocess.run(
         command,
         input=given,

@@ -1,4 +1,4 @@
-"""Who may import whom, and what the I/O-free cores may load."""
+"""The dependency rules, and the paths and modules that the architecture documents name."""
 
 from __future__ import annotations
 
@@ -8,6 +8,8 @@ import sys
 from pathlib import Path
 
 import pytest
+
+from magnetar.cli.server_packages import SERVER_PACKAGES
 
 REPOSITORY = Path(__file__).resolve().parent.parent
 
@@ -41,12 +43,12 @@ CORES = [
     "broker.forwarding.redrive",
     "broker.pulling.pull_sessions",
 ]
-"""Modules that the simulator runs, so that importing them loads nothing it cannot simulate."""
+"""Modules that the simulator runs. They must import nothing that it cannot simulate."""
 
 UNSIMULATED = ("grpc", "kazoo", "rocksdict", "uvloop", "aiohttp")
 
 
-def test_imports_follow_the_table_of_rooms() -> None:
+def test_imports_follow_the_dependency_rules() -> None:
     code = "from importlinter.cli import lint_imports as lint; raise SystemExit(lint(no_logo=True))"
 
     done = subprocess.run(
@@ -68,12 +70,43 @@ def test_cores_load_nothing_that_cannot_be_simulated(core: str) -> None:
     assert done.stdout.split() == []
 
 
-def test_the_code_map_names_what_there_is() -> None:
+def is_defined(dotted: str) -> bool:
+    """Return whether a dotted name is a package, a module, or a name in one of their files."""
+    first, *rest = dotted.split(".")
+    path = REPOSITORY / ("client/magnetar" if first == "magnetar" else first)
+    while rest and (path / rest[0] / "__init__.py").exists():
+        path /= rest.pop(0)
+    if rest and (path / f"{rest[0]}.py").exists():
+        source = (path / f"{rest.pop(0)}.py").read_text()
+        return all(re.search(rf"^ *(class |def |async def )?{one}\b", source, re.M) for one in rest)
+    return not rest or f'"{rest[0]}"' in (path / "__init__.py").read_text()
+
+
+def test_a_module_is_not_found_in_another_package() -> None:
+    assert is_defined("ledger.managed_log.ManagedLog") and is_defined("magnetar.Client")
+    assert not is_defined("broker.managed_log") and not is_defined("ledger.managed_log.Missing")
+
+
+def test_the_code_map_has_every_package_and_only_real_paths() -> None:
     text = (REPOSITORY / "ARCHITECTURE.md").read_text()
-    code_map = text[text.index("## Code map") : text.index("### Who may import whom")]
-    rooms = [*REPOSITORY.glob("[a-z]*/"), REPOSITORY / "client" / "magnetar"]
-    there = {path.stem for room in rooms for path in (room, *room.rglob("*"))}
+    code_map = text[text.index("## Code map") : text.index("## Dependency rules")]
 
-    named = {name.split(".")[0] for name in re.findall(r"`([a-z_0-9.]+)`", code_map)}
+    paths = set(re.findall(r"`(\w+/[\w./]*)`", code_map))
 
-    assert named - there == set()
+    assert {f"{name}/" for name in ("client/magnetar", *SERVER_PACKAGES)} <= paths
+    assert [path for path in paths if not (REPOSITORY / path).exists()] == []
+
+
+def test_modules_that_the_architecture_documents_name_exist() -> None:
+    dotted = re.compile(rf"`((?:{'|'.join(['magnetar', *SERVER_PACKAGES])})(?:\.\w+)+)`")
+    pages = [REPOSITORY / "ARCHITECTURE.md", *REPOSITORY.glob("docs/internals/*.md")]
+    pages += REPOSITORY.glob("docs/adr/*.md")
+
+    missing = [
+        f"{page.name}: {name}"
+        for page in pages
+        for name in dotted.findall(page.read_text().partition("## Rejected alternatives")[0])
+        if not is_defined(name)
+    ]
+
+    assert missing == []

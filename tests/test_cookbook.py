@@ -1,4 +1,4 @@
-"""The cookbook's programs, run as they are written: each Python block is a whole one."""
+"""The cookbook's programs, run as they are written. Each Python block is a complete program."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.documented_programs import REPOSITORY, run, url
 COOKBOOK = REPOSITORY / "docs" / "cookbook"
 PAGES = sorted(page for page in COOKBOOK.glob("*.md") if page.name != "README.md")
 TWO_SITES = COOKBOOK / "two_sites.md"
-"""It starts its own clusters."""
+"""This page starts its own clusters."""
 
 BLOCK = re.compile(r"^```python\n(.*?)^```", re.S | re.M)
 PROGRAMS = [
@@ -32,16 +32,16 @@ SESSIONS = [
 ]
 
 SESSION_LIMIT_S = 480
-"""Some have two dozen commands, each a process of its own: a busy machine takes seconds for one."""
+"""A session may start two dozen processes, and each takes seconds on a busy machine."""
 
 TOPIC = re.compile(
     r"\b(?:create_producer|subscribe|create_reader|create_puller|on|reply|request|create)\("
     r'\s*"([^"]+)"|magnetar (?:produce|consume|read|pull) ([\w-]+)'
 )
-"""Where a program or a shell session names one."""
+"""Finds the topics that a program or a shell session names."""
 
 TIMES = [1, pytest.param(2, marks=pytest.mark.slow)]
-"""A reader runs a program again and again."""
+"""Programs must also work when a reader runs them a second time."""
 
 __all__ = ["url"]
 
@@ -55,7 +55,7 @@ def test_every_page_is_listed_and_has_a_program_that_runs() -> None:
 
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_program_uses_a_client(program: str) -> None:
-    """Else a fragment that only defines or imports something would pass for one that runs."""
+    """Without this check, a fragment that only defines or imports something would pass."""
     assert re.search(r"^asyncio\.run\(|^with .*\bClient\(|^if __name__ ==", program, re.M)
 
 
@@ -70,7 +70,7 @@ def test_program_runs(program: str, times: int, url: str, tmp_path: Path) -> Non
 
 
 def test_pages_do_not_share_topics() -> None:
-    """Else what a reader ran before changes what comes."""
+    """With shared topics, running one page would change the results of another."""
     used: dict[str, set[str]] = {}
     for page in PAGES:
         for text in BLOCK.findall(page.read_text()) + SHELL.findall(page.read_text()):
@@ -85,7 +85,7 @@ def test_pages_do_not_share_topics() -> None:
 @pytest.mark.parametrize("times", TIMES)
 @pytest.mark.parametrize("session", SESSIONS)
 def test_shell_session_runs(session: str, times: int, url: str) -> None:
-    """All shell blocks of a page, one after the other."""
+    """Run all shell blocks of a page in one shell."""
     magnetar = f'magnetar() {{ "{sys.executable}" -m magnetar "$@"; }}'
 
     run("bash", "-euc", f"{magnetar}\n" + f"{session}\n" * times, url=url, limit_s=SESSION_LIMIT_S)

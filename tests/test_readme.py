@@ -1,4 +1,4 @@
-"""The README's examples, run as they are written against a cluster of one process."""
+"""The examples of both README files, run as they are written against a standalone server."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.documented_programs import EXAMPLES, URL_IN_README, run, url
 __all__ = ["url"]
 
 
-@pytest.mark.parametrize("example", EXAMPLES, ids=lambda text: text.split()[1])
+@pytest.mark.parametrize("example", EXAMPLES, ids=range(len(EXAMPLES)))
 def test_python_example_runs(example: str, url: str) -> None:
     assert URL_IN_README in example
 

@@ -45,7 +45,7 @@ def test_the_image_runs_the_command_line() -> None:
 
 def test_the_commands_of_the_readme_build_a_cluster_that_serves_the_host() -> None:
     readme = (DEPLOY.parent / "README.md").read_text()
-    commands = readme.partition("### With Docker")[2].split("\n\n")[2]
+    commands = readme.partition("## Run a cluster with Docker")[2].split("\n\n")[2]
     project, port = Project(COMPOSE, MAGNETAR_TAG="readme"), str(free_port())
     try:
         shown = output_of(

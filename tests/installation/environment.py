@@ -1,4 +1,4 @@
-"""A new virtual environment and a folder to work in, neither of which knows this checkout."""
+"""A new virtual environment and a working folder, both independent of this checkout."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ READY = re.compile(r"ready on (\S+:\d+)")
 
 
 class Environment:
-    """Commands run in `folder`, which also comes first among what Python can import."""
+    """A virtual environment whose commands run in `folder`, which is first on the import path."""
 
     def __init__(self, place: Path, folder: Path) -> None:
         self._place, self.folder = place, folder
@@ -28,8 +28,8 @@ class Environment:
         self.variables = {**inherited, "PYTHONPATH": str(folder)}
 
     def program(self, name: str) -> str:
-        """The path of `python`, `magnetar` or another program of the environment."""
-        return str(self._place / "bin" / name)  # a whole path stays as it is
+        """Return the path of `python`, `magnetar` or another program of the environment."""
+        return str(self._place / "bin" / name)  # an absolute path is unchanged
 
     @property
     def site_packages(self) -> Path:
@@ -39,7 +39,7 @@ class Environment:
     def run(
         self, name: str, *arguments: str, fails: bool = False, limit_s: float = RUN_LIMIT_S
     ) -> str:
-        """What the program printed: its results, or what it said when it should fail."""
+        """Run a program and return its stdout, or its stderr if it is expected to fail."""
         done = subprocess.run(
             [self.program(name), *arguments],
             cwd=self.folder,
@@ -52,12 +52,12 @@ class Environment:
         return done.stderr if fails else done.stdout
 
     def install(self, *what: str) -> None:
-        """`pip install`, from what pip is configured to use."""
+        """Run `pip install` with the index that pip is configured to use."""
         self.run("python", "-m", "pip", "install", "--quiet", *what, limit_s=INSTALLING_LIMIT_S)
 
     @contextmanager
     def standalone(self) -> Iterator[str]:
-        """Runs `magnetar standalone` and gives its address; commands find it by themselves."""
+        """Run `magnetar standalone` and yield its URL, which commands also get as a variable."""
         command = [
             self.program("magnetar"),
             "standalone",

@@ -1,6 +1,6 @@
-"""Installed as users do it: from a git URL or from built packages, in a folder without a checkout.
+"""Installs Magnetar as users do: from a clone, a git URL or built packages.
 
-That folder is full of the user's own modules, with the names that our rooms have.
+Commands then run in a folder whose modules have the same names as the server packages.
 """
 
 from __future__ import annotations
@@ -26,8 +26,10 @@ NOT_COMMITTED = shutil.ignore_patterns(
     ".git", ".*cache*", ".venv", ".hypothesis", "__pycache__", "build", "dist", "*.egg-info"
 )
 README = (REPOSITORY / "README.md").read_text()
-INSTALL_SERVERS, INSTALL_CLIENT = re.findall(r'^ +pip install "(magnetar.* @ git.+)"', README, re.M)
-HOST_IN_README = "https://git.example.com/"
+MANUAL = (REPOSITORY / "docs/operating/installing.md").read_text()
+[INSTALL_FROM_CLONE] = re.findall(r'^ +pip install "(\..*)"', README, re.M)
+INSTALL_SERVERS, INSTALL_CLIENT = re.findall(r'pip install "(magnetar.* @ git.+)"', MANUAL)
+HOST_IN_MANUAL = "https://git.example.com/"
 FORMER_METADATA = """Metadata-Version: 2.1
 Name: magnetar-server
 Version: 0.1.0
@@ -50,7 +52,7 @@ def clone(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def environment(tmp_path: Path) -> Environment:
-    """A new one, in a folder of somebody's own modules."""
+    """A new environment, whose working folder holds a user's modules."""
     folder = tmp_path / "work"
     folder.mkdir()
     write_own_modules(folder)
@@ -58,13 +60,13 @@ def environment(tmp_path: Path) -> Environment:
 
 
 @pytest.fixture
-def readme_means_the_clone(environment: Environment, clone: Path) -> None:
-    """Git takes this tree where the README names a host, and asks nobody on the network."""
+def url_means_the_clone(environment: Environment, clone: Path) -> None:
+    """Redirect the manual's git URL to the local clone, and forbid network access by git."""
     environment.variables |= {
         "GIT_ALLOW_PROTOCOL": "file",
         "GIT_CONFIG_COUNT": "1",
         "GIT_CONFIG_KEY_0": f"url.{clone.parent.as_uri()}/.insteadOf",
-        "GIT_CONFIG_VALUE_0": HOST_IN_README,
+        "GIT_CONFIG_VALUE_0": HOST_IN_MANUAL,
     }
 
 
@@ -102,7 +104,7 @@ def wheel_of(packages: Path, name: str = "magnetar") -> Path:
 
 
 def use(environment: Environment, url: str) -> None:
-    """What the README shows beside the first message, and a program with modules of its own."""
+    """Consume the first message, then run the examples and a program with its own modules."""
     assert environment.run("magnetar", "consume", "greetings", "-s", "s", "-n", "1") == "hello\n"
     for example in EXAMPLES:
         environment.run("python", "-c", example.replace(URL_IN_README, url))
@@ -111,12 +113,13 @@ def use(environment: Environment, url: str) -> None:
     assert environment.run("python", "-c", program) == "{'the user'}\n"
 
 
-@pytest.mark.usefixtures("readme_means_the_clone")
-def test_the_first_line_of_the_readme_gives_a_cluster(
-    environment: Environment, capsys: pytest.CaptureFixture[str]
+@pytest.mark.usefixtures("url_means_the_clone")
+@pytest.mark.parametrize("requirement", [INSTALL_FROM_CLONE, INSTALL_SERVERS], ids=["clone", "url"])
+def test_the_documented_installation_gives_a_cluster(
+    requirement: str, environment: Environment, clone: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     began_s = time.monotonic()
-    environment.install(INSTALL_SERVERS)
+    environment.install(re.sub(r"^\.", str(clone), requirement))
     installed_s = time.monotonic()
 
     with environment.standalone() as url:
@@ -131,8 +134,8 @@ def test_the_first_line_of_the_readme_gives_a_cluster(
         )
 
 
-@pytest.mark.usefixtures("readme_means_the_clone")
-def test_its_other_line_gives_a_light_client_that_says_what_servers_need(
+@pytest.mark.usefixtures("url_means_the_clone")
+def test_the_client_alone_is_light_and_says_what_servers_need(
     environment: Environment,
 ) -> None:
     environment.install(INSTALL_CLIENT)
@@ -150,7 +153,7 @@ def test_its_other_line_gives_a_light_client_that_says_what_servers_need(
 def test_a_built_package_stands_beside_modules_of_the_same_names(
     environment: Environment, packages: Path
 ) -> None:
-    """Here they are installed, as those of another distribution would be."""
+    """The user's modules are installed here, as those of another distribution would be."""
     environment.install(f"magnetar[server] @ {wheel_of(packages).as_uri()}")
     write_own_modules(environment.site_packages)
     del environment.variables["PYTHONPATH"]
@@ -196,7 +199,7 @@ def test_the_source_package_builds_the_same_wheel(packages: Path, tmp_path: Path
 def test_an_upgrade_leaves_nothing_of_the_former_servers(
     environment: Environment, packages: Path
 ) -> None:
-    """Until 0.2 the servers were a distribution of their own, with its rooms on the top level."""
+    """Before 0.2, the servers were a separate distribution with top-level packages."""
     site = environment.site_packages
     about = site / "magnetar_server-0.1.0.dist-info"
     about.mkdir()
@@ -205,7 +208,7 @@ def test_an_upgrade_leaves_nothing_of_the_former_servers(
     (about / "entry_points.txt").write_text(
         "[magnetar.commands]\nserver = server.commands:register\n"
     )
-    files = [f"{room}/__init__.py" for room in SERVER_PACKAGES]
+    files = [f"{name}/__init__.py" for name in SERVER_PACKAGES]
     for file in files:
         (site / file).parent.mkdir()
         (site / file).write_text("raise SystemExit('the former one')")
@@ -218,6 +221,6 @@ def test_an_upgrade_leaves_nothing_of_the_former_servers(
         environment.run("magnetar", "produce", "greetings", "-m", "hello")
     environment.install("--upgrade", "--find-links", str(packages), "magnetar-server")
 
-    assert [room for room in SERVER_PACKAGES if (site / room / "__init__.py").exists()] == []
+    assert [name for name in SERVER_PACKAGES if (site / name / "__init__.py").exists()] == []
     with environment.standalone() as url:
         use(environment, url)

@@ -1,4 +1,4 @@
-"""The README's walk through access control, run as it is written against `magnetar standalone`."""
+"""The tutorial on access control, run as it is written against `magnetar standalone`."""
 
 from __future__ import annotations
 
@@ -11,9 +11,8 @@ import pytest
 
 from tests.server.standalone import ENVIRONMENT, RUN_LIMIT_S, Standalone
 
-README = (Path(__file__).parents[2] / "README.md").read_text()
-SECTION = README.partition("\n## Tenants and access control\n")[2].partition("\n## ")[0]
-START, CLI, CURL, SDK = re.findall(r"^```\w+\n(.*?)^```", SECTION, re.S | re.M)
+PAGE = (Path(__file__).parents[2] / "docs/operating/access_tutorial.md").read_text()
+START, CLI, CURL, SDK = re.findall(r"^```\w+\n(.*?)^```", PAGE, re.S | re.M)
 
 
 @pytest.mark.parametrize(

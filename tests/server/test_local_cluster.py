@@ -1,4 +1,4 @@
-"""The README's cluster without ZooKeeper, pasted into a shell."""
+"""The documented cluster without ZooKeeper, pasted into a shell."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ import pytest
 from demo.ports import free_port
 from tests.server.standalone import ENVIRONMENT, RUN_LIMIT_S
 
-README = (Path(__file__).parents[2] / "README.md").read_text()
+PAGE = (Path(__file__).parents[2] / "docs/operating/local_cluster.md").read_text()
 
 
 @pytest.mark.slow
 def test_the_cluster_carries_a_message(tmp_path):
-    [block] = re.findall(r"^    export MAGNETAR_METADATA=served://.*\n(?:    .*\n)+", README, re.M)
+    [block] = re.findall(r"^    export MAGNETAR_METADATA=served://.*\n(?:    .*\n)+", PAGE, re.M)
     ports = {port: str(free_port()) for port in re.findall(r"\b\d{4}\b", block)}
     block = re.sub(r"\b\d{4}\b", lambda port: ports[port[0]], block)
     script = block.replace("/tmp/cluster", str(tmp_path)) + (
