@@ -2,7 +2,7 @@
 SHELL := bash
 .SHELLFLAGS := -eu -o pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: bytecode zookeeper help setup demo test test-all lint format types sim sim-mutants lifecycle lifecycle-mutants chaos bench proto reference packages images clean
+.PHONY: bytecode zookeeper help setup demo test test-all lint format types sim sim-mutants lifecycle lifecycle-mutants chaos bench proto reference docs packages images clean
 
 python := .venv/bin/python
 packages := client/magnetar serverlib metadata ledger bookie tenants broker server
@@ -71,8 +71,18 @@ bench: bytecode zookeeper ## Measure Magnetar and a bare data path on the same d
 proto: $(installed) ## Generate the committed code from proto/
 	@PYTHON="$(CURDIR)/$(python)" proto/generate.sh
 
-reference: $(installed) ## Generate docs/reference from the code
+reference: $(installed) ## Generate the pages on commands, settings and metrics from the code
 	@$(python) scripts/write_reference.py
+
+.venv/.docs-set-up: $(installed)
+	@$(python) -m pip install --quiet --disable-pip-version-check --constraint constraints.txt -e '.[docs]'
+	@touch $@
+
+# Built from scratch, because an incremental build does not check the links of unchanged pages.
+docs: .venv/.docs-set-up ## Build the documentation site in build/docs; a broken link fails the build
+	@rm -rf build/docs
+	@$(python) -m sphinx --quiet --fail-on-warning --conf-dir docs . build/docs
+	@echo "open build/docs/index.html"
 
 PACKAGES ?= dist
 packages: $(installed) ## Build the packages for pip in dist/, or in PACKAGES=FOLDER

@@ -1,16 +1,25 @@
-"""Pages that are written from the code, or quote it, cannot go stale."""
+"""Checks that pages which are generated from the code, or quote it, are up to date."""
 
 from __future__ import annotations
 
-import ast
+import inspect
+import pkgutil
 import re
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
+import typer
 from google.protobuf.descriptor_pb2 import FileDescriptorSet
 
+import magnetar.sync
+from magnetar.admin.admin import Admin
+from magnetar.cli.app import app
+
 REPOSITORY = Path(__file__).resolve().parent.parent
+REFERENCE = REPOSITORY / "docs/reference"
 
 
 def test_the_reference_is_what_the_code_says() -> None:
@@ -24,11 +33,11 @@ def test_the_reference_is_what_the_code_says() -> None:
 
 
 def test_errors_that_troubleshooting_explains_are_those_of_the_code() -> None:
-    """Numbers, addresses and what the code puts in are `…` on both sides."""
+    """Numbers, addresses and interpolated values count as `…` on both sides."""
     page = (REPOSITORY / "docs/operating/troubleshooting.md").read_text()
     first_cells = re.findall(r"^\| (`.+?`) \| ", page, re.MULTILINE)
     quoted = [text for cell in first_cells for text in re.findall(r"`([^`]+)`", cell)]
-    rooms = (
+    packages = (
         "client/magnetar",
         "serverlib",
         "metadata",
@@ -39,7 +48,7 @@ def test_errors_that_troubleshooting_explains_are_those_of_the_code() -> None:
         "server",
     )
     code = "\n".join(
-        path.read_text() for room in rooms for path in (REPOSITORY / room).rglob("*.py")
+        path.read_text() for package in packages for path in (REPOSITORY / package).rglob("*.py")
     )
     code = re.sub(r"\{[^{}]*\}", "…", re.sub(r'"\s*\n\s*f?"', "", code))
 
@@ -51,14 +60,42 @@ def test_errors_that_troubleshooting_explains_are_those_of_the_code() -> None:
     assert not gone, f"troubleshooting.md explains messages that no code has: {gone}"
 
 
-def test_signatures_in_the_reference_are_python() -> None:
-    page = (REPOSITORY / "docs/reference/admin_calls.md").read_text()
-    signatures = re.findall(r"^    (\w+\(.*)$", page, re.MULTILINE)
+def test_the_reference_has_every_command() -> None:
+    def paths(path: str, command: Any) -> Iterator[str]:
+        yield path
+        for name, child in getattr(command, "commands", {}).items():
+            yield from paths(f"{path} {name}", child)
 
-    ast.parse("".join(f"def {one}: ...\n" for one in signatures))
+    pages = "".join(page.read_text() for page in REFERENCE.glob("*commands.md"))
 
-    assert any("member: str = ''" in one for one in signatures)
-    assert any("= InitialPosition.Latest" in one for one in signatures)
+    described = set(re.findall(r"^#+ (magnetar .*)$", pages, re.MULTILINE))
+
+    existing = set(paths("magnetar", typer.main.get_command(app)))
+    assert described == existing - {"magnetar", "magnetar admin"}
+
+
+def test_the_reference_has_every_public_class_of_the_sdk() -> None:
+    pages = "".join(page.read_text() for page in REFERENCE.glob("*.rst"))
+    classes = [
+        getattr(module, name) for module in (magnetar, magnetar.sync) for name in module.__all__
+    ]
+    classes += map(type, vars(Admin(None)).values())
+
+    described = {
+        pkgutil.resolve_name(name) for name in re.findall(r"auto(?:class|module):: ([\w.]+)", pages)
+    }
+
+    assert [
+        one
+        for one in filter(inspect.isclass, classes)
+        if one not in described and inspect.getmodule(one) not in described
+    ] == []
+
+
+def test_every_feature_test_is_listed_by_its_name() -> None:
+    listed = re.findall(r"`(test_\w+\.py)`", (REPOSITORY / "docs/features.md").read_text())
+
+    assert sorted(listed) == sorted(one.name for one in REPOSITORY.glob("tests/features/test_*.py"))
 
 
 def test_the_schema_compiles_with_its_folder_as_the_only_include_path(tmp_path: Path) -> None:
