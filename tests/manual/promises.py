@@ -16,7 +16,7 @@ PULLED = "manual/consuming::a_pull_brings_one_message_at_least_and_no_more_than_
 MEMBER_AWAY = "manual/consuming::a_broadcast_member_that_is_away_keeps_its_backlog"
 CERTAIN = "manual/producing::cancelled_and_moved_are_certain"
 NO_PROMISE = ""
-"""For advice, and other sentences that only use such a word."""
+"""Marks advice, and other sentences that use such a word without promising anything."""
 
 PROMISES: dict[str, dict[str, str]] = {
     "cookbook/acknowledgement.md": {
@@ -102,7 +102,7 @@ PROMISES: dict[str, dict[str, str]] = {
         ),
     },
     "cookbook/producers.md": {
-        "Nobody else publishes while it is open": (
+        "No other producer publishes while it is open": (
             "manual/producing::an_exclusive_producer_keeps_every_partition"
             " manual/producing::an_exclusive_producer_has_partitions_that_are_added"
         ),
@@ -150,7 +150,7 @@ PROMISES: dict[str, dict[str, str]] = {
         "The key decides the algorithm, never the token": (
             "client/tokens::signatures_that_do_not_count client/tokens::a_public_key_is_no_secret"
         ),
-        "It never counts after its `exp`": (
+        "It is never accepted after its `exp`": (
             "client/tokens::clocks_may_differ_at_the_start_of_a_token_but_not_at_its_end"
         ),
         "nothing reconnects, and nothing is delivered again": (

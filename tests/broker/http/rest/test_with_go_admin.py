@@ -1,10 +1,9 @@
-"""The tests of Pulsar's Go admin client, unmodified: those fail that docs/rest.md names."""
+"""The tests of Pulsar's Go admin client, unmodified. docs/rest.md gives the totals."""
 
 from __future__ import annotations
 
 import json
 import os
-import re
 import subprocess
 import sys
 from pathlib import Path
@@ -18,6 +17,63 @@ MODULE, VERSION = "github.com/apache/pulsar-client-go", "v0.21.0"
 PACKAGES = "./pulsaradmin/..."
 ISOLATED = ("unshare", "--map-root-user", "--net", "--pid", "--kill-child")
 """Only loopback, and no process outlives the test."""
+EXPECTED_FAILURES = {
+    "Pulsar's binary protocol, to publish": [
+        "TestGetMessageByID",
+        "TestGetMessageID",
+        "TestGetMessagesByID",
+        "TestNonPartitionState",
+        "TestPartitionState",
+        "TestPartitionedTopicStatsTimestamps",
+        "TestPeekMessageForPartitionedTopic",
+        "TestPeekMessagesWithProperties",
+        "TestTopicStatsTimestamps",
+    ],
+    "schemas": [
+        "TestNamespaces_GetSchemaCompatibilityStrategy",
+        "TestNamespaces_SetSchemaCompatibilityStrategy",
+        "TestSchemaCompatibilityStrategy",
+        "TestSchemaValidationEnforced",
+        "TestSchemas_CreateSchemaBySchemaInfo",
+        "TestSchemas_DeleteSchema",
+        "TestSchemas_ForceDeleteSchema",
+        "TestSchemas_GetAllSchemas",
+    ],
+    "offloading or compaction": [
+        "TestNamespaceOffloadPoliciesIntegration",
+        "TestNamespaces_CompactionThreshold",
+        "TestNamespaces_GetOffloadThresholdInSeconds",
+        "TestNamespaces_OffloadDeleteLag",
+        "TestNamespaces_SetOffloadThresholdInSeconds",
+        "TestOffloadPolicies",
+        "TestOffloadPoliciesAppliedIntegration",
+    ],
+    "the route replicatorDispatchRate": ["TestReplicatorDispatchRate"],
+    "a policy that Magnetar lacks": [
+        "TestAutoSubscriptionCreation",
+        "TestDeduplicationSnapshotInterval",
+        "TestNamespaces_BookieAffinityGroup",
+        "TestNamespaces_GetSubscriptionExpirationTime",
+        "TestNamespaces_SetSubscriptionExpirationTime",
+        "TestTopics_DelayedDelivery",
+    ],
+    "relativeToPublishRate": ["TestSubscriptionDispatchRate"],
+    "grants on single subscriptions": ["TestRevokeSubPermission"],
+    "to change a broker's settings while it runs": [
+        "TestUpdateDynamicConfiguration",
+        "TestUpdateDynamicConfigurationEscapedValueE2E",
+        "TestUpdateDynamicConfigurationWithCustomURL",
+    ],
+    "to change the properties of a topic or namespace": [
+        "TestNamespaces_Properties",
+        "TestTopics_Properties",
+    ],
+    "Pulsar's exact words in a refusal": [
+        "TestNamespaces_SetMaxTopicsPerNamespace",
+        "TestSetTopicAutoCreation",
+    ],
+}
+"""The tests that fail or skip themselves, by what they need."""
 
 
 def output_of(*command: object, **options) -> str:
@@ -33,7 +89,7 @@ def test_the_documented_tests_pass(tmp_path: Path) -> None:
     if subprocess.run([*ISOLATED, "true"]).returncode:
         pytest.skip("this user may not make network namespaces")
     page = " ".join((REPOSITORY / "docs/rest.md").read_text().split())
-    listed = re.findall(r"`(Test\w+)`", page)
+    listed = [name for names in EXPECTED_FAILURES.values() for name in names]
     module = output_of("go", "mod", "download", "-json", f"{MODULE}@{VERSION}", cwd=tmp_path)
     source = json.loads(module)["Dir"]
     output_of("go", "test", "-c", "-vet=off", "-o", f"{tmp_path}/", PACKAGES, cwd=source)
