@@ -24,6 +24,7 @@ def test_the_cluster_carries_a_message(tmp_path):
     ports = {port: str(free_port()) for port in re.findall(r"\b\d{4}\b", block)}
     block = re.sub(r"\b\d{4}\b", lambda port: ports[port[0]], block)
     script = block.replace("/tmp/cluster", str(tmp_path)) + (
+        "until magnetar admin brokers list >&2; do sleep 1; done\n"
         "magnetar produce t -m hello && magnetar read t; kill $(jobs -p); wait"
     )
 
