@@ -81,7 +81,7 @@ def prepare_docstring(
 
 def write_index(app: Sphinx, error: Exception | None) -> None:
     """Copy the root page to index.html, where browsers and web servers look for it."""
-    if error is None:
+    if error is None and app.builder.name == "html":
         shutil.copyfile(app.outdir / f"{root_doc}.html", app.outdir / "index.html")
 
 
