@@ -63,6 +63,7 @@ async def restore(world: World, site: Site) -> None:
     await check_all(world)
     if world.standby:
         await check_standby(world)
+        await until_settings_agree(world)  # or the restore could lose a grant
     backup = world.backups.pop(site)
     begins_alone = world.standby and site is world.active is backup.active and world.chance(0.7)
     if begins_alone:
