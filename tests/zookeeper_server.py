@@ -44,7 +44,7 @@ CLASS_PATH = (
     )
 )
 TICK_MS = 500
-START_PATIENCE_S = 30.0
+START_PATIENCE_S = 90.0
 _AUTH = "org.apache.zookeeper.server.auth"
 
 

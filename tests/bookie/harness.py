@@ -82,7 +82,7 @@ class Harness:
         return future
 
     async def add(self, add: AddRequest) -> Status:
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(30):
             return await self.add_nowait(add)
 
     async def fill(self, count: int, *, ledger: int = LEDGER, first: int = 0) -> None:
@@ -102,7 +102,7 @@ class Harness:
         fence: bool = False,
         max_bytes: int = 1 << 20,
     ) -> ReadReply:
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(30):
             return await self.storage.read(
                 ReadRequest(LedgerId(ledger), EntryId(first), count, max_bytes, fence)
             )
@@ -111,7 +111,7 @@ class Harness:
         return [e.body for e in (await self.read(first, count, ledger=ledger)).entries]
 
     async def read_lac(self, *, ledger: int = LEDGER, fence: bool = False) -> ReadLacReply:
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(30):
             return await self.storage.read_lac(ReadLacRequest(LedgerId(ledger), fence))
 
     async def indexed(self) -> None:

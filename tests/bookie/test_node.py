@@ -69,7 +69,7 @@ async def test_without_a_cluster_it_says_what_to_do() -> None:
 async def test_read_only_is_announced(place: Place) -> None:
     node = await place.node()
     node.storage.space.force(True)
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(30):
         while not (await place.bookies.list())[0].read_only:
             await asyncio.sleep(0)
 
@@ -77,7 +77,7 @@ async def test_read_only_is_announced(place: Place) -> None:
 async def test_after_a_lost_session_it_announces_itself_again(place: Place) -> None:
     node = await place.node()
     place.session.expire()
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(30):
         while node.registered:
             await asyncio.sleep(0)
         while not node.registered:

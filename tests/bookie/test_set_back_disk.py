@@ -49,7 +49,7 @@ async def fill(node: BookieNode, *entries: int) -> None:
 async def mark_reported(place: Place, node: BookieNode) -> None:
     """Until the metadata know all that is synced."""
     marks = BookieMarks(place.session, BOOKIE)
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(30):
         while (mark := await marks.read()) is None or (
             (mark.file, mark.offset) != node.storage.log.durable
         ):

@@ -1,8 +1,8 @@
-"""`magnetar standalone` whose event loop stands still for a while at every SIGUSR1.
+"""A standalone server whose event loop blocks from SIGUSR1 until a line arrives on stdin.
 
-Its other threads go on, so the transport still answers pings.
+Its other threads keep running, so the transport still responds to pings.
 
-    python -m tests.chaos.hanging_standalone DATA PORT SECONDS
+    python -m tests.chaos.hanging_standalone DATA PORT
 """
 
 from __future__ import annotations
@@ -10,15 +10,14 @@ from __future__ import annotations
 import asyncio
 import signal
 import sys
-import time
 from pathlib import Path
 
 from magnetar.runtime.network import Address
 from server.parts import Standalone, serve_standalone
 
 
-async def main(data: str, port: str, seconds: str) -> None:
-    signal.signal(signal.SIGUSR1, lambda *_: time.sleep(float(seconds)))
+async def main(data: str, port: str) -> None:
+    signal.signal(signal.SIGUSR1, lambda *_: sys.stdin.readline())
     settings = Standalone(Path(data), Address("127.0.0.1", int(port)), Address("127.0.0.1", 0))
     async with serve_standalone(settings) as line:
         print(line, flush=True)

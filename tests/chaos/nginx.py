@@ -10,7 +10,7 @@ from pathlib import Path
 from demo.ports import LOOPBACK, free_port
 from tests.programs import find, skip_for
 
-START_LIMIT_S = 10.0
+START_LIMIT_S = 60.0
 CONFIGURATION = """
 daemon off;
 worker_processes 1;

@@ -1,4 +1,4 @@
-"""Links on which nothing comes any more, without a word: a broker that hangs, a firewall."""
+"""Connections that go silent without being closed, because of a hung broker or a firewall."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import asyncio
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
@@ -20,7 +19,6 @@ from tests.broker.world import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(120)]
 
-HANGS_S = 12.0
 INTERVAL_S = 0.5
 IDLE_S = 5.5
 """A little longer than a broker trusts a link on which nothing came."""
@@ -35,13 +33,13 @@ async def test_a_broker_that_hangs_is_left_after_some_intervals(tmp_path: Path) 
             "tests.chaos.hanging_standalone",
             str(tmp_path / "data"),
             str(port),
-            str(HANGS_S),
         ],
+        stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         text=True,
     ) as broker:
         try:
-            assert broker.stdout is not None
+            assert broker.stdin is not None and broker.stdout is not None
             assert "ready on" in await asyncio.to_thread(broker.stdout.readline)
             async with Client(
                 f"magnetar://{LOOPBACK}:{port}", keep_alive_interval_seconds=INTERVAL_S
@@ -52,9 +50,8 @@ async def test_a_broker_that_hangs_is_left_after_some_intervals(tmp_path: Path) 
                 await asyncio.sleep(2 * INTERVAL_S)
 
                 broker.send_signal(signal.SIGUSR1)
-                began_s = time.monotonic()
                 await until(lambda: not (producer.is_connected or consumer.is_connected))
-                assert time.monotonic() - began_s < HANGS_S / 2
+                print("resume", file=broker.stdin, flush=True)
 
                 await producer.send(b"after")
                 assert [(await consumer.receive(20_000)).data for _ in range(2)] == [
@@ -115,15 +112,17 @@ class Firewall:
                     writer.write(data)
 
 
-async def test_a_link_to_a_bookie_that_a_firewall_forgot_costs_a_publish_little(
+async def test_a_bookie_connection_that_a_firewall_dropped_is_replaced_before_the_write_times_out(
     tmp_path: Path,
 ) -> None:
+    """The write timeout is longer than the test, so only the check of idle connections helps."""
     port = free_port()
     cluster = ProcessCluster(
         tmp_path,
         bookies=1,
         brokers=1,
         bookie_options=["--advertised", f"{LOOPBACK}:{port}"],
+        broker_options=["--set", "bookie_links.add_timeout_s=600"],
         policies={"ensemble_size": "1", "write_quorum": "1", "ack_quorum": "1"},
     )
     await asyncio.to_thread(cluster.start)
@@ -134,13 +133,10 @@ async def test_a_link_to_a_bookie_that_a_firewall_forgot_costs_a_publish_little(
             Client(cluster.service_url) as client,
         ):
             producer = await client.create_producer("t")
-            await producer.send(b"before")
+            before = await producer.send(b"before")
             await asyncio.sleep(IDLE_S)
             assert firewall.forget_all() >= 1
 
-            began_s = time.monotonic()
-            await producer.send(b"after")
-
-            assert time.monotonic() - began_s < 3.0
+            assert await producer.send(b"after") > before
     finally:
         await asyncio.to_thread(cluster.stop)

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from magnetar import Client
+from magnetar.errors import SubscriptionNotFound
 from tests.chaos.nginx import Nginx
 from tests.chaos.worker import MAX_DELIVERIES, POISON
 from tests.server.standalone import Standalone
@@ -44,6 +45,10 @@ class Worker:
             text=True,
         )
         self.lines: list[tuple[str, str]] = []
+
+    @property
+    def running(self) -> bool:
+        return self._process.poll() is None
 
     def said(self, lines: int) -> None:
         """Wait for so many lines more."""
@@ -87,6 +92,13 @@ async def publish(url: str, jobs: list[bytes], return_ms: int) -> None:
         await producer.flush()
 
 
+async def has_backlog(client: Client) -> bool:
+    try:
+        return bool((await client.admin.subscriptions.stats(TOPIC, "workers")).backlog_messages)
+    except SubscriptionNotFound:
+        return True  # the first worker has not subscribed yet
+
+
 async def dead_letters(url: str) -> list[bytes]:
     async with Client(url) as client:
         reader = await client.create_reader(DEAD)
@@ -106,7 +118,10 @@ async def test_a_message_that_kills_its_worker_is_the_only_dead_letter(
     deaths, done = 0, set[str]()
     while deaths <= MAX_DELIVERIES + 1:
         worker = Worker(standalone.url, how)
-        died = await asyncio.to_thread(worker.end, 8.0)
+        async with Client(standalone.url) as client, asyncio.timeout(60):
+            while worker.running and await has_backlog(client):
+                await asyncio.sleep(0.1)
+        died = await asyncio.to_thread(worker.end, 5.0)  # time to print its last line
         done |= {job for what, job in worker.lines if what == "done"}
         if not died:
             break

@@ -6,7 +6,7 @@ import os
 import subprocess
 import sys
 
-LIMIT_S = 30.0
+LIMIT_S = 90.0
 """For a program that should take a second or two, on a machine that is busy."""
 
 

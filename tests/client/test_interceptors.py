@@ -160,9 +160,10 @@ async def test_consumers_tell_what_becomes_of_messages(client: Client) -> None:
     one = await consumer.receive(5000)
     several = await consumer.receive_many(3, 5000)
     rest = consumer.take(10)
-    await consumer.acknowledge(one)
-    await consumer.acknowledge_many(several[:2])
-    await consumer.acknowledge_cumulative(several[2].message_id)
+    # Nothing is awaited in between, so the acknowledgement timeout cannot fire first.
+    consumer.acknowledge(one)
+    consumer.acknowledge_many(several[:2])
+    consumer.acknowledge_cumulative(several[2].message_id)
     consumer.negative_acknowledge(rest[0], reason="why")
     await consumer.acknowledge_many(rest[2:])
     async with asyncio.timeout(5):

@@ -40,9 +40,9 @@ class ConsumerProcess:
         """Until it has so many; raises TimeoutError, or AssertionError when it has ended."""
         await eventually(lambda: self._told(len(self.taken()) >= count), STARTED_S)
 
-    async def until_durable(self, limit_s: float) -> None:
+    async def until_durable(self) -> None:
         """Until all it acknowledged is durable; raises as `until_taken`."""
-        await eventually(lambda: self._told(DURABLE in self._lines()), limit_s)
+        await eventually(lambda: self._told(DURABLE in self._lines()))
 
     def _told(self, enough: bool) -> bool:
         assert enough or self._child.alive, f"the consumer ended: {self._child.log_end()}"

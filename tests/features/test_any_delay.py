@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from datetime import timedelta
 from pathlib import Path
 
@@ -10,6 +9,7 @@ import pytest
 
 from magnetar import Client, InitialPosition
 from magnetar.errors import OperationTimeout
+from magnetar.runtime.clock import SystemClock
 from tests.features.cluster import FeatureCluster, client_of
 from tests.features.embedded_cluster import EmbeddedCluster, Options
 
@@ -51,9 +51,9 @@ async def test_milliseconds_count(
         consumer = await client.subscribe(topic, "s", initial_position=InitialPosition.Earliest)
         producer = await client.create_producer(topic)
 
-        sent_s = time.time()
+        due_ms = SystemClock().wall_ms() + round(seconds * 1000)
         await producer.send(b"later", deliver_after=delay)
-        await consumer.receive(30_000)
-        waited_s = time.time() - sent_s
+        message = await consumer.receive(30_000)
+        stored = await client.admin.messages.get(topic, message.message_id)
 
-    assert waited_s >= seconds - 0.001  # times are whole milliseconds
+    assert stored.append_timestamp >= due_ms

@@ -11,8 +11,6 @@ from magnetar import InitialPosition
 from tests.features.cluster import FeatureCluster, client_of, kill_owner
 
 MESSAGES, SPREAD_MS = 500, 2_000
-FOUND_WITHIN_S = 10.0
-"""A topic that lost its owner is loaded by then."""
 
 
 def now_ms() -> int:
@@ -23,7 +21,7 @@ async def test_each_comes_once_and_not_before_its_time(cluster: FeatureCluster, 
     async with client_of(cluster) as client:
         consumer = await client.subscribe(topic, "s", initial_position=InitialPosition.Earliest)
         producer = await client.create_producer(topic)
-        start_ms = now_ms() + 500
+        start_ms = now_ms() + 2_000  # so that all are scheduled before the first is due
         due_ms = [start_ms + number * 7919 % SPREAD_MS for number in range(MESSAGES)]
 
         tickets = [producer.send(b"%d" % due, deliver_at=due) for due in due_ms]
@@ -65,9 +63,18 @@ async def test_the_schedule_outlives_its_owner(cluster: FeatureCluster, topic: s
 
 
 @pytest.mark.parametrize("restarted", [True, False], ids=["all restarted", "owner dead"])
-async def test_it_fires_though_nobody_asks_for_its_topic(
+async def test_it_fires_though_no_client_uses_its_topic(
     cluster: FeatureCluster, topic: str, restarted: bool
 ) -> None:
+    """Checking loads the topic, so a check that came too early is repeated on a new topic."""
+    for pause_s in (1, 5, 25) if cluster.in_process else (10, 60):
+        if await _fires_unused(cluster, f"{topic}-{pause_s}", restarted, pause_s):
+            return
+    pytest.fail("the message fired only when a client used the topic")
+
+
+async def _fires_unused(cluster: FeatureCluster, topic: str, restarted: bool, pause_s: int) -> bool:
+    """Return whether a message that lost its broker fires before a client uses the topic."""
     async with client_of(cluster) as client:
         producer = await client.create_producer(topic)
         due_ms = now_ms() + 3_000
@@ -81,8 +88,8 @@ async def test_it_fires_though_nobody_asks_for_its_topic(
         for name in killed:
             await cluster.restart(name)
     up_ms = max(due_ms, now_ms())
-    await asyncio.sleep((up_ms - now_ms()) / 1000 + (1 if cluster.in_process else FOUND_WITHIN_S))
-    asked_ms = now_ms()
+    await asyncio.sleep((up_ms - now_ms()) / 1000 + pause_s)
+    used_ms = now_ms()
 
     async with client_of(cluster) as client:
         consumer = await client.subscribe(topic, "s", initial_position=InitialPosition.Earliest)
@@ -90,7 +97,8 @@ async def test_it_fires_though_nobody_asks_for_its_topic(
         stored = await client.admin.messages.get(topic, message.message_id)
     for name in () if restarted else killed:
         await cluster.restart(name)
-    assert due_ms <= stored.append_timestamp < asked_ms
+    assert stored.append_timestamp >= due_ms
+    return stored.append_timestamp < used_ms
 
 
 async def test_a_producer_may_mix_them_with_others_while_its_owner_dies(

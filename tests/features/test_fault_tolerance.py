@@ -6,44 +6,42 @@ The back-off of 1, 5 and 30 s is a tenth of that here, and at full length in `ma
 from __future__ import annotations
 
 import asyncio
-import itertools
-import time
 from collections import Counter
 
 from magnetar import Consumer, ConsumerType, DeadLetterPolicy, InitialPosition
-from magnetar.errors import OperationTimeout
+from magnetar.runtime.clock import SystemClock
+from tests.client.waiting import receive_until
 from tests.features.cluster import FeatureCluster, client_of
 
 ORDERS, POISONED, DELIVERIES = 100, 5, 4
 BACKOFF_S = (1.0, 5.0, 30.0)
 SHRUNK = 10
+QUIET_MS = 1_500
 
 
-async def _handle(
-    consumer: Consumer,
-    broken: bool,
-    tries: dict[int, list[float]],
-    done: Counter[int],
-    quiet_ms: int,
-) -> None:
-    while True:
-        try:
-            order = await consumer.receive(quiet_ms)
-        except OperationTimeout:
-            return
-        number = int(order.data)
-        if broken and number % (ORDERS // POISONED) == 0:
-            tries.setdefault(number, []).append(time.monotonic())
+async def _fail_some(
+    consumer: Consumer, backoff_s: list[float], done: Counter[int]
+) -> Counter[int]:
+    """Fail every delivery of the poisoned orders, and return how often each was delivered."""
+    clock, tries, due_s = SystemClock(), Counter[int](), dict[int, float]()
+    async for order in receive_until(
+        consumer, lambda: tries.total() >= POISONED * DELIVERIES, QUIET_MS
+    ):
+        number, now_s = int(order.data), clock.monotonic_s()
+        if number % (ORDERS // POISONED) == 0:
+            assert now_s >= due_s.get(number, now_s), "redelivered before it was due"
+            if tries[number] < len(backoff_s):
+                due_s[number] = now_s + backoff_s[tries[number]]
+            tries[number] += 1
             consumer.negative_acknowledge(order, reason="refund: the bank says no")
         else:
             done[number] += 1
             await consumer.acknowledge(order)
+    return tries
 
 
 async def test_refunds_succeed_in_the_end(cluster: FeatureCluster, topic: str) -> None:
     backoff_s = [one / (SHRUNK if cluster.in_process else 1) for one in BACKOFF_S]
-    quiet_ms = int(backoff_s[-1] * 1000) + 1_500
-    tries: dict[int, list[float]] = {}
     done: Counter[int] = Counter()
     async with client_of(cluster) as client:
 
@@ -60,21 +58,20 @@ async def test_refunds_succeed_in_the_end(cluster: FeatureCluster, topic: str) -
         consumer = await subscribed()
         producer = await client.create_producer(topic)
         await (await producer.send_many([b"%d" % number for number in range(ORDERS)]))
-        await _handle(consumer, True, tries, done, quiet_ms)
+        tries = await _fail_some(consumer, backoff_s, done)
         given_up = set(tries)
         dead = await client.create_reader(f"{topic}-refunds-dead", InitialPosition.Earliest)
         letters = []
-        while await dead.has_message_available():
+        while len(letters) < POISONED or await dead.has_message_available():
             letters += await dead.read_many(timeout_millis=30_000)
 
         report = await client.redrive(f"{topic}-refunds-dead")
-        await _handle(consumer, False, tries, done, 2_000)
+        async for order in receive_until(consumer, lambda: len(done) == ORDERS, QUIET_MS):
+            done[int(order.data)] += 1
+            await consumer.acknowledge(order)
 
     assert given_up == set(range(0, ORDERS, ORDERS // POISONED))
-    for moments in tries.values():
-        gaps = [later - sooner for sooner, later in itertools.pairwise(moments)]
-        assert len(moments) == DELIVERIES
-        assert all(gap >= wanted for gap, wanted in zip(gaps, backoff_s, strict=True)), gaps
+    assert set(tries.values()) == {DELIVERIES}
     assert {int(letter.data) for letter in letters} == given_up
     assert {letter.properties["dead_letter.reason"] for letter in letters} == {
         "refund: the bank says no"

@@ -69,7 +69,10 @@ async def test_order_within_a_group_of_messages(cluster: FeatureCluster, topic: 
         members += [asyncio.create_task(_work(client, topic, seen, 2_000)) for _ in range(2)]
         await asyncio.gather(*members)
         await cluster.restart(killed)
-        await _work(client, topic, seen, GROUPS * EACH)
+        async with asyncio.timeout(120):
+            await _work(client, topic, seen, GROUPS * EACH)
+            while sum(len(set(numbers)) for numbers in seen.values()) < GROUPS * EACH:
+                await _work(client, topic, seen, GROUPS * EACH)
 
     for group in range(GROUPS):
         numbers = seen[f"order-{group}"]

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections import defaultdict
 
+from broker.settings import BrokerLimits
 from magnetar import Consumer, InitialPosition
 from tests.features.cluster import FeatureCluster, client_of, eventually, kill_owner
 
 EARLIEST = InitialPosition.Earliest
-PICKED_UP_S = 2.0
 
 
 async def _take(consumer: Consumer, count: int) -> dict[str, list[bytes]]:
@@ -47,22 +46,16 @@ async def test_a_list_and_a_pattern_into_one_consumer_and_one_topic_to_many(
             assert await _take(one, 500) == {names[0]: contents}
 
 
-async def test_a_new_topic_that_matches_is_consumed_within_two_seconds(
+async def test_a_new_topic_that_matches_is_consumed_before_the_next_periodic_listing(
     cluster: FeatureCluster, topic: str
 ) -> None:
-    loop = asyncio.get_running_loop()
+    wait_ms = round(BrokerLimits().relist_interval_s * 1000 / 2)
     async with client_of(cluster) as client, client_of(cluster) as elsewhere:
         consumer = await client.subscribe(subscription_name="s", pattern=f"{topic}-.*")
-        waits = []
         for number in range(5):
-            begun_s = loop.time()  # the topic is there as soon as its producer is
             async with await elsewhere.create_producer(f"{topic}-{number}") as producer:
                 await producer.send(b"%d" % number)
-                message = await consumer.receive(30_000)
-                waits.append(loop.time() - begun_s)
-                assert message.data == b"%d" % number
-
-    assert max(waits) < PICKED_UP_S
+                assert (await consumer.receive(wait_ms)).data == b"%d" % number
 
 
 async def test_deleted_topics_are_let_go_and_do_not_come_back_by_themselves(

@@ -12,7 +12,6 @@ from tests.features.cluster import FeatureCluster, client_of, kill_owner
 from tests.features.consumer_process import consumer_process
 
 MESSAGES, SPARE = 2_000, 3
-DURABLE_WITHIN_S = 1.0
 QUIET_MS = 1_500
 
 
@@ -26,7 +25,7 @@ async def test_individual_acknowledgements_survive_consumer_and_owner(
             cluster, topic, tmp_path / "consumer.log", MESSAGES, SPARE
         ) as consumer:
             await consumer.until_taken(MESSAGES)
-            await consumer.until_durable(DURABLE_WITHIN_S)
+            await consumer.until_durable()
 
         killed = await kill_owner(cluster, topic)
         again = await client.subscribe(

@@ -3,12 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import time
-
-import pytest
 
 from magnetar import ConsumerType, InitialPosition
-from magnetar.errors import OperationTimeout
 from tests.features.cluster import FeatureCluster, client_of
 
 MESSAGES, WAIT_MS = 1_000, 700
@@ -29,11 +25,11 @@ async def test_push_sends_no_more_than_was_asked_for(cluster: FeatureCluster, to
 
         fast = await client.subscribe(topic, "s", consumer_type=ConsumerType.Shared)
         taken = 0
-        with pytest.raises(OperationTimeout):
-            while True:
-                taken += len(await fast.receive_many(timeout_millis=1_000))
+        # Times out if the slow consumer was sent more than its window, which is filled in bulk.
+        while taken < MESSAGES - 30:
+            taken += len(await fast.receive_many(timeout_millis=30_000))
 
-    assert taken >= MESSAGES - 30  # the rest is the slow one's window, given out in bulk
+    assert taken < MESSAGES
 
 
 async def test_pull_takes_at_most_what_it_asks_and_waits_as_long_as_it_says(
@@ -41,9 +37,10 @@ async def test_pull_takes_at_most_what_it_asks_and_waits_as_long_as_it_says(
 ) -> None:
     async with client_of(cluster) as client:
         puller = await client.create_puller(topic, "s", initial_position=InitialPosition.Earliest)
-        began_s = time.monotonic()
+        events: list[str] = []
+        asyncio.get_running_loop().call_later(WAIT_MS / 1000, events.append, "wait is over")
         nothing = await puller.pull(10, WAIT_MS)
-        waited_s = time.monotonic() - began_s
+        events.append("pull returned")
         producer = await client.create_producer(topic)
         waiting = asyncio.ensure_future(puller.pull(10, 30_000))
         await (await producer.send_many([b"%d" % number for number in range(25)]))
@@ -55,7 +52,7 @@ async def test_pull_takes_at_most_what_it_asks_and_waits_as_long_as_it_says(
         await puller.close()
 
     assert nothing == [] and rest == []
-    assert waited_s >= WAIT_MS / 1000
+    assert events == ["wait is over", "pull returned"]
     assert max(map(len, pulled)) <= 10
     assert [int(one.data) for part in pulled for one in part] == list(range(25))[
         : sum(map(len, pulled))

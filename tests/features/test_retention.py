@@ -6,8 +6,6 @@ for plus one ledger, and the bookies' files to 1.3 times that plus one file.
 
 from __future__ import annotations
 
-import asyncio
-import time
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
@@ -22,10 +20,11 @@ from magnetar.ids import BookieId
 from magnetar.topic import TopicName
 from tenants.administration import TenantAdministration
 from tenants.policies import TopicPolicies
+from tests.features.cluster import eventually
 from tests.features.embedded_cluster import EmbeddedCluster, Options
 
 KIB, MIB = 1 << 10, 1 << 20
-FREED_WITHIN_S = 60
+WAIT_LIMIT_S = 90
 ACKNOWLEDGED_TOGETHER = 10_000
 """Well below what a consumer may have unacknowledged."""
 FILES_RATIO = 1.3
@@ -48,13 +47,8 @@ SMALL = Options(
 )
 
 
-async def holds_within(seconds: float, condition: Callable[[], bool]) -> float:
-    """After how many seconds the condition held."""
-    started_s = time.monotonic()
-    while not condition():
-        assert time.monotonic() - started_s < seconds, "not in time"
-        await asyncio.sleep(0.1)
-    return time.monotonic() - started_s
+async def until(condition: Callable[[], bool]) -> None:
+    await eventually(condition, WAIT_LIMIT_S)
 
 
 def live_bytes(cluster: EmbeddedCluster) -> dict[str, int]:
@@ -95,10 +89,10 @@ async def test_a_consumed_topic_leaves_nothing_on_the_bookies(tmp_path: Path) ->
         # What no subscription wants may go while the rest is still being published.
         await (await client.subscribe("orders", "s")).close()
         await publish(client, "orders", 6 * MIB)
-        await holds_within(FREED_WITHIN_S, lambda: max(live_bytes(cluster).values()) > 6 * MIB)
+        await until(lambda: max(live_bytes(cluster).values()) > 6 * MIB)
         await consume_all(client, "orders", 6 * KIB)
 
-        await holds_within(FREED_WITHIN_S, lambda: within(cluster, 0, STATE_BYTES, FILE_BYTES))
+        await until(lambda: within(cluster, 0, STATE_BYTES, FILE_BYTES))
 
 
 async def test_retention_by_size_is_kept_to_one_ledger(tmp_path: Path) -> None:
@@ -112,9 +106,7 @@ async def test_retention_by_size_is_kept_to_one_ledger(tmp_path: Path) -> None:
         await publish(client, "orders", 4 * MIB)
         await consume_all(client, "orders", 4 * KIB)
 
-        await holds_within(
-            FREED_WITHIN_S, lambda: within(cluster, kept_bytes, LEDGER_BYTES, FILE_BYTES)
-        )
+        await until(lambda: within(cluster, kept_bytes, LEDGER_BYTES, FILE_BYTES))
         assert min(live_bytes(cluster).values()) >= kept_bytes - 2 * LEDGER_BYTES
 
 
@@ -124,8 +116,7 @@ async def test_retention_by_time_keeps_messages_until_then(tmp_path: Path) -> No
         await publish(client, "orders", 2 * MIB)
         await consume_all(client, "orders", 2 * KIB)
         rounds = {name: node.garbage.rounds for name, node in cluster.bookies.items()}
-        await holds_within(
-            FREED_WITHIN_S,
+        await until(
             lambda: all(
                 node.garbage.rounds >= rounds[name] + 3 for name, node in cluster.bookies.items()
             ),
@@ -136,7 +127,7 @@ async def test_retention_by_time_keeps_messages_until_then(tmp_path: Path) -> No
 
         cluster.clock.wall_offset_ms = 11 * 60_000
 
-        await holds_within(FREED_WITHIN_S, lambda: within(cluster, 0, STATE_BYTES, FILE_BYTES))
+        await until(lambda: within(cluster, 0, STATE_BYTES, FILE_BYTES))
 
 
 async def test_what_lives_beside_what_was_consumed_is_moved_together(tmp_path: Path) -> None:
@@ -153,9 +144,7 @@ async def test_what_lives_beside_what_was_consumed_is_moved_together(tmp_path: P
         await consume_all(client, "kept", 20 * 64)
         await consume_all(client, "consumed", 20 * 256)
 
-        await holds_within(
-            FREED_WITHIN_S, lambda: within(cluster, 20 * 64 * KIB, LEDGER_BYTES, FILE_BYTES)
-        )
+        await until(lambda: within(cluster, 20 * 64 * KIB, LEDGER_BYTES, FILE_BYTES))
 
         reader = await client.create_reader("kept")
         found = [await reader.read_next(5_000) for _ in range(20 * 64)]
@@ -172,7 +161,7 @@ async def test_a_slow_consumer_frees_what_it_has_while_it_goes_on(tmp_path: Path
             message = await consumer.receive(30_000)
         await consumer.acknowledge_cumulative(message)
 
-        await holds_within(FREED_WITHIN_S, lambda: within(cluster, MIB, LEDGER_BYTES, FILE_BYTES))
+        await until(lambda: within(cluster, MIB, LEDGER_BYTES, FILE_BYTES))
 
 
 async def test_a_deleted_topic_is_gone_from_the_bookies(tmp_path: Path) -> None:
@@ -188,8 +177,7 @@ async def test_a_deleted_topic_is_gone_from_the_bookies(tmp_path: Path) -> None:
 
         await broker.lifecycle.delete("orders", force=True)
 
-        await holds_within(
-            FREED_WITHIN_S,
+        await until(
             lambda: (
                 not any(
                     set(ledgers) & set(node.storage.files.usage.ledgers())
@@ -211,8 +199,4 @@ async def test_the_same_at_full_size_with_the_settings_of_a_cluster(tmp_path: Pa
         assert max(live_bytes(cluster).values()) > messages * 10 * KIB
         await consume_all(client, "orders", messages)
 
-        took_s = await holds_within(
-            FREED_WITHIN_S, lambda: within(cluster, 0, STATE_BYTES, file_bytes)
-        )
-
-        print(f"freed {messages * 10 * KIB / MIB:.0f} MiB a bookie within {took_s:.0f} s")
+        await until(lambda: within(cluster, 0, STATE_BYTES, file_bytes))

@@ -7,23 +7,11 @@ import functools
 import operator
 from collections import defaultdict
 
-from magnetar import Consumer, ConsumerType, InitialPosition, Message
+from magnetar import ConsumerType, InitialPosition
+from tests.client.waiting import drain_group
 from tests.features.cluster import FeatureCluster, client_of
 
-MESSAGES, KEYS, QUIET_S = 1_000, 20, 1.5
-
-
-async def _all(consumer: Consumer) -> list[Message]:
-    """Whatever comes until nothing does, acknowledged."""
-    found: list[Message] = []
-    while True:
-        try:
-            async with asyncio.timeout(QUIET_S):
-                message = await consumer.receive()
-        except TimeoutError:
-            return found
-        found.append(message)
-        await consumer.acknowledge(message)
+MESSAGES, KEYS, QUIET_MS = 1_000, 20, 1_000
 
 
 async def test_all_types_on_one_topic_at_once(cluster: FeatureCluster, topic: str) -> None:
@@ -55,9 +43,11 @@ async def test_all_types_on_one_topic_at_once(cluster: FeatureCluster, topic: st
             producer.send(b"%d" % number, partition_key=f"key-{number % KEYS}")
         await producer.flush()
 
-        received = {
-            kind: await asyncio.gather(*map(_all, group)) for kind, group in consumers.items()
-        }
+        expected = dict.fromkeys(members, MESSAGES) | {ConsumerType.Broadcast: 2 * MESSAGES}
+        drained = await asyncio.gather(
+            *(drain_group(group, expected[kind], QUIET_MS) for kind, group in consumers.items())
+        )
+        received = dict(zip(consumers, drained, strict=True))
 
     numbers = {
         kind: [[int(one.data) for one in part] for part in parts]

@@ -9,6 +9,7 @@ import pytest
 from magnetar import InitialPosition
 from magnetar.errors import OperationTimeout
 from tests.features.cluster import FeatureCluster, client_of
+from tests.features.embedded_cluster import EmbeddedCluster
 
 TTL_MS, QUIET_MS = 1_000, 1_500
 DELAY_S = 2.5
@@ -18,13 +19,17 @@ DELAY_S = 2.5
 async def test_a_topic_s_messages_expire_and_are_counted(
     cluster: FeatureCluster, topic: str
 ) -> None:
+    ttl_ms = 5 * TTL_MS  # the new message must be received before it expires too
     async with client_of(cluster) as client:
         await client.admin.topics.create(topic)
-        await client.admin.policies.set({"message_ttl_ms": TTL_MS}, topic=topic)
+        await client.admin.policies.set({"message_ttl_ms": ttl_ms}, topic=topic)
         await client.admin.subscriptions.create(topic, "s")
         producer = await client.create_producer(topic)
         await (await producer.send_many([b"old %d" % number for number in range(100)]))
-        await asyncio.sleep(TTL_MS / 1000 + 0.2)
+        if isinstance(cluster, EmbeddedCluster):
+            cluster.clock.wall_offset_ms = ttl_ms + 200
+        else:
+            await asyncio.sleep(ttl_ms / 1000 + 0.2)
         await producer.send(b"new")
 
         consumer = await client.subscribe(topic, "s")

@@ -6,7 +6,7 @@ import asyncio
 from collections import Counter
 
 from magnetar import Consumer, ConsumerType, InitialPosition
-from magnetar.errors import OperationTimeout
+from tests.client.waiting import receive_until
 from tests.features.cluster import FeatureCluster, client_of
 
 MESSAGES, WORKERS, FAILS_EACH = 4_000, 4, 10
@@ -15,11 +15,7 @@ QUIET_MS = 1_000
 
 
 async def _work(consumer: Consumer, deliveries: Counter[int], done: Counter[int]) -> None:
-    while True:
-        try:
-            message = await consumer.receive(QUIET_MS)
-        except OperationTimeout:
-            return
+    async for message in receive_until(consumer, lambda: len(done) == MESSAGES, QUIET_MS):
         number = int(message.data)
         deliveries[number] += 1
         if number % FAILS_EACH == 0 and message.redelivery_count == 0:

@@ -223,12 +223,19 @@ async def test_silence_is_unknown_after_the_deadline() -> None:
 async def test_what_an_idle_link_swallowed_is_soon_sent_again_on_a_new_one() -> None:
     bookie = ScriptedBookie()
     calls = client(
-        bookie, BookieClientLimits(idle_s=0.0, ping_timeout_s=0.01, timeout_check_interval_s=0.005)
+        bookie,
+        BookieClientLimits(
+            idle_s=0.0,
+            ping_timeout_s=0.01,
+            add_timeout_s=600,  # only the ping can end the wait within the test
+            read_timeout_s=600,
+            timeout_check_interval_s=0.005,
+        ),
     )
     assert await calls.add(K1, add(0)) is Status.OK
     bookie.links[0].forgotten = True  # by a firewall: no word to either side
 
-    async with asyncio.timeout(2):
+    async with asyncio.timeout(30):
         answers = await asyncio.gather(
             *(calls.add(K1, add(n)) for n in (1, 2)), calls.read_lac(K1, ReadLacRequest(LEDGER))
         )

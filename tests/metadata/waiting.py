@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from metadata.store import MetadataStore, SessionState
 
-TIMEOUT_S = 15.0
+TIMEOUT_S = 60.0
 
 
 class States:

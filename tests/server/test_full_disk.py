@@ -12,6 +12,7 @@ import pytest
 
 import magnetar
 from magnetar.errors import ConnectionFailed, OperationTimeout
+from tests.client.waiting import set_operation_timeout
 from tests.server.small_disk import small_disk
 from tests.server.standalone import Standalone
 
@@ -54,18 +55,20 @@ async def test_one_moment_without_any_room_leaves_nothing_behind(tmp_path: Path)
         standalone = Standalone(disk / "data")
         standalone.start()
         try:
-            async with magnetar.Client(standalone.url, operation_timeout_seconds=3) as client:
+            async with magnetar.Client(standalone.url) as client:
                 async with await client.create_producer("t") as producer:
                     await producer.send(b"before")
                 fill(disk / "other")
+                set_operation_timeout(client, 3)
                 with pytest.raises(ConnectionFailed, match="its disk is full"):
                     await client.create_producer("new")
                 with pytest.raises(HTTPError, match="503"):
                     ready_text(standalone)
                 (disk / "other").unlink()
-                deadline = asyncio.get_running_loop().time() + 30
-                while not is_ready(standalone) and asyncio.get_running_loop().time() < deadline:
-                    await asyncio.sleep(0.1)
+                set_operation_timeout(client, 30)
+                async with asyncio.timeout(60):
+                    while not is_ready(standalone):
+                        await asyncio.sleep(0.1)
                 for topic in ("t", "new"):
                     async with await client.create_producer(topic) as producer:
                         await producer.send(b"after")

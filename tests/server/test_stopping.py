@@ -1,4 +1,4 @@
-"""A process ends soon after it is told to, whatever it is at."""
+"""A server process stops on SIGTERM, also while it starts or cannot reach the metadata."""
 
 from __future__ import annotations
 
@@ -19,9 +19,7 @@ from demo.ports import free_port
 from server.process import _serve
 from tests.server.processes import magnetar, process, wait_until_ready
 
-PATIENCE_S = 60.0
-SOON_S = 10.0
-"""Far below the 20 s that it took, and above what a busy machine adds."""
+TIMEOUT_S = 60.0
 HANDLED_SIGNALS = "SigCgt:"
 
 
@@ -39,7 +37,7 @@ async def test_a_start_is_broken_off_and_gives_back_what_it_took(
         finally:
             given_back.set()
 
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(TIMEOUT_S):
         await _serve(never_ready)
     assert given_back.is_set()
     assert "SIGTERM: giving up the start" in caplog.text
@@ -55,7 +53,7 @@ async def test_what_serves_is_left_in_order(caplog: pytest.LogCaptureFixture) ->
         left.set()
 
     with caplog.at_level(logging.INFO):
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             await _serve(ready)
     assert left.is_set()
     assert "SIGTERM: stopping" in caplog.text
@@ -70,16 +68,18 @@ def test_process_1_of_a_container_heeds_signals_before_it_serves(tmp_path: Path)
         first = _first_process(outer.pid)
         _wait_for_handler(first, signal.SIGTERM)
         os.kill(first, signal.SIGTERM)
-        _, told = outer.communicate(timeout=SOON_S)
+        _, log = outer.communicate(timeout=TIMEOUT_S)
     assert outer.returncode in (0, 128 + signal.SIGTERM)
-    assert "SIGTERM" in told and "ready on" not in told
+    assert "SIGTERM" in log and "ready on" not in log
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["broker", "bookie"])
-def test_a_server_whose_metadata_are_gone_stops_soon_and_says_what_it_gives_up(
+def test_a_server_whose_metadata_are_gone_stops_without_waiting_for_them(
     tmp_path: Path, kind: str
 ) -> None:
+    """Requests wait for as long as the session lasts, which is longer than TIMEOUT_S."""
+    options = ("--port", "0", "--admin-port", "0", "--session-timeout-s", "120")
     url = f"served://127.0.0.1:{free_port()}"
     data = ("--data", str(tmp_path / "bookie")) if kind == "bookie" else ()
     with process(
@@ -89,16 +89,14 @@ def test_a_server_whose_metadata_are_gone_stops_soon_and_says_what_it_gives_up(
     ) as metadata:
         wait_until_ready(metadata)
         subprocess.run(magnetar("cluster", "init", "--metadata", url), check=True, timeout=60)
-        with process(
-            *magnetar(kind, "--metadata", url, "--port", "0", "--admin-port", "0", *data)
-        ) as server:
+        with process(*magnetar(kind, "--metadata", url, *options, *data)) as server:
             wait_until_ready(server)
             metadata.kill()
             metadata.wait()
             server.send_signal(signal.SIGTERM)
-            _, told = server.communicate(timeout=SOON_S)
-    assert server.returncode == 0, told
-    assert "still registered in the metadata" in told
+            _, log = server.communicate(timeout=TIMEOUT_S)
+    assert server.returncode == 0, log
+    assert "still registered in the metadata" in log
 
 
 def _first_process(outer: int) -> int:

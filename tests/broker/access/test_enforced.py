@@ -77,12 +77,12 @@ async def test_a_client_outlives_its_token_when_it_has_a_new_one(
     file = tmp_path / "token"
     async with made.broker("b1", access=access()) as node:
         await prepare(node)
-        file.write_text(KEY.sign({"sub": "app", "exp": int(time.time()) + 2}))
+        file.write_text(KEY.sign({"sub": "app", "exp": int(time.time()) + 3}))
         async with client(node, authentication=AuthenticationToken(file)) as app:
             producer = await app.create_producer(ORDERS)
             await producer.send(b"1")
             file.write_text(KEY.sign({"sub": "app"}))
-            await asyncio.sleep(2.1)
+            await asyncio.sleep(3.1)
             await producer.send(b"2")
 
 

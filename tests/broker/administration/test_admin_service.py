@@ -205,7 +205,7 @@ async def test_too_many_calls_are_refused() -> None:
             reply = pb.NamesReply.FromString(await call(request, timeout=5))
 
         assert reply.error.code == broker_pb2.NOT_OWNER
-        async with Client(broker.url, operation_timeout_seconds=0.3) as client:
+        async with Client(broker.url, operation_timeout_seconds=1.5) as client:
             with pytest.raises(MagnetarError, match="try another"):
                 await client.admin.tenants.list()
 

@@ -27,6 +27,7 @@ from metadata import paths
 from metadata.store import child_names
 from tests.broker.machine import Machine, machine
 from tests.broker.peers.sites import eventually
+from tests.client.waiting import set_operation_timeout
 
 TOPIC = "persistent://public/default/orders"
 SHARED = {"consumer_type": ConsumerType.Shared}
@@ -515,7 +516,7 @@ async def test_a_consumer_that_lost_its_subscription_gets_an_error(
             if change == "filter":
                 await other.close()
             else:
-                object.__setattr__(here.client._connections.settings, "operation_timeout_s", 0.2)
+                set_operation_timeout(here.client, 0.2)
         held_back.clear()
 
         with pytest.raises(error):

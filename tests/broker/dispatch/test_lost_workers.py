@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -16,7 +15,7 @@ from magnetar.topic import TopicName
 from tenants.policies import TopicPolicies
 from tests.broker.dead_lettering import dead_payloads
 from tests.broker.served import Served, served
-from tests.broker.world import world
+from tests.broker.world import until, world
 
 SOON = TopicPolicies(consumer_return_ms=50)
 MAX_DELIVERIES = 3
@@ -72,15 +71,23 @@ Work = Callable[[Consumer, list[bytes]], Awaitable[None]]
 WORK: list[Work] = [one_by_one, without_waiting, many_at_once, several_workers]
 
 
+def all_settled(broker: Served) -> bool:
+    """Return whether every job is acknowledged or stored as a dead letter."""
+    return not any(
+        topic.state.subscriptions["s"].backlog_messages
+        for topic in broker.node.broker.registry.all()
+        if not topic.name.endswith("-dead")
+    )
+
+
 async def a_life(
     broker: Served,
     work: Work,
     done: list[bytes],
     kind: ConsumerType,
-    seconds: float,
     topic: str = "orders",
 ) -> bool:
-    """Of a worker; whether it was killed."""
+    """Run a worker until it is killed or no job is left, and return whether it was killed."""
     async with Client(broker.url) as client:
         consumer = await client.subscribe(
             topic,
@@ -89,15 +96,20 @@ async def a_life(
             initial_position=InitialPosition.Earliest,
             dead_letter_policy=DeadLetterPolicy(MAX_DELIVERIES),
         )
-        try:
-            async with asyncio.timeout(seconds):
+
+        async def work_until_killed() -> None:
+            try:
                 await work(consumer, done)
-        except Killed:
-            kill(consumer)
-            return True
-        except TimeoutError:
+            except Killed:
+                kill(consumer)
+
+        working = asyncio.create_task(work_until_killed())
+        await until(lambda: working.done() or all_settled(broker))
+        if working.cancel():
+            await asyncio.wait([working])
             return False
-    raise AssertionError("work never ends by itself")
+        await working
+        return True
 
 
 async def lives_until_done(
@@ -106,7 +118,7 @@ async def lives_until_done(
     """How many of them were killed before all good jobs were done."""
     done: list[bytes] = []
     deaths = 0
-    while await a_life(broker, work, done, kind, 1.5, topic):
+    while await a_life(broker, work, done, kind, topic):
         deaths += 1
         assert deaths <= MAX_DELIVERIES + 1
     assert set(done) == set(GOOD)
@@ -172,6 +184,7 @@ async def test_with_handlers_of_which_several_run_at_a_time() -> None:
                     "s",
                     consumer_type=ConsumerType.KeyShared,
                     concurrency=4,
+                    stop_timeout_s=0,
                     initial_position=InitialPosition.Earliest,
                     dead_letter_policy=DeadLetterPolicy(MAX_DELIVERIES),
                 )
@@ -189,8 +202,7 @@ async def test_with_handlers_of_which_several_run_at_a_time() -> None:
                     done.append(message.data)
 
                 await client.start_listeners()
-                with suppress(TimeoutError):
-                    await asyncio.wait_for(ended.wait(), 1.5)
+                await until(lambda ended=ended: ended.is_set() or all_settled(broker))
                 deaths += ended.is_set()
                 assert deaths <= MAX_DELIVERIES + 1
                 (listener,) = client._all_listeners()._bound

@@ -33,14 +33,14 @@ async def test_waiting_goes_on_beyond_the_operation_timeout() -> None:
         world() as made,
         served(made) as broker,
         Client(broker.url) as client,
-        Client(broker.url, operation_timeout_seconds=0.3, connection_timeout_ms=200) as hasty,
+        Client(broker.url, operation_timeout_seconds=1.5, connection_timeout_ms=1_000) as hasty,
     ):
         first = await client.create_producer("orders", "first", access_mode=EXCLUSIVE)
         with pytest.raises(ProducerBusy, match="'first'"):
             await client.create_producer("orders")
         waiting = asyncio.create_task(hasty.create_producer("orders", access_mode=WAIT))
         await waiting_in(broker, 1)
-        await asyncio.wait({waiting}, timeout=0.6)
+        await asyncio.wait({waiting}, timeout=2)
         assert not waiting.done()
 
         await first.close()

@@ -13,6 +13,7 @@ from magnetar.errors import ConsumerBusy, OperationTimeout
 from tests.broker.peers.sites import eventually
 from tests.broker.served import served
 from tests.broker.world import TOPIC, until, world
+from tests.client.waiting import drain_group, receive_until
 
 EARLIEST = InitialPosition.Earliest
 KEYS = "abcdefgh"
@@ -29,16 +30,16 @@ def names(letters: str, count: int) -> list[str]:
     return [f"{letter}{number}" for number in range(count) for letter in letters]
 
 
-async def drain(consumer: Consumer, seen: list[str], wait_ms: int = 300) -> list[str]:
-    """Everything that comes, acknowledged; returns it, and adds it to `seen` as it comes."""
-    mine = []
-    with suppress(OperationTimeout):
-        while True:
-            message = await consumer.receive(wait_ms)
-            seen.append(message.data.decode())
-            mine.append(message.data.decode())
-            await consumer.acknowledge(message)
-    return mine
+async def drain(consumer: Consumer, expected: int) -> list[str]:
+    (received,) = await drain_group([consumer], expected, quiet_ms=300)
+    return [message.data.decode() for message in received]
+
+
+async def consume_forever(consumer: Consumer, seen: list[str]) -> None:
+    while True:
+        message = await consumer.receive()
+        seen.append(message.data.decode())
+        await consumer.acknowledge(message)
 
 
 async def subscribe(client: Client, kind: ConsumerType, **options: Any) -> Consumer:
@@ -69,7 +70,7 @@ async def test_failover_hands_over_when_the_active_one_closes() -> None:
             await second.receive(50)
 
         await first.close()
-        rest = await drain(second, [])
+        rest = await drain(second, 15)
 
         assert rest == names("a", 20)[5:]
         assert told == [("1", True), ("1", False), ("2", True)]
@@ -79,10 +80,10 @@ async def test_keys_stay_in_order_while_consumers_join_and_leave() -> None:
     async with world() as made, served(made) as broker, Client(broker.url) as client:
         seen: list[str] = []
         one = await subscribe(client, ConsumerType.KeyShared)
-        working = [asyncio.create_task(drain(one, seen, 90_000))]
+        working = [asyncio.create_task(consume_forever(one, seen))]
         await publish(client, names(KEYS, 50), batching=False)
         others = [await subscribe(client, ConsumerType.KeyShared) for _ in range(2)]
-        working += [asyncio.create_task(drain(other, seen, 90_000)) for other in others]
+        working += [asyncio.create_task(consume_forever(other, seen)) for other in others]
         await publish(client, [f"{key}{50 + number}" for number in range(50) for key in KEYS])
         await eventually(lambda: len(seen) >= 100 * len(KEYS))
         for task in working:
@@ -104,14 +105,12 @@ async def test_a_failed_message_holds_its_key_and_no_other(
             client, kind, hold_failed_keys=True, redelivery_backoff=[0.02, 0.2]
         )
         handed: list[tuple[str, int]] = []
-        with suppress(OperationTimeout):
-            while True:
-                message = await consumer.receive(600)
-                handed.append((message.data.decode(), message.redelivery_count))
-                if message.data == b"b3" and message.redelivery_count < 2:
-                    consumer.negative_acknowledge(message, reason="not yet")
-                else:
-                    await consumer.acknowledge(message)
+        async for message in receive_until(consumer, lambda: len(handed) >= 92, quiet_ms=600):
+            handed.append((message.data.decode(), message.redelivery_count))
+            if message.data == b"b3" and message.redelivery_count < 2:
+                consumer.negative_acknowledge(message, reason="not yet")
+            else:
+                await consumer.acknowledge(message)
 
         for key in "abc":
             mine = [name for name, _ in handed if name[0] == key]
@@ -201,7 +200,7 @@ async def test_broadcast_members_keep_positions_of_their_own() -> None:
         await publish(client, names("a", 10))
         one = await subscribe(client, ConsumerType.Broadcast, consumer_name="1")
         two = await subscribe(client, ConsumerType.Broadcast, consumer_name="2")
-        assert await drain(one, []) == names("a", 10)
+        assert await drain(one, 10) == names("a", 10)
         messages = await two.receive_many(4, 5000)
         await two.acknowledge_cumulative(messages[-1])
         await two.close()
@@ -210,7 +209,7 @@ async def test_broadcast_members_keep_positions_of_their_own() -> None:
 
         again = await subscribe(client, ConsumerType.Broadcast, consumer_name="2")
 
-        assert await drain(again, []) == names("a", 10)[len(messages) :]
+        assert await drain(again, 10 - len(messages)) == names("a", 10)[len(messages) :]
 
 
 async def test_an_acknowledgement_timeout_gives_the_message_to_another() -> None:

@@ -19,7 +19,7 @@ from tests.broker.redeliveries import next_owner, subscription_of
 from tests.broker.served import served
 from tests.broker.world import Node, Publisher, Subscriber, positions_of, settle, until, world
 
-RETURN_MS = 100
+RETURN_MS = 250
 SHORT = TopicPolicies(consumer_return_ms=RETURN_MS)
 SHARED, EXCLUSIVE, FAILOVER, KEY_SHARED = (
     SubscriptionKind.SHARED,
@@ -107,7 +107,7 @@ async def test_a_second_loss_counts_what_was_begun_and_nothing_else() -> None:
 
         assert await consumer.receive(2) == [b"a", b"c"]
         assert {one.redelivery_count for one in consumer.deliveries} == {0}
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(30):
             while await dead_payloads(node) != [b"b"]:
                 await asyncio.sleep(0.01)
 
@@ -119,7 +119,8 @@ async def test_a_consumer_that_leaves_in_order_gives_back_at_once(
     monkeypatch.setattr(
         negative_acknowledgements, "MAX_POSITIONS_PER_REQUEST", positions_per_request
     )
-    async with world() as made, served(made) as broker:
+    policies = TopicPolicies(consumer_return_ms=600_000)  # a lost consumer would keep its messages
+    async with world() as made, served(made, policies=policies) as broker:
         async with Client(broker.url) as client, Client(broker.url) as other:
             producer = await client.create_producer("orders", batching_enabled=False)
             for number in range(20):
@@ -136,7 +137,7 @@ async def test_a_consumer_that_leaves_in_order_gives_back_at_once(
             await first.close()
 
             second = await other.subscribe("orders", "s", **options)
-            async with asyncio.timeout(5):
+            async with asyncio.timeout(30):
                 rest = [await second.receive() for _ in range(19)]
         assert {message.redelivery_count for message in rest} == {0}
         assert not any(message.entry.suspects for message in rest)

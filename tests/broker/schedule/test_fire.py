@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from broker.settings import BrokerLimits
 from magnetar.entry import Codec, Columns, encode_batch
 from magnetar.errors import InvalidArgument, InvalidFrame
@@ -38,16 +40,18 @@ async def test_a_delayed_message_reaches_the_log_when_it_is_due_and_not_before()
         assert message.append_time_ms >= due_ms
 
 
-async def test_the_timer_wakes_by_itself() -> None:
+async def test_the_timer_wakes_by_itself(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Every periodic wake-up is an hour away, so only the message's own timer can fire it."""
+    monkeypatch.setattr("broker.schedule.schedule.SLEEP_MAX_S", 3_600)
     async with world() as made:
-        node = await made.broker()
+        node = await made.broker(limits=BrokerLimits(maintenance_interval_s=3_600))
         publisher = await Publisher.open(node)
         due_ms = node.clock.wall_ms() + 30
 
         await schedule(publisher, (b"soon", due_ms))
         (message,) = await until_stored(node, 1)
 
-        assert due_ms <= message.append_time_ms < due_ms + 2_000
+        assert message.append_time_ms >= due_ms
 
 
 async def test_messages_fire_in_the_order_of_due_time_then_of_arrival() -> None:

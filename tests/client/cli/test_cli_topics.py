@@ -59,7 +59,8 @@ async def test_lines_go_through_a_partitioned_topic_and_a_named_run_is_stored_on
             here, "produce", "many", "-f", "-", "--name", "run", given="\n".join(lines) + "\n"
         )
 
-    printed = await magnetar(here, "consume", "many", "-s", "s", "--wait-ms", "500")
+    printed = await magnetar(here, "consume", "many", "-s", "s", "-n", "1000")
+    printed += await magnetar(here, "consume", "many", "-s", "s", "--wait-ms", "500")
 
     assert sorted(printed, key=int) == lines
     loaded = {topic.name for topic in here.broker.node.broker.registry.all()}

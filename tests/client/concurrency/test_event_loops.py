@@ -14,8 +14,9 @@ from magnetar.errors import AlreadyClosed, WrongEventLoop
 
 async def first():
     global client, producer, consumer, reader
-    client = magnetar.Client()
-    producer = await client.create_producer("t")
+    # No timeout ends within the test, so a call that waits for the other event loop hangs.
+    client = magnetar.Client(operation_timeout_seconds=3600)
+    producer = await client.create_producer("t", send_timeout_millis=3_600_000)
     consumer = await client.subscribe("t", "s", initial_position=magnetar.InitialPosition.Earliest)
     reader = await client.create_reader("t")
     await producer.send(b"x")
@@ -24,7 +25,7 @@ def ended(*calls):
     async def check():
         for call in calls:
             try:
-                async with asyncio.timeout(1):
+                async with asyncio.timeout(30):
                     await call()
             except (AlreadyClosed, WrongEventLoop) as error:
                 print(type(error).__name__)
@@ -40,7 +41,7 @@ asyncio.run(ended(
 
 async def close():
     for one in (producer, consumer, reader, client):
-        async with asyncio.timeout(1):
+        async with asyncio.timeout(30):
             await one.close()
 
 asyncio.run(close())

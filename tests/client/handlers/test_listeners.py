@@ -14,6 +14,7 @@ from magnetar import Client, ConsumerType, DeadLetterPolicy, InitialPosition, Me
 from magnetar.errors import ConsumerBusy, InvalidArgument, MagnetarError, OperationTimeout
 from tests.client.memory_broker import MemoryCluster
 from tests.client.memory_subscription import MemorySubscription
+from tests.client.waiting import set_operation_timeout
 
 EARLIEST = InitialPosition.Earliest
 
@@ -460,7 +461,7 @@ async def test_a_stop_ends_when_no_broker_answers(
 ) -> None:
     monkeypatch.setattr("magnetar.handlers.listener.ACKNOWLEDGE_TIMEOUT_S", 0.0)
     seen, go = Seen(), asyncio.Event()
-    client = Client(cluster.url, operation_timeout_seconds=1)
+    client = Client(cluster.url)
 
     @client.on("t", "s", initial_position=EARLIEST)
     async def handle(message: Message) -> None:
@@ -471,6 +472,7 @@ async def test_a_stop_ends_when_no_broker_answers(
     await client.start_listeners()
     await seen.reached(1)
     await cluster.stop()
+    set_operation_timeout(client, 1)
     go.set()
 
     async with asyncio.timeout(10):

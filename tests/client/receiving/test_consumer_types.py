@@ -11,6 +11,7 @@ from magnetar import Client, Consumer, ConsumerType, InitialPosition
 from magnetar.errors import ConsumerBusy, InvalidArgument, OperationTimeout
 from magnetar.message_id import MessageId
 from tests.client.memory_broker import MemoryCluster
+from tests.client.waiting import drain_group
 
 EARLIEST = InitialPosition.Earliest
 
@@ -39,15 +40,14 @@ async def publish(client: Client, count: int, keys: int = 0) -> None:
             producer.send(b"%d" % number, partition_key=f"key-{number % keys}" if keys else None)
 
 
-async def drain(consumer: Consumer, wait_ms: int = 50) -> list[int]:
-    received = []
-    try:
-        while True:
-            message = await consumer.receive(wait_ms)
-            received.append(int(message.data))
-            await consumer.acknowledge(message)
-    except OperationTimeout:
-        return received
+async def drain(consumer: Consumer, expected: int) -> list[int]:
+    (received,) = await drain_group([consumer], expected, quiet_ms=50)
+    return [int(message.data) for message in received]
+
+
+async def drain_all(consumers: list[Consumer], expected: int) -> list[list[int]]:
+    parts = await drain_group(consumers, expected, quiet_ms=50)
+    return [[int(message.data) for message in part] for part in parts]
 
 
 async def subscribe(
@@ -87,7 +87,7 @@ async def test_a_failover_consumer_knows_whether_it_is_served(client: Client) ->
     assert before == [0, 1, 2, 3]
     assert changes == [("first", True), ("first", False), ("second", True)]
     assert (first.is_active, second.is_active) == (False, True)
-    assert await drain(second) == list(range(10))
+    assert await drain(second, 10) == list(range(10))
 
 
 async def test_a_consumer_that_is_no_longer_served_hands_nothing_out(
@@ -113,7 +113,7 @@ async def test_a_consumer_that_is_no_longer_served_hands_nothing_out(
 
     with pytest.raises(OperationTimeout):
         await first.receive(20)
-    assert await drain(second) == list(range(1, 10))
+    assert await drain(second, 9) == list(range(1, 10))
 
 
 async def test_a_lost_link_ends_being_active_and_a_failing_callback_is_passed_over(
@@ -137,7 +137,7 @@ async def test_shared_consumers_have_each_message_once(client: Client) -> None:
     await publish(client, 100, keys=100)
     consumers = [await subscribe(client, ConsumerType.Shared) for _ in range(3)]
 
-    received = await asyncio.gather(*map(drain, consumers))
+    received = await drain_all(consumers, 100)
 
     assert sorted(chain.from_iterable(received)) == list(range(100))
 
@@ -146,7 +146,7 @@ async def test_a_key_goes_to_one_of_the_key_shared_in_order(client: Client) -> N
     consumers = [await subscribe(client, ConsumerType.KeyShared) for _ in range(3)]
     await publish(client, 200, keys=20)
 
-    received = await asyncio.gather(*map(drain, consumers))
+    received = await drain_all(consumers, 200)
 
     assert sorted(chain.from_iterable(received)) == list(range(200))
     for key in range(20):
@@ -158,14 +158,15 @@ async def test_every_broadcast_member_gets_everything_at_its_own_pace(client: Cl
     await publish(client, 10)
     first = await subscribe(client, ConsumerType.Broadcast, "a")
     second = await subscribe(client, ConsumerType.Broadcast, "b")
-    assert await drain(first) == list(range(10))
+    assert await drain(first, 10) == list(range(10))
     await second.acknowledge_cumulative((await second.receive_many(4))[-1])
     await second.close()
 
     again = await subscribe(client, ConsumerType.Broadcast, "b")
 
-    assert await drain(again) == list(range(4, 10))
-    assert await drain(await subscribe(client, ConsumerType.Broadcast, "a-new")) == list(range(10))
+    assert await drain(again, 6) == list(range(4, 10))
+    new = await subscribe(client, ConsumerType.Broadcast, "a-new")
+    assert await drain(new, 10) == list(range(10))
 
 
 async def test_what_a_type_does_not_allow(client: Client) -> None:

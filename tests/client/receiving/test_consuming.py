@@ -21,6 +21,7 @@ from magnetar.message_id import MessageId
 from magnetar.receiving.consuming import Consumer
 from magnetar.wire import broker_pb2 as pb
 from tests.client.memory_broker import MemoryCluster
+from tests.client.waiting import set_operation_timeout
 
 EARLIEST = InitialPosition.Earliest
 
@@ -176,11 +177,12 @@ async def test_seek(client: Client) -> None:
 
 
 async def test_a_seek_gives_up_when_no_broker_answers(cluster: MemoryCluster) -> None:
-    async with Client(cluster.url, operation_timeout_seconds=0.1) as client:
+    async with Client(cluster.url) as client:
         await publish(client, numbered(1))
         consumer = await client.subscribe("t", "s", initial_position=EARLIEST)
         message = await consumer.receive(5000)
         await cluster.stop()
+        set_operation_timeout(client, 0.1)
         consumer.acknowledge(message)
 
         async with asyncio.timeout(10):

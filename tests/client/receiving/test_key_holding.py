@@ -8,9 +8,10 @@ import pytest
 
 from magnetar import Client, Consumer, ConsumerType, InitialPosition
 from magnetar.entry import Columns, encode_batch
-from magnetar.errors import OperationTimeout
 from magnetar.receiving.failed_keys import FailedKeys
 from tests.client.memory_broker import MemoryCluster
+from tests.client.waiting import drain_group
+from tests.ledger.cluster import until
 
 EARLIEST = InitialPosition.Earliest
 KEYS = "abc"
@@ -34,16 +35,9 @@ async def subscribe(client: Client, name: str = "s", **options: Any) -> Consumer
     )
 
 
-async def drain(consumer: Consumer) -> list[str]:
-    """What can be received without waiting long, acknowledged."""
-    received = []
-    try:
-        while True:
-            message = await consumer.receive(250)
-            await consumer.acknowledge(message)
-            received.append(message.data.decode())
-    except OperationTimeout:
-        return received
+async def drain(consumer: Consumer, expected: int) -> list[str]:
+    (received,) = await drain_group([consumer], expected, quiet_ms=250)
+    return [message.data.decode() for message in received]
 
 
 def of(key: str, numbers: range) -> list[str]:
@@ -59,9 +53,9 @@ async def test_the_key_waits_and_the_others_do_not(
     failed = await consumer.receive(5000)
     consumer.negative_acknowledge(failed)
 
-    others = await drain(consumer)
+    others = await drain(consumer, 20)
     cluster.topic("t").subscriptions["s"].release()
-    rest = await drain(consumer)
+    rest = await drain(consumer, 10)
 
     assert failed.data == b"a0"
     assert [name for name in others if name[0] == "b"] == of("b", range(10))
@@ -76,7 +70,7 @@ async def test_what_was_given_back_for_its_key_counts_no_delivery(
     await publish(client, 30, True)
     consumer = await subscribe(client)
     consumer.negative_acknowledge(await consumer.receive(5000))
-    await drain(consumer)
+    await drain(consumer, 20)
     cluster.topic("t").subscriptions["s"].release()
 
     again = [await consumer.receive(5000)]
@@ -95,10 +89,12 @@ async def test_it_fails_again_and_the_key_waits_again(
         message = await consumer.receive(5000)
         assert (message.data, message.redelivery_count) == (b"a0", count)
         consumer.negative_acknowledge(message)
-        assert [name for name in await drain(consumer) if name[0] == "a"] == []
+        others = await drain(consumer, 0 if count else 20)
+        assert [name for name in others if name[0] == "a"] == []
+        await until(lambda: bool(cluster.topic("t").subscriptions["s"].delayed))
         cluster.topic("t").subscriptions["s"].release()
 
-    assert await drain(consumer) == of("a", range(10))
+    assert await drain(consumer, 10) == of("a", range(10))
 
 
 async def test_two_failures_of_a_key_come_back_in_order(
@@ -110,10 +106,10 @@ async def test_two_failures_of_a_key_come_back_in_order(
     consumer.negative_acknowledge(messages[3])
     consumer.negative_acknowledge(messages[0])
     await consumer.acknowledge_many(messages[1:3])
-    assert [name for name in await drain(consumer) if name[0] == "a"] == []
+    assert [name for name in await drain(consumer, 18) if name[0] == "a"] == []
     cluster.topic("t").subscriptions["s"].release()
 
-    assert await drain(consumer) == of("a", range(10))
+    assert await drain(consumer, 10) == of("a", range(10))
 
 
 async def test_what_was_under_way_when_it_failed_comes_behind_it(
@@ -134,11 +130,11 @@ async def test_what_was_under_way_when_it_failed_comes_behind_it(
     )
     consumer.negative_acknowledge(failed)
 
-    others = await drain(consumer)
+    others = await drain(consumer, 1)
     cluster.topic("t").subscriptions["s"].release()
 
     assert others == ["b0"]
-    assert await drain(consumer) == ["a0", "a1", "a2"]
+    assert await drain(consumer, 3) == ["a0", "a1", "a2"]
 
 
 async def test_by_choice_without_or_with_another_type(client: Client) -> None:
@@ -151,8 +147,8 @@ async def test_by_choice_without_or_with_another_type(client: Client) -> None:
     passing.negative_acknowledge(await passing.receive(5000))
     holding.negative_acknowledge(await holding.receive(5000))
 
-    assert len(await drain(passing)) == 29
-    assert len(await drain(holding)) == 20
+    assert len(await drain(passing, 29)) == 29
+    assert len(await drain(holding, 20)) == 20
 
 
 async def test_a_lost_link_and_a_seek_forget_what_was_held(
@@ -162,14 +158,14 @@ async def test_a_lost_link_and_a_seek_forget_what_was_held(
     consumer = await subscribe(client)
     consumer.negative_acknowledge(await consumer.receive(5000))
     await consumer.seek(EARLIEST)
-    assert len(await drain(consumer)) == 30
+    assert len(await drain(consumer, 30)) == 30
 
     await consumer.seek(EARLIEST)
     for _ in range(3):
         message = await consumer.receive(5000)
         consumer.negative_acknowledge(message, 0)
         cluster.drop_links()
-    assert len(await drain(consumer)) == 30
+    assert len(await drain(consumer, 30)) == 30
 
 
 def test_a_message_under_way_is_refused_until_the_broker_knew() -> None:

@@ -25,6 +25,7 @@ from magnetar.errors import (
 )
 from magnetar.message_id import MessageId
 from tests.client.memory_broker import MemoryCluster
+from tests.client.waiting import set_operation_timeout
 
 
 def numbered(count: int) -> list[bytes]:
@@ -311,8 +312,9 @@ async def test_closing_without_a_send_timeout_does_not_wait_for_ever(
     cluster: MemoryCluster,
 ) -> None:
     cluster.hold_receipts = asyncio.Event()
-    async with Client(cluster.url, operation_timeout_seconds=0.2) as client:
+    async with Client(cluster.url) as client:
         producer = await client.create_producer("t", send_timeout_millis=0)
+        set_operation_timeout(client, 0.2)
         ticket = producer.send(b"x")
 
         with pytest.raises(OperationTimeout, match=r"within 0\.2 s; they may or may not"):
@@ -361,6 +363,7 @@ async def test_a_message_expires_with_all_behind_it(client: Client, cluster: Mem
         with pytest.raises(OperationTimeout):
             await ticket
     cluster.hold_receipts.set()
+    producer._core.send_timeout_s = 30
     await producer.send(b"c")
 
 
@@ -373,11 +376,12 @@ async def test_a_closed_producer_says_so(client: Client) -> None:
         producer.send(b"")
 
 
-async def test_a_link_lost_in_the_goodbye_ends_it(client: Client, cluster: MemoryCluster) -> None:
+async def test_a_link_lost_during_close_ends_it(client: Client, cluster: MemoryCluster) -> None:
     cluster.lose_goodbyes = True
     producer = await client.create_producer("t")
+    set_operation_timeout(client, 3_600)
 
-    async with asyncio.timeout(2):
+    async with asyncio.timeout(30):
         await producer.close()
 
     assert producer.closed

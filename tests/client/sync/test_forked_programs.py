@@ -8,7 +8,7 @@ from magnetar.sync import Client
 from tests.client.programs import run
 
 FORK = """
-import asyncio, gc, multiprocessing, os, sys, threading, time
+import asyncio, gc, multiprocessing, os, sys, threading
 from concurrent.futures import ProcessPoolExecutor
 import magnetar, magnetar.sync
 from magnetar.errors import WrongEventLoop
@@ -16,14 +16,15 @@ from magnetar.errors import WrongEventLoop
 context = multiprocessing.get_context("fork")
 
 def publish(who):
-    with magnetar.sync.Client(operation_timeout_seconds=5) as client:
+    with magnetar.sync.Client() as client:
         with client.create_producer("jobs") as producer:
             producer.send(who.encode())
 
 def in_child(work, *given):
     child = context.Process(target=work, args=given)
     child.start()
-    child.join(20)
+    child.join(60)
+    child.kill()
     assert child.exitcode == 0, f"{work.__name__}: {child.exitcode}"
 """
 CLOSED_BEFORE = """
@@ -55,11 +56,10 @@ with magnetar.sync.Client() as client, client.create_producer("jobs") as produce
 """
 INHERITED = """
 def refused(call, *given):
-    began = time.monotonic()
     try:
         call(*given)
     except WrongEventLoop as error:
-        assert "fork" in str(error) and time.monotonic() - began < 1, error
+        assert "fork" in str(error), error
     else:
         raise AssertionError(f"{call} works")
 
@@ -84,8 +84,9 @@ def child():
     gc.collect()
     publish("child")
 
-with magnetar.sync.Client() as client:
-    producer = client.create_producer("jobs")
+# No timeout ends within the test, so a call that waits for the parent's event loop hangs.
+with magnetar.sync.Client(operation_timeout_seconds=3600) as client:
+    producer = client.create_producer("jobs", send_timeout_millis=3_600_000)
     tickets = producer.send_many([b"parent", b"parent"])
     consumer = client.subscribe("jobs", "s", initial_position=magnetar.InitialPosition.Earliest)
     message = consumer.receive(5000)
@@ -154,7 +155,7 @@ def test_a_child_publishes_whose_parent_has_closed_its_clients(url: str) -> None
 
 
 def test_children_publish_while_their_parent_does(url: str) -> None:
-    run(FORK + WHILE_OPEN, url, limit_s=60)
+    run(FORK + WHILE_OPEN, url)
 
     assert _published(url) == {"parent", "child", "grandchild"}
 
@@ -163,7 +164,7 @@ def test_children_publish_while_their_parent_does(url: str) -> None:
     "program", [INHERITED, PRELOADED, ASYNCHRONOUS], ids=["blocking", "unused", "asynchronous"]
 )
 def test_what_a_child_inherits(url: str, program: str) -> None:
-    """It says at once that it cannot be used there, and closing it disturbs nobody."""
+    """An inherited object raises instead of blocking, and closing it does not affect the parent."""
     run(FORK + program, url)
 
     assert _published(url) >= {"child"}

@@ -284,17 +284,17 @@ def test_the_consume_command_takes_every_type(cluster: MemoryCluster) -> None:
     runner = CliRunner()
     runner.invoke(app, ["produce", "t", "-f", "-", "--url", cluster.url], input="a\nb\n")
 
-    def consume(*options: str) -> Any:
+    def consume(*options: str, until: tuple[str, str] = ("--wait-ms", "200")) -> Any:
         return runner.invoke(
             app,
-            ["consume", "t", "-s", options[1], "--wait-ms", "200", "--url", cluster.url, *options],
+            ["consume", "t", "-s", options[1], *until, "--url", cluster.url, *options],
         )
 
     for kind in ("exclusive", "failover", "shared", "key-shared"):
-        done = consume("--type", kind)
+        done = consume("--type", kind, until=("-n", "2"))
         assert (done.exit_code, sorted(done.stdout.split())) == (0, ["a", "b"]), done.stderr
     for member in ("one", "two"):
-        done = consume("--type", "broadcast", "--name", member)
+        done = consume("--type", "broadcast", "--name", member, until=("-n", "2"))
         assert done.stdout == "a\nb\n"
     dead = consume(
         "--type", "shared", "--shared", "--max-deliveries", "3", "--dead-letter-topic", "t-dead"

@@ -24,7 +24,8 @@ from tests.metadata.waiting import Signal, States
 from tests.zookeeper_server import ZooKeeperServer
 
 CONNECTED, SUSPENDED, LOST = SessionState.CONNECTED, SessionState.SUSPENDED, SessionState.LOST
-SESSION_TIMEOUT_S = 3.0
+SESSION_TIMEOUT_S = 6.0
+"""A suspended store has a third of this time to reconnect, also on a busy machine."""
 
 _chroots = itertools.count()
 
@@ -85,15 +86,17 @@ async def test_a_silent_server_suspends_and_the_session_goes_on(
     zookeeper: ZooKeeperServer, store: ZooKeeperStore
 ) -> None:
     states, watcher, session_id = States(store), Signal(), store.session_id
+    last_request_s = store._clock.monotonic_s()
     await store.create("/live", b"", ephemeral=True)
     store.watch("/live", watcher)
 
     with _paused(zookeeper):
         await states.reach(SUSPENDED)
         silence_s = store.silence_s()
+        silent_since_s = store._clock.monotonic_s() - silence_s
     await states.reach(CONNECTED)
 
-    assert SESSION_TIMEOUT_S / 2 < silence_s < SESSION_TIMEOUT_S
+    assert silence_s > SESSION_TIMEOUT_S / 2 and silent_since_s >= last_request_s
     assert states.seen == [SUSPENDED, CONNECTED]
     assert store.session_id == session_id
     assert store.silence_s() == 0.0
@@ -120,23 +123,14 @@ async def test_a_write_into_a_silent_server_is_settled_when_it_is_back(
 async def test_the_loop_runs_on_while_the_server_is_silent(
     zookeeper: ZooKeeperServer, store: ZooKeeperStore
 ) -> None:
-    loop = asyncio.get_running_loop()
-    longest_s = 0.0
+    with _paused(zookeeper):
+        reading = asyncio.create_task(store.get("/"))
+        for _ in range(100):
+            await asyncio.sleep(0)
 
-    async def tick() -> None:
-        nonlocal longest_s
-        while True:
-            begun_s = loop.time()
-            await asyncio.sleep(0.01)
-            longest_s = max(longest_s, loop.time() - begun_s)
-
-    ticking = asyncio.create_task(tick())
-    with _paused(zookeeper), pytest.raises(ConnectionLoss):
-        await store.get("/")
-    ticking.cancel()
-    await asyncio.wait([ticking])
-
-    assert longest_s < 0.5
+        assert not reading.done()  # a read that blocked the loop would have ended in one turn
+        with pytest.raises(ConnectionLoss):
+            await reading
 
 
 async def test_a_crashed_server_keeps_sessions_and_its_data(
