@@ -1,5 +1,12 @@
-"""The conversation between client and broker: generated from `proto/`, and its hot frames by hand.
+"""The gRPC protocol between clients and brokers.
 
-Guards that both codings of a frame are the same bytes. Start reading at `broker.proto`,
-then at `frames`, which codes by hand what carries messages, and at `options`.
+Its schema is in `proto/magnetar/wire`.
+
+- `broker_pb2`, `broker_pb2_grpc`: generated from `broker.proto`, the messaging API.
+- `admin_pb2`, `admin_pb2_grpc`: generated from `admin.proto`, the administration API.
+- `frames`: hand-written codecs for the frames that carry messages, byte for byte the same.
+- `errors`: converts between exceptions and wire errors.
+- `options`: gRPC options of clients and servers.
+- `listener_name`: the header that selects one of a broker's addresses.
+- `renewal`: the headers for renewing the credentials of open streams.
 """

@@ -371,14 +371,15 @@ class AdminServicer:
         raise NotImplementedError('Method not implemented!')
 
     def RenameCluster(self, request, context):
-        """Names this cluster; the next three are about its peers.
+        """Sets the name of this cluster.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def CreateCluster(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Registers a peer cluster.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -396,14 +397,14 @@ class AdminServicer:
         raise NotImplementedError('Method not implemented!')
 
     def Failover(self, request, context):
-        """Goes as far as it can without waiting; repeat it while the answer has `waiting`.
+        """Advances a failover without blocking. Repeat the call while the status has `waiting` set.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ShareSettings(self, request, context):
-        """Between peers: merges the settings of a tenant, namespace or topic, and returns the result.
+        """Between peers. Merges the settings of a tenant, namespace or topic, and returns the result.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -458,7 +459,7 @@ class AdminServicer:
         raise NotImplementedError('Method not implemented!')
 
     def GrantPermission(self, request, context):
-        """These three answer with all grants of the tenant, or of the namespace.
+        """This call and the next two return all grants of the tenant or namespace.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -507,14 +508,14 @@ class AdminServicer:
         raise NotImplementedError('Method not implemented!')
 
     def GetPolicies(self, request, context):
-        """What is stored at one level.
+        """Returns the policies that are set at one level, without inherited ones.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def EffectivePolicies(self, request, context):
-        """What holds, with the level each value comes from.
+        """Returns the effective value of every policy, and the level that it comes from.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -551,21 +552,21 @@ class AdminServicer:
         raise NotImplementedError('Method not implemented!')
 
     def TerminateTopic(self, request, context):
-        """No more messages are taken, for ever; answers with the last ones.
+        """Rejects new messages permanently, and returns the last message id of each partition.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def TruncateTopic(self, request, context):
-        """Deletes all messages there are, consumed or not; answers how many.
+        """Deletes all current messages, consumed or not, and returns their number.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def UnloadTopic(self, request, context):
-        """The owner closes it; clients connect again, wherever it is served then.
+        """Closes the topic on its owner. Clients reconnect, possibly to another broker.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -578,7 +579,7 @@ class AdminServicer:
         raise NotImplementedError('Method not implemented!')
 
     def WhySpace(self, request, context):
-        """Which ledgers a topic has, and what keeps each from being deleted.
+        """Returns a topic's ledgers, and the reasons why each is not yet deleted.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -609,15 +610,16 @@ class AdminServicer:
         raise NotImplementedError('Method not implemented!')
 
     def SubscribePattern(self, request, context):
-        """By consumers. The first records when a pattern subscription began. The second ends such a
-        subscription, or deletes that of a partitioned topic unless others than the caller use it.
+        """Called by consumers. Records the start time of a pattern subscription.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Unsubscribe(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Called by consumers. Ends a pattern subscription, or deletes the subscription of a partitioned
+        topic unless other consumers use it.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -629,46 +631,50 @@ class AdminServicer:
         raise NotImplementedError('Method not implemented!')
 
     def SkipMessages(self, request, context):
-        """These three acknowledge without consuming, and answer how many.
+        """Acknowledges the next messages without consuming them, and returns their number.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ReplicateSubscription(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Starts replicating a subscription's acknowledgements to the topic's other clusters.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ClearBacklog(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Acknowledges the whole backlog without consuming it, and returns its number of messages.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ExpireMessages(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Acknowledges old messages without consuming them, and returns their number.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def PeekMessages(self, request, context):
-        """The next unacknowledged messages, which stay where they are.
+        """Returns the next unacknowledged messages without consuming them.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def PrepareOperation(self, request, context):
-        """Between brokers: the two steps of a call on a partitioned topic, at a partition's owner.
+        """Between brokers. Asks a partition's owner to check an operation on a partitioned topic.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ApplyOperation(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Between brokers. Asks a partition's owner to apply a recorded operation.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -686,7 +692,7 @@ class AdminServicer:
         raise NotImplementedError('Method not implemented!')
 
     def FirstMessageIds(self, request, context):
-        """The first messages stored at or after a time.
+        """Returns the id of each partition's first message stored at or after a time.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -729,21 +735,23 @@ class AdminServicer:
         raise NotImplementedError('Method not implemented!')
 
     def DrainBroker(self, request, context):
-        """Starts moving all topics away; answers within about a second how many are left.
+        """Starts moving a broker's topics away. Returns the number of remaining topics within about a
+        second.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ExpectTopic(self, request, context):
-        """Between brokers: the owner announces a topic to its successor; the leader proposes a move.
+        """Between brokers. The owner announces a topic to its successor.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def HandOffTopic(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Between brokers. The leader asks a topic's owner to move it.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -755,7 +763,7 @@ class AdminServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ListUnclaimed(self, request, context):
-        """Ledgers that bookies hold and that the metadata, restored from a backup, were too old to have.
+        """Lists the ledgers that bookies store but that metadata restored from a backup does not list.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -90,70 +90,70 @@ class BrokerServicer:
     """Missing associated documentation comment in .proto file."""
 
     def Hello(self, request, context):
-        """Version, features and identity; also the probe for "is this a Magnetar broker".
+        """Returns the broker's version, features and identity. Also serves as a probe.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Lookup(self, request, context):
-        """Who serves the topic; creates it where the policy allows.
+        """Returns the broker that owns a topic. Creates the topic if the policies allow it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Produce(self, request_iterator, context):
-        """One stream a producer: the first frame opens it, the rest carry batches.
+        """One stream per producer. The first frame opens the producer, and later ones carry batches.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Consume(self, request_iterator, context):
-        """One stream a consumer or reader: the first frame opens it.
+        """One stream per consumer or reader. The first frame opens it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Receive(self, request, context):
-        """Pull: at most so many messages, at once or within a wait; each is leased until settled.
+        """Pulls messages, waiting for them if asked to. Each message is leased until it is settled.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Settle(self, request, context):
-        """Acknowledges or gives back what Receive handed out.
+        """Acknowledges or returns the messages that Receive leased, or extends their leases.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Redrive(self, request, context):
-        """Moves dead letters back to where they came from, and tells how far it is.
+        """Moves dead letters back to their original topics, and streams the progress.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def WatchTopics(self, request, context):
-        """The topics of a namespace that match, now and again whenever that changes.
+        """Streams the matching topics of a namespace, initially and after each change.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Replicate(self, request_iterator, context):
-        """From a broker of another cluster, one stream a topic: the first frame opens it.
+        """One stream per topic, from a broker of another cluster. The first frame opens it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RenewCredentials(self, request, context):
-        """From now on, open streams are authenticated by the credentials of this call.
+        """Replaces the credentials of open streams with those of this call.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -1,4 +1,4 @@
-"""Errors as both sides of the conversation see them."""
+"""Converts between exceptions and wire errors."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _CLASSES: dict[int, type[errors.MagnetarError]] = {
     pb.RESOURCE_EXISTS: errors.ResourceExists,
     pb.RESOURCE_NOT_FOUND: errors.ResourceNotFound,
     pb.RESOURCE_IN_USE: errors.ResourceInUse,
-    pb.CHECKSUM_MISMATCH: errors.ConnectionFailed,  # damaged on the way: send it again
+    pb.CHECKSUM_MISMATCH: errors.ConnectionFailed,  # corrupted in transit, so resend
 }
 _CODES: dict[type[errors.MagnetarError], pb.ErrorCode.ValueType] = {
     errors.InvalidTopicName: pb.INVALID_TOPIC_NAME,
@@ -51,17 +51,17 @@ _CODES: dict[type[errors.MagnetarError], pb.ErrorCode.ValueType] = {
     errors.ResourceInUse: pb.RESOURCE_IN_USE,
     errors.ConnectionFailed: pb.UNAVAILABLE,
     errors.OperationTimeout: pb.UNAVAILABLE,
-    errors.AlreadyClosed: pb.UNAVAILABLE,  # on the broker's side: the session ended, open another
+    errors.AlreadyClosed: pb.UNAVAILABLE,  # the broker's session ended, so reconnect
     errors.LedgerError: pb.UNAVAILABLE,
     errors.MetadataError: pb.UNAVAILABLE,
 }
 
 RETRYABLE = (errors.ConnectionFailed, errors.NotOwner, errors.OperationTimeout, errors.LedgerError)
-"""Another attempt, possibly at another broker, may succeed."""
+"""Errors after which another attempt, possibly at another broker, may succeed."""
 
 
 def to_exception(error: pb.Error) -> errors.MagnetarError:
-    """What the SDK raises for an error told by a broker."""
+    """Convert a broker's wire error to the exception that the SDK raises."""
     found = _to_exception(error)
     found.from_broker = True
     return found
@@ -79,7 +79,7 @@ def _to_exception(error: pb.Error) -> errors.MagnetarError:
 
 
 def to_error(exception: BaseException) -> pb.Error:
-    """What a broker tells its client about an exception; the nearest known class counts."""
+    """Convert an exception to a wire error, using the code of its nearest known base class."""
     for kind in type(exception).__mro__:
         code = _CODES.get(kind)
         if code is not None:

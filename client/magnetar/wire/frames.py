@@ -1,7 +1,7 @@
-"""The two frames that carry messages, coded by hand as the protobuf they are.
+"""Hand-written protobuf codecs for the two frames that carry messages.
 
-The generated code would copy every entry twice a hop. A decoder answers None for a frame that
-holds anything but entries: the generated code reads that one.
+The generated code would copy every entry twice per hop. A decoder returns None for a frame with any
+other field, which the caller then parses with the generated code.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _MASK_64 = (1 << 64) - 1
 
 
 class Delivered(NamedTuple):
-    """A `Delivery`; `entry` may be a view into the frame."""
+    """The fields of a `Delivery` message. `entry` may be a view into the frame."""
 
     ledger_id: int
     entry_id: int
@@ -55,11 +55,11 @@ def _read_varint(buffer: Buffer, at: int, end: int) -> tuple[int, int]:
         shift += 7
         if shift > 63:
             break
-    raise InvalidFrame("a number in the frame has no end")
+    raise InvalidFrame("invalid frame: a varint is truncated or too long")
 
 
 def encode_batches(batches: Iterable[Buffer]) -> bytes:
-    """A `ProduceRequest` of nothing but batches."""
+    """Encode a `ProduceRequest` that contains only batches."""
     parts: list[Buffer] = []
     for batch in batches:
         parts += (_FIELD_2, _varint(len(batch)), batch)
@@ -73,19 +73,19 @@ def _fields_2(frame: bytes) -> list[memoryview] | None:
             return None
         length, at = _read_varint(frame, at + 1, end)
         if at + length > end:
-            raise InvalidFrame("a field ends beyond its frame")
+            raise InvalidFrame("invalid frame: a field extends past the end of the frame")
         found.append(view[at : at + length])
         at += length
     return found
 
 
 def decode_batches(frame: bytes) -> list[memoryview] | None:
-    """The batches of a `ProduceRequest`, as views; None when it holds anything else."""
+    """Return views of a `ProduceRequest`'s batches, or None unless it has only batches."""
     return _fields_2(frame) if frame else None
 
 
 def encode_deliveries(deliveries: Sequence[Delivered]) -> bytes:
-    """A `ConsumeReply` of nothing but deliveries."""
+    """Encode a `ConsumeReply` that contains only deliveries."""
     parts: list[Buffer] = []
     for (
         ledger_id,
@@ -120,7 +120,7 @@ def encode_deliveries(deliveries: Sequence[Delivered]) -> bytes:
 
 
 def decode_deliveries(frame: bytes) -> list[Delivered] | None:
-    """The deliveries of a `ConsumeReply`, entries as views; None when it holds anything else."""
+    """Return a `ConsumeReply`'s deliveries, or None unless it has only deliveries."""
     bodies = _fields_2(frame) if frame else None
     return None if bodies is None else [_delivery(body) for body in bodies]
 
@@ -135,7 +135,7 @@ def _delivery(body: memoryview) -> Delivered:
         number, at = _read_varint(body, at + 1, end)
         if tag in (0x1A, 0x22, 0x3A):
             if at + number > end:
-                raise InvalidFrame("a delivery ends beyond its frame")
+                raise InvalidFrame("invalid delivery: a field extends past the end of the delivery")
             if tag == 0x1A:
                 entry = body[at : at + number]
             elif tag == 0x22:
@@ -152,11 +152,11 @@ def _delivery(body: memoryview) -> Delivered:
 
 
 def _generated_delivery(body: bytes) -> Delivered:
-    """A delivery with fields of a later version."""
+    """Decode a delivery with the generated code, for fields that the fast path does not know."""
     try:
         delivery = pb.Delivery.FromString(body)
     except Exception as error:
-        raise InvalidFrame(f"not a delivery: {error}") from error
+        raise InvalidFrame(f"invalid delivery: {error}") from error
     return Delivered(
         delivery.ledger_id,
         delivery.entry_id,

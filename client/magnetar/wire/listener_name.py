@@ -1,4 +1,4 @@
-"""The name by which a client chooses among the addresses of a broker."""
+"""The listener name, with which a client selects one of a broker's addresses."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ LISTENER_VARIABLE: Final = "MAGNETAR_LISTENER_NAME"
 
 
 def parse_listener_name(text: str) -> str:
-    """The name in lower case. Raises InvalidArgument."""
+    """Validate a listener name, and return it in lower case. Raises InvalidArgument."""
     name = text.strip().lower()
     if not re.fullmatch(r"[a-z0-9_.-]{1,64}", name):
         raise InvalidArgument(

@@ -1,4 +1,4 @@
-"""Settings of gRPC channels and servers on which both sides must agree."""
+"""gRPC options of clients and servers, which must be compatible with each other."""
 
 from __future__ import annotations
 
@@ -11,8 +11,11 @@ MAX_FRAME_BYTES: Final = 64 << 20
 KEEPALIVE_TIME_MS: Final = 3_000
 KEEPALIVE_TIMEOUT_MS: Final = 3_000
 PING_TIMEOUT_MS: Final = 10_000
-"""The keep-alive timeout does not end a connection to a frozen process; this does, by default after
-a minute. It leaves time for the data that are queued before the ping."""
+"""The time after which an unacknowledged ping closes a connection.
+
+The keep-alive timeout alone does not detect a frozen process, and gRPC's default for this one is a
+minute. The value leaves time to send the data that is queued before the ping.
+"""
 
 ChannelOptions = tuple[tuple[str, int | str], ...]
 
@@ -22,7 +25,7 @@ _COMMON: Final[ChannelOptions] = (
     ("grpc.http2.max_frame_size", 1 << 20),
     ("grpc.http2.lookahead_bytes", 4 << 20),
     ("grpc.http2.max_pings_without_data", 0),
-    # Also while nothing is called: a firewall forgets what is idle.
+    # Ping without active calls too, because firewalls drop idle connections.
     ("grpc.keepalive_permit_without_calls", 1),
 )
 
@@ -34,17 +37,19 @@ CLIENT_OPTIONS: Final[ChannelOptions] = (
     # The SDK has its own back-off and makes a new channel for each attempt.
     ("grpc.use_local_subchannel_pool", 1),
     ("grpc.enable_retries", 0),
-    # `http_proxy` is meant for the web: a link within a cluster would fail there, or hang.
+    # `http_proxy` is meant for the web. Connections inside a cluster would fail or hang there.
     ("grpc.enable_http_proxy", 0),
 )
 
 
 def through_proxy(proxy: str) -> ChannelOptions:
-    """CLIENT_OPTIONS for links through an HTTP proxy that allows CONNECT: `http://host:port`, or
-    without the scheme. Raises InvalidArgument."""
+    """Return CLIENT_OPTIONS for connecting through an HTTP proxy that allows CONNECT.
+
+    `proxy` is `http://host:port` or `host:port`. Raises InvalidArgument for another scheme.
+    """
     scheme, separator, rest = proxy.rpartition("://")
     if separator and scheme != "http":
-        raise InvalidArgument(f"{proxy!r} is no proxy for these links; write http://host:port")
+        raise InvalidArgument(f"invalid proxy URL {proxy!r}; write http://host:port")
     return (
         *(one for one in CLIENT_OPTIONS if one[0] != "grpc.enable_http_proxy"),
         ("grpc.http_proxy", f"http://{rest}"),
@@ -54,10 +59,10 @@ def through_proxy(proxy: str) -> ChannelOptions:
 SERVER_OPTIONS: Final[ChannelOptions] = (
     *_COMMON,
     ("grpc.so_reuseport", 0),
-    # A broker passes a token's roles on to another in JSON, where they can take more room.
+    # Brokers forward a token's roles as JSON, which can be larger than the token.
     ("grpc.max_metadata_size", 4 * MAX_TOKEN_CHARACTERS),
     ("grpc.absolute_max_metadata_size", 4 * MAX_TOKEN_CHARACTERS + 1),
-    # Clients find a silent broker by pinging; more often than gRPC takes for friendly.
+    # Clients ping to detect a silent broker, more often than gRPC allows by default.
     ("grpc.http2.min_ping_interval_without_data_ms", KEEPALIVE_TIME_MS // 3),
     ("grpc.http2.max_ping_strikes", 0),
     ("grpc.keepalive_time_ms", 4 * KEEPALIVE_TIME_MS),

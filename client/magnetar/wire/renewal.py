@@ -1,4 +1,4 @@
-"""What clients and brokers agree on to renew the credentials of open streams."""
+"""Constants that clients and brokers share for renewing the credentials of open streams."""
 
 from __future__ import annotations
 
