@@ -1,9 +1,27 @@
-"""Administration as programs see it: tenants, policies, topics, subscriptions, messages.
+"""The administration API, available as `client.admin`.
+
+Its groups and calls have the same names as the commands of `magnetar admin`::
 
     await client.admin.topics.create("orders", partitions=4)
     stats = await client.admin.topics.stats("orders")
 
-Start reading at `values`, what calls answer with, which brokers and their clients share; then at
-`topics` and its neighbours, one for each noun, which only put a call into a message and read the
-answer. `admin.Admin` joins them. The words are those of `magnetar admin` on the command line.
+Modules:
+
+- `admin`: the `Admin` class, which holds all groups of calls.
+- `tenants`: tenants, namespaces and policies.
+- `permissions`: the permissions of roles.
+- `access`: revoked tokens and refused clients.
+- `topics`: topics.
+- `subscriptions`: subscriptions and their backlogs.
+- `messages`: single messages.
+- `schedule`: delayed messages.
+- `cluster`: the brokers and bookies of this cluster.
+- `clusters`: peer clusters and failover.
+- `ledgers`: ledgers that restored metadata does not list.
+- `values`, `topic_values`, `schedule_values`: the result types, which brokers use too.
+- `sync`: the blocking version of the API.
+- `transport`: the interface that carries a call to a broker.
+- `any_broker`: the client's transport, which tries each broker in turn.
+- `codec`: converts between result types and protobuf messages.
+- `policy_text`: parses `NAME=VALUE` policy changes.
 """

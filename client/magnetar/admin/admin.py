@@ -1,4 +1,4 @@
-"""All of administration over one transport."""
+"""The entry point of the administration API."""
 
 from __future__ import annotations
 
@@ -16,7 +16,32 @@ from magnetar.admin.transport import Transport
 
 
 class Admin:
-    """`client.admin`: a group of calls for each noun."""
+    """The administration API, available as `client.admin`.
+
+    Any broker in the service URL can serve any call. A call on a partitioned topic applies to all
+    its partitions. Besides the exceptions that each method lists, every call can raise:
+
+    - `InvalidArgument` for a malformed argument, such as an invalid name.
+    - `Unauthorized` if the caller lacks the permission.
+    - `ConnectionFailed` or `OperationTimeout` if no broker responds within the client's operation
+      timeout. A change may then have been applied or not. The client retries only calls that are
+      safe to repeat.
+
+    Attributes:
+        clusters: This cluster's name, its peers, and failover.
+        tenants: Tenants.
+        namespaces: Namespaces.
+        permissions: The permissions of roles.
+        access: Revoked tokens and refused clients.
+        policies: The policies of the cluster, namespaces and topics.
+        topics: Topics.
+        subscriptions: Subscriptions and their backlogs.
+        messages: Single messages.
+        schedule: Delayed messages.
+        brokers: The brokers of this cluster.
+        bookies: The bookies of this cluster.
+        ledgers: Ledgers that restored metadata does not list.
+    """
 
     def __init__(self, transport: Transport) -> None:
         self.clusters = Clusters(transport)

@@ -1,4 +1,4 @@
-"""The transport of a client: any broker of the service URL, since each answers every call."""
+"""The client's transport for administration calls, which any broker can serve."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from magnetar.wire.errors import to_exception
 
 
 class AnyBroker:
-    """Asks one broker after the other, beginning with the last that answered.
+    """A `Transport` that tries each broker in turn, starting with the last that responded.
 
-    One that must not be done twice is made again only while it is certain that no broker did it.
-    The brokers are those of the site that serves `namespace`, or without one of the first site.
+    A call that is not idempotent is retried only if it certainly was not executed. The brokers are
+    those of the site that serves `namespace`, or of the first site if `namespace` is empty.
     """
 
     def __init__(self, connections: Connections, namespace: str = "") -> None:
@@ -26,7 +26,7 @@ class AnyBroker:
         self._next_seed = 0
 
     async def call(self, method: str, request: Message) -> bytes:
-        """See `Transport.call`; gives up at the client's operation timeout."""
+        """Send the request and return the reply, retrying until the operation timeout."""
         attempts = self._connections.attempts_for()
         while True:
             response = await self._try_each_broker(method, request.SerializeToString(), attempts)
@@ -37,7 +37,7 @@ class AnyBroker:
     async def _try_each_broker(
         self, method: str, frame: bytes, attempts: Attempts
     ) -> bytes | MagnetarError:
-        """Ask every broker once: the answer, or why another round may have one."""
+        """Try each broker once, and return the reply or the last retryable error."""
         failure: MagnetarError = ConnectionFailed("no broker in the service URL")
         addresses = (
             self._connections.sites.addresses_for(self._namespace)
@@ -75,7 +75,7 @@ class AnyBroker:
             if method in REPEATABLE:
                 return error
             raise type(error)(
-                f"whether {method} was done is unknown, look before trying again: {error}"
+                f"the outcome of {method} is unknown; check before trying again: {error}"
             ) from error
         # Every reply has its error in the first field.
         reported = pb.DoneReply.FromString(response).error

@@ -1,4 +1,4 @@
-"""The processes of the cluster."""
+"""The brokers and bookies of the cluster."""
 
 from __future__ import annotations
 
@@ -12,29 +12,50 @@ from magnetar.wire import admin_pb2 as pb
 
 
 class Brokers:
-    """`client.admin.brokers`."""
+    """Inspects and drains brokers, as `client.admin.brokers`."""
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
 
     async def list(self) -> tuple[BrokerInfo, ...]:
-        """Those alive, by id."""
+        """List the live brokers.
+
+        Returns:
+            The brokers, sorted by id.
+        """
         request = pb.ListBrokersRequest()
         reply = await invoke(self._transport, "ListBrokers", request, pb.ListBrokersReply)
         return tuple(read(BrokerInfo, one) for one in reply.brokers)
 
     async def load(self, broker_id: str) -> BrokerLoad:
-        """How busy the broker is. Raises ResourceNotFound."""
+        """Return the load of a broker.
+
+        Args:
+            broker_id: The broker's id, as returned by `list`.
+
+        Returns:
+            The broker's load, its number of topics, and its busiest movable topics.
+
+        Raises:
+            ResourceNotFound: If no live broker has the id.
+        """
         request = pb.BrokerRequest(broker_id=broker_id)
         reply = await invoke(self._transport, "GetBrokerLoad", request, pb.BrokerLoadReply)
         return read(BrokerLoad, reply.load)
 
     async def drain(self, broker_id: str, *, timeout_seconds: float = 300) -> None:
-        """Move all topics of the broker to others, and wait until it has none. It gets no new ones
-        until it is resumed or restarted.
+        """Move all topics of a broker to other brokers, and wait until it has none.
 
-        Raises ResourceNotFound; ResourceInUse if no other broker can take them; OperationTimeout,
-        after which draining goes on.
+        The broker gets no new topics until it is resumed or restarted.
+
+        Args:
+            broker_id: The broker's id, as returned by `list`.
+            timeout_seconds: How long to wait for the topics to move.
+
+        Raises:
+            ResourceNotFound: If no live broker has the id.
+            ResourceInUse: If no other broker can take the topics.
+            OperationTimeout: If topics remain after `timeout_seconds`. Draining continues.
         """
         request = pb.DrainBrokerRequest(broker_id=broker_id)
         loop = asyncio.get_running_loop()
@@ -42,24 +63,35 @@ class Brokers:
         while left := (await invoke(self._transport, "DrainBroker", request, pb.CountReply)).count:
             if loop.time() >= deadline_s:
                 raise OperationTimeout(
-                    f"{broker_id} still has {left:,} topics after {timeout_seconds:g} s and goes on"
-                    " draining; its log says why a topic does not move"
+                    f"{broker_id} still has {left:,} topics after {timeout_seconds:g} s and is"
+                    " still draining; see its log for the reason"
                 )
 
     async def resume(self, broker_id: str) -> None:
-        """Let a drained broker take topics again. Raises ResourceNotFound."""
+        """Stop draining a broker, so that it accepts topics again.
+
+        Args:
+            broker_id: The broker's id, as returned by `list`.
+
+        Raises:
+            ResourceNotFound: If no live broker has the id.
+        """
         request = pb.DrainBrokerRequest(broker_id=broker_id, resume=True)
         await invoke(self._transport, "DrainBroker", request, pb.CountReply)
 
 
 class Bookies:
-    """`client.admin.bookies`."""
+    """Inspects bookies, as `client.admin.bookies`."""
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
 
     async def list(self) -> tuple[BookieInfo, ...]:
-        """All that ever joined, by id, with those that are down now."""
+        """List the bookies of the cluster, including those that are down.
+
+        Returns:
+            The bookies, sorted by id.
+        """
         request = pb.ListBookiesRequest()
         reply = await invoke(self._transport, "ListBookies", request, pb.ListBookiesReply)
         return tuple(read(BookieInfo, one) for one in reply.bookies)

@@ -12,7 +12,19 @@ from magnetar.wire import admin_pb2 as pb
 
 
 class PeerOptions(TypedDict, total=False):
-    """See `Clusters.create`; None is the same as leaving one out."""
+    """The optional settings of a peer cluster.
+
+    None is the same as omitting a key.
+
+    Attributes:
+        admin_url: The URL of the peer's REST API, for operators and tools.
+        token: The token of a replication role or a superuser of the peer.
+        tls_trust_certs: The path, on each broker of this cluster, of the certificate authorities
+            for the peer. By default, each broker uses its own.
+        tls_certificate: The path, on each broker, of the certificate to present to the peer. By
+            default, each broker uses its own.
+        tls_key: The path, on each broker, of the private key for `tls_certificate`.
+    """
 
     admin_url: str | None
     token: str | None
@@ -22,49 +34,103 @@ class PeerOptions(TypedDict, total=False):
 
 
 class Clusters:
-    """`client.admin.clusters`."""
+    """Manages this cluster's name, its peers and failover, as `client.admin.clusters`."""
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
 
     async def list(self) -> tuple[ClusterInfo, ...]:
-        """This cluster, then its peers by name. Credentials are never returned."""
+        """List this cluster and its peers.
+
+        Credentials are never returned.
+
+        Returns:
+            This cluster, followed by its peers sorted by name.
+        """
         request = pb.ListClustersRequest()
         reply = await invoke(self._transport, "ListClusters", request, pb.ClustersReply)
         return tuple(read(ClusterInfo, one) for one in reply.clusters)
 
     async def rename(self, name: str) -> None:
-        """Name this cluster. Raises ResourceInUse once it has had a peer."""
+        """Set the name of this cluster.
+
+        Args:
+            name: The new name.
+
+        Raises:
+            ResourceInUse: If the cluster has ever had a peer, which makes its name permanent.
+        """
         await invoke(
             self._transport, "RenameCluster", pb.ClusterRequest(cluster=name), pb.DoneReply
         )
 
     async def create(self, name: str, service_url: str, **options: Unpack[PeerOptions]) -> None:
-        """Register a peer under the name that it has given itself. Brokers contact only the
-        addresses in `service_url`. The options are `token`, that of a replication role or
-        superuser of the peer; `admin_url`, for people and tools; and `tls_trust_certs`,
-        `tls_certificate` and `tls_key`, files on the brokers, by default their own. Raises
-        ResourceExists."""
+        """Register a peer cluster.
+
+        Args:
+            name: The name that the peer uses for itself.
+            service_url: The peer's service URL. Brokers contact only the addresses in it.
+            **options: The keys of `PeerOptions`.
+
+        Raises:
+            ResourceExists: If a peer or this cluster already has the name.
+            InvalidArgument: If a URL or an option is invalid, or the cluster already has 16 peers.
+        """
         request = _peer_request(name, service_url, options)
         await invoke(self._transport, "CreateCluster", request, pb.DoneReply)
 
     async def update(
         self, name: str, service_url: str | None = None, **options: Unpack[PeerOptions]
     ) -> None:
-        """Change what is given; an empty text removes an option. Raises ResourceNotFound."""
+        """Change how brokers connect to a peer.
+
+        Args:
+            name: The peer's name.
+            service_url: The new service URL. None keeps the current one.
+            **options: The keys of `PeerOptions` to change. An empty string removes an option.
+
+        Raises:
+            ResourceNotFound: If no peer has the name.
+            InvalidArgument: If a URL or an option is invalid.
+        """
         request = _peer_request(name, service_url, options)
         await invoke(self._transport, "UpdateCluster", request, pb.DoneReply)
 
     async def delete(self, name: str) -> None:
-        """Remove a peer; brokers disconnect from it. Raises ResourceNotFound."""
+        """Remove a peer.
+
+        Brokers disconnect from it.
+
+        Args:
+            name: The peer's name.
+
+        Raises:
+            ResourceNotFound: If no peer has the name.
+        """
         await invoke(
             self._transport, "DeleteCluster", pb.ClusterRequest(cluster=name), pb.DoneReply
         )
 
     async def failover(self, namespace: str, to: str, *, force: bool = False) -> FailoverStatus:
-        """Make `to` the only cluster that takes the namespace's producers. The others stop taking
-        them and send what they have: call this again until the status has no `waiting`. With
-        `force` it is done at once, without the others. Raises InvalidArgument."""
+        """Make one cluster the only one that accepts a namespace's producers.
+
+        The other clusters stop accepting producers and send their remaining messages. One call does
+        not wait for that, so repeat it until `waiting` in the result is empty.
+
+        Args:
+            namespace: The namespace, as `tenant/namespace`.
+            to: The name of the cluster that becomes active.
+            force: Whether to switch immediately, without contacting the other clusters. Use it when
+                one of them is lost.
+
+        Returns:
+            The progress of the failover.
+
+        Raises:
+            InvalidArgument: If the namespace is not replicated to `to`, or a required cluster is
+                unreachable.
+            ResourceNotFound: If the namespace does not exist.
+        """
         request = pb.FailoverRequest(namespace=namespace, to_cluster=to, force=force)
         reply = await invoke(self._transport, "Failover", request, pb.FailoverReply)
         return read(FailoverStatus, reply.status)

@@ -1,7 +1,7 @@
-"""Between the values of administration and the messages of `admin.proto`.
+"""Converts between the administration result types and the messages of `admin.proto`.
 
-A value and its message have the same field names, so one rule reads and writes them all; a test
-holds the two lists together.
+A type and its message have the same field names, so one generic rule converts all of them. A test
+checks that the names match.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def _hints(kind: type[Any]) -> dict[str, Any]:
 
 
 def fill(message: Any, value: Any) -> None:
-    """Write a value into its message."""
+    """Copy the fields of a dataclass into its protobuf message."""
     for name, hint in _hints(type(value)).items():
         found = getattr(value, name)
         if found is None:
@@ -69,7 +69,7 @@ def fill(message: Any, value: Any) -> None:
 
 
 def read(kind: type[Value], message: Any) -> Value:
-    """The value in a message."""
+    """Build a dataclass of type `kind` from its protobuf message."""
     return kind(**{name: _read_field(hint, message, name) for name, hint in _hints(kind).items()})
 
 
@@ -93,18 +93,20 @@ def _read_field(hint: Any, message: Any, name: str) -> Any:
 
 
 def policy_message(value: PolicyValue) -> pb.PolicyValue:
-    """Raises InvalidArgument for a value no policy can have."""
+    """Convert a policy value to its message. Raises InvalidArgument for an unsupported type."""
     if isinstance(value, bool):
         return pb.PolicyValue(flag=value)
     if isinstance(value, int) and -(1 << 63) <= value < 1 << 63:
         return pb.PolicyValue(number=value)
     if isinstance(value, str):
         return pb.PolicyValue(text=value)
-    raise InvalidArgument(f"a policy is a whole number, true or false, or a text, not {value!r}")
+    raise InvalidArgument(
+        f"invalid policy value {value!r}: expected a 64-bit integer, a boolean or a string"
+    )
 
 
 def policy_of(message: pb.PolicyValue) -> PolicyValue:
-    """Raises InvalidArgument when there is none."""
+    """Return the policy value in a message. Raises InvalidArgument if it has none."""
     match message.WhichOneof("value"):
         case "number":
             return message.number
@@ -113,11 +115,11 @@ def policy_of(message: pb.PolicyValue) -> PolicyValue:
         case "text":
             return message.text
         case _:
-            raise InvalidArgument("a policy comes with a value")
+            raise InvalidArgument("the policy has no value")
 
 
 def where_message(where: Where) -> pb.Where:
-    """Raises InvalidArgument for what is no place in a topic."""
+    """Convert a position in a topic to its message. Raises InvalidArgument if it is invalid."""
     if where == MessageId.earliest:
         return pb.Where(end=broker_pb2.EARLIEST)
     if where == MessageId.latest:
@@ -129,23 +131,31 @@ def where_message(where: Where) -> pb.Where:
         return pb.Where(end=broker_pb2.EARLIEST if earliest else broker_pb2.LATEST)
     if isinstance(where, int) and not isinstance(where, bool) and 0 < where < 1 << 63:
         return pb.Where(publish_time_ms=where)
-    raise InvalidArgument(f"a place is a message id, an end, or a time in ms, not {where!r}")
+    raise InvalidArgument(
+        f"invalid position {where!r}: expected a MessageId, an InitialPosition or a positive time"
+        " in ms"
+    )
 
 
 def where_of(message: pb.Where) -> Where:
-    """Raises InvalidArgument."""
+    """Return the position in a message. Raises InvalidArgument if it is missing or invalid."""
     match message.WhichOneof("where"):
         case "message_id":
             return id_of(message.message_id)
         case "publish_time_ms":
             if message.publish_time_ms <= 0:
-                raise InvalidArgument("a time is in milliseconds since 1970, above 0")
+                raise InvalidArgument(
+                    "the time must be a positive number of milliseconds since 1970"
+                )
             return message.publish_time_ms
         case "end":
             earliest = message.end == broker_pb2.EARLIEST
             return InitialPosition.Earliest if earliest else InitialPosition.Latest
-        case _:  # of a later version, perhaps: never to be taken for the end of the topic
-            raise InvalidArgument("a place is a message id, an end, or a time in ms")
+        case _:  # perhaps from a newer client, so do not default to the end of the topic
+            raise InvalidArgument(
+                "the position is missing: expected a message id, an end of the topic or a time in"
+                " ms"
+            )
 
 
 def id_message(message_id: MessageId | ScheduledId) -> pb.MessageIdData:
@@ -153,7 +163,7 @@ def id_message(message_id: MessageId | ScheduledId) -> pb.MessageIdData:
     try:
         fill(message, message_id)
     except ValueError as error:
-        raise InvalidArgument(f"{message_id} is no message id: {error}") from error
+        raise InvalidArgument(f"invalid message id {message_id}: {error}") from error
     return message
 
 

@@ -1,4 +1,4 @@
-"""Ledgers that metadata restored from a backup were too old to have."""
+"""Ledgers that are missing from metadata that was restored from an older backup."""
 
 from __future__ import annotations
 
@@ -11,24 +11,56 @@ from magnetar.wire import admin_pb2 as pb
 
 
 class Ledgers:
-    """`client.admin.ledgers`."""
+    """Recovers or drops unclaimed ledgers, as `client.admin.ledgers`.
+
+    A ledger is unclaimed if bookies store it but the metadata, restored from an older backup, does
+    not list it.
+    """
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
 
     async def unclaimed(self) -> tuple[UnclaimedLedger, ...]:
-        """Those that bookies found and keep, by id."""
+        """List the unclaimed ledgers.
+
+        Returns:
+            The ledgers, sorted by id.
+        """
         request = pb.ListUnclaimedRequest()
         reply = await invoke(self._transport, "ListUnclaimed", request, pb.ListUnclaimedReply)
         return tuple(read(UnclaimedLedger, one) for one in reply.ledgers)
 
     async def adopt(self, ledger_ids: Iterable[int], topic: str) -> int:
-        """Make a topic of them; answers how many messages it has. Raises ResourceExists when there
-        is such a topic, ResourceNotFound, InvalidArgument when they are not of one topic."""
+        """Create a topic from unclaimed ledgers.
+
+        Args:
+            ledger_ids: The ids of consecutive ledgers that belonged to one topic.
+            topic: The name of the new topic.
+
+        Returns:
+            The number of messages in the new topic.
+
+        Raises:
+            ResourceExists: If the topic already exists.
+            ResourceNotFound: If an id does not belong to an unclaimed ledger.
+            InvalidArgument: If no id is given, a ledger holds no messages, or the ledgers are not
+                consecutive in one topic.
+        """
         request = pb.AdoptLedgersRequest(ledger_ids=ledger_ids, topic=topic)
         return (await invoke(self._transport, "AdoptLedgers", request, pb.CountReply)).count
 
     async def drop(self, ledger_ids: Iterable[int]) -> int:
-        """Give them up: bookies delete them. Answers how many. Raises ResourceNotFound."""
+        """Let the bookies delete unclaimed ledgers permanently.
+
+        Args:
+            ledger_ids: The ids of the ledgers.
+
+        Returns:
+            The number of dropped ledgers.
+
+        Raises:
+            ResourceNotFound: If an id does not belong to an unclaimed ledger.
+            InvalidArgument: If no id is given.
+        """
         request = pb.DropLedgersRequest(ledger_ids=ledger_ids)
         return (await invoke(self._transport, "DropLedgers", request, pb.CountReply)).count

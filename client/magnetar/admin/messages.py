@@ -11,27 +11,60 @@ from magnetar.wire import admin_pb2 as pb
 
 
 class Messages:
-    """`client.admin.messages`."""
+    """Looks up messages without consuming them, as `client.admin.messages`."""
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
 
     async def get(self, topic: str, message_id: MessageId) -> StoredMessage:
-        """A message by its id. Raises MessageNotFound when it is deleted by now or never was,
-        InvalidArgument for the id of another topic's message."""
+        """Return a message by its id.
+
+        Args:
+            topic: The topic's name.
+            message_id: The message's id.
+
+        Returns:
+            The message, with its payload truncated to 1 MiB.
+
+        Raises:
+            TopicNotFound: If the topic does not exist.
+            MessageNotFound: If the message was deleted or never existed.
+            InvalidArgument: If the id belongs to another topic.
+        """
         request = pb.GetMessageRequest(topic=full(topic), message_id=id_message(message_id))
         reply = await invoke(self._transport, "GetMessage", request, pb.GetMessageReply)
         return read(StoredMessage, reply.message)
 
     async def first_ids(self, topic: str, from_ms: int) -> tuple[MessageId, ...]:
-        """The first message stored at or after a time, in milliseconds since the epoch, of the
-        topic or of each of its partitions; none of those that have none."""
+        """Find the first message that was stored at or after a time.
+
+        Args:
+            topic: The topic's name.
+            from_ms: The time, in milliseconds since the epoch.
+
+        Returns:
+            One id for each partition that has such a message. A topic without partitions has at
+            most one.
+
+        Raises:
+            TopicNotFound: If the topic does not exist.
+        """
         request = pb.FirstMessageIdsRequest(topic=full(topic), from_ms=from_ms)
         reply = await invoke(self._transport, "FirstMessageIds", request, pb.MessageIdsReply)
         return tuple(id_of(one) for one in reply.message_ids)
 
     async def last_ids(self, topic: str) -> tuple[MessageId, ...]:
-        """The newest message of the topic, or of each of its partitions; none of empty ones."""
+        """Find the newest message of a topic.
+
+        Args:
+            topic: The topic's name.
+
+        Returns:
+            One id for each partition that is not empty. A topic without partitions has at most one.
+
+        Raises:
+            TopicNotFound: If the topic does not exist.
+        """
         request = pb.TopicRequest(topic=full(topic))
         reply = await invoke(self._transport, "LastMessageIds", request, pb.MessageIdsReply)
         return tuple(id_of(one) for one in reply.message_ids)

@@ -1,4 +1,4 @@
-"""Who may do what with a tenant, a namespace or a topic."""
+"""The permissions of roles on tenants, namespaces and topics."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from magnetar.wire import admin_pb2 as pb
 
 
 class Permissions:
-    """`client.admin.permissions`; each call names a tenant, a namespace or a topic."""
+    """Grants, revokes and lists permissions, as `client.admin.permissions`."""
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
@@ -27,9 +27,28 @@ class Permissions:
         topic: str = "",
         subscription_prefix: str = "",
     ) -> tuple[Permission, ...]:
-        """Let a role do this there, in the place of what it might before: `admin` with a tenant,
-        `produce` and `consume` with the others. Answers all permissions of the tenant or namespace.
-        Raises ResourceNotFound."""
+        """Replace a role's permissions on a tenant, a namespace or a topic.
+
+        Give exactly one of `tenant`, `namespace` and `topic`.
+
+        Args:
+            role: The role.
+            actions: `"admin"` for a tenant, or `"produce"`, `"consume"` or both for a namespace or
+                a topic. They replace the role's previous actions on that resource.
+            tenant: The tenant's name.
+            namespace: The namespace, as `tenant/namespace`.
+            topic: The topic's name. The grant covers all its partitions.
+            subscription_prefix: Limits `"consume"` to subscriptions whose names start with this
+                prefix. Empty means all subscriptions.
+
+        Returns:
+            All permissions of the tenant, or of the namespace and its topics.
+
+        Raises:
+            ResourceNotFound: If the tenant or namespace does not exist.
+            InvalidArgument: If the role is empty, an action does not apply to the resource, or not
+                exactly one resource is given.
+        """
         return await self._call(
             "GrantPermission",
             pb.GrantPermissionRequest(
@@ -45,8 +64,24 @@ class Permissions:
     async def revoke(
         self, role: str, *, tenant: str = "", namespace: str = "", topic: str = ""
     ) -> tuple[Permission, ...]:
-        """Take back what the role was granted there; clients that use it are cut off within 2 s.
-        Raises ResourceNotFound."""
+        """Remove a role's permissions on a tenant, a namespace or a topic.
+
+        Give exactly one of `tenant`, `namespace` and `topic`. Grants at other levels remain.
+        Clients that depend on the grant are disconnected within 2 s.
+
+        Args:
+            role: The role. If it has no grant on the resource, nothing changes.
+            tenant: The tenant's name.
+            namespace: The namespace, as `tenant/namespace`.
+            topic: The topic's name.
+
+        Returns:
+            The remaining permissions of the tenant, or of the namespace and its topics.
+
+        Raises:
+            ResourceNotFound: If the tenant or namespace does not exist.
+            InvalidArgument: If not exactly one resource is given.
+        """
         return await self._call(
             "RevokePermission",
             pb.RevokePermissionRequest(
@@ -55,8 +90,21 @@ class Permissions:
         )
 
     async def list(self, *, tenant: str = "", namespace: str = "") -> tuple[Permission, ...]:
-        """Those of a namespace, with its topics, or the administrators of a tenant. Raises
-        ResourceNotFound."""
+        """List the permissions of a tenant or a namespace.
+
+        Give exactly one of `tenant` and `namespace`.
+
+        Args:
+            tenant: The tenant's name.
+            namespace: The namespace, as `tenant/namespace`.
+
+        Returns:
+            The tenant's administrators, or the grants on the namespace and its topics.
+
+        Raises:
+            ResourceNotFound: If the tenant or namespace does not exist.
+            InvalidArgument: If not exactly one resource is given.
+        """
         return await self._call(
             "ListPermissions", pb.ListPermissionsRequest(tenant=tenant, namespace=namespace)
         )

@@ -1,4 +1,4 @@
-"""Changes of policies as people type them."""
+"""Parses policy changes of the form `NAME=VALUE`."""
 
 from __future__ import annotations
 
@@ -8,16 +8,16 @@ from magnetar.errors import InvalidArgument
 
 
 def policy_changes(texts: Iterable[str]) -> dict[str, int | bool | str | None]:
-    """From `name=value`; an empty value takes a policy back.
+    """Parse `NAME=VALUE` strings. An empty value becomes None, which removes the policy.
 
-    A value that is neither a whole number nor true or false stays a text, which the policies
-    themselves read: they know their units and choices. Raises InvalidArgument.
+    A value that is neither an integer nor a boolean stays a string, and the broker parses its unit
+    or choice. Raises InvalidArgument.
     """
     changes = {}
     for text in texts:
         name, separator, value = (part.strip() for part in text.partition("="))
         if not separator or not name:
-            raise InvalidArgument(f"write NAME=VALUE, not {text!r}")
+            raise InvalidArgument(f"invalid policy change {text!r}; write NAME=VALUE")
         changes[name.lower().replace("-", "_")] = _value(value)
     return changes
 

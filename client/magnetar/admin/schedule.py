@@ -1,4 +1,4 @@
-"""Messages to be delivered later."""
+"""Delayed messages."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from magnetar.scheduled_id import ScheduledId
 from magnetar.wire import admin_pb2 as pb
 
 OUTCOME = "OUTCOME_"
-"""Before the names of the wire's enum."""
+"""The prefix of the names in the protobuf enum `ScheduleOutcome`."""
 
 
 class Schedule:
-    """`client.admin.schedule`. Every call raises TopicNotFound."""
+    """Lists, cancels and reschedules delayed messages, as `client.admin.schedule`."""
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
@@ -24,9 +24,25 @@ class Schedule:
     async def list(
         self, topic: str, *, from_ms: int = 0, until_ms: int = 0, page_size: int = 0, page: str = ""
     ) -> SchedulePage:
-        """Messages that wait, by time, those due from `from_ms` on and before `until_ms` (0: no
-        end), `page_size` at a time (0: as the broker likes). `page` is the `next_page` of the
-        answer before."""
+        """List one page of the delayed messages that are not yet delivered.
+
+        Args:
+            topic: The topic's name.
+            from_ms: Include only messages due at or after this time, in milliseconds since the
+                epoch.
+            until_ms: Include only messages due before this time, in milliseconds since the epoch. 0
+                means no limit.
+            page_size: The maximum number of messages, up to 10,000. 0 means the server's default of
+                1,000.
+            page: The `next_page` of the previous result. Empty means the first page.
+
+        Returns:
+            The messages, sorted by partition and then by delivery time.
+
+        Raises:
+            TopicNotFound: If the topic does not exist.
+            InvalidArgument: If a number is out of range, or `page` is invalid.
+        """
         request = pb.ListScheduledRequest(
             topic=full(topic),
             page_size=count(page_size, "page_size"),
@@ -40,12 +56,34 @@ class Schedule:
         )
 
     async def count(self, topic: str) -> int:
-        """How many messages wait."""
+        """Count the delayed messages that are not yet delivered.
+
+        Args:
+            topic: The topic's name.
+
+        Returns:
+            The number of messages in all partitions.
+
+        Raises:
+            TopicNotFound: If the topic does not exist.
+        """
         request = pb.TopicRequest(topic=full(topic))
         return (await invoke(self._transport, "CountScheduled", request, pb.CountReply)).count
 
     async def cancel(self, topic: str, scheduled_id: ScheduledId) -> ScheduleOutcome:
-        """Do not deliver it. CANCELLED, DELIVERED (too late) or UNKNOWN."""
+        """Cancel a delayed message.
+
+        Args:
+            topic: The topic's name.
+            scheduled_id: The id that `send` or `list` returned for the message.
+
+        Returns:
+            `CANCELLED`, `DELIVERED` if it is too late, or `UNKNOWN`.
+
+        Raises:
+            TopicNotFound: If the topic does not exist.
+            InvalidArgument: If the id is not a `ScheduledId` of one of the topic's partitions.
+        """
         request = pb.CancelScheduledRequest(
             topic=full(topic), scheduled_id=id_message(_checked(scheduled_id))
         )
@@ -61,9 +99,23 @@ class Schedule:
         *,
         deliver_after_ms: int = 0,
     ) -> ScheduleOutcome:
-        """Deliver it at that time instead. MOVED, DELIVERED (too late), CANCELLED (before) or
-        UNKNOWN. `deliver_after_ms` above 0 counts instead, by the broker's clock, for brokers that
-        know it."""
+        """Change the delivery time of a delayed message.
+
+        Args:
+            topic: The topic's name.
+            scheduled_id: The id that `send` or `list` returned for the message.
+            deliver_at_ms: The new delivery time, in milliseconds since the epoch.
+            deliver_after_ms: If positive, the delay in milliseconds by the broker's clock. It
+                overrides `deliver_at_ms`, except on older brokers, which ignore it.
+
+        Returns:
+            `MOVED`, `DELIVERED` if it is too late, `CANCELLED` if the message was cancelled
+            earlier, or `UNKNOWN`.
+
+        Raises:
+            TopicNotFound: If the topic does not exist.
+            InvalidArgument: If the id is not a `ScheduledId` of one of the topic's partitions.
+        """
         request = pb.MoveScheduledRequest(
             topic=full(topic),
             scheduled_id=id_message(_checked(scheduled_id)),
@@ -76,18 +128,18 @@ class Schedule:
 
 
 def _checked(scheduled_id: object) -> ScheduledId:
-    """Raises InvalidArgument for what can name no message that waits."""
+    """Return the id if it can identify a delayed message, or raise InvalidArgument."""
     if isinstance(scheduled_id, MessageId):
         raise InvalidArgument(
-            f"{scheduled_id} is in the topic already: only what was sent with"
-            " deliver_at or deliver_after, and has a ScheduledId, can wait"
+            f"message {scheduled_id} is already in the topic; only messages sent with deliver_at"
+            " or deliver_after have a ScheduledId and can be cancelled or moved"
         )
     if not isinstance(scheduled_id, ScheduledId):
-        raise InvalidArgument(f"give a ScheduledId, not {scheduled_id!r}")
+        raise InvalidArgument(f"expected a ScheduledId, got {scheduled_id!r}")
     if scheduled_id.entry_id < 0:
         raise InvalidArgument(
-            f"{scheduled_id} says only that the message was scheduled before;"
-            " the schedule's list has its id"
+            f"{scheduled_id} is a placeholder for a message that was scheduled before; find its"
+            " real id in the schedule's list"
         )
     return scheduled_id
 
@@ -97,4 +149,6 @@ def _outcome(reply: pb.ScheduleOutcomeReply) -> ScheduleOutcome:
         name = pb.ScheduleOutcome.Name(reply.outcome)
         return ScheduleOutcome(name.removeprefix(OUTCOME).lower())
     except ValueError:
-        raise InvalidArgument(f"the broker answers {reply.outcome}, which is no outcome") from None
+        raise InvalidArgument(
+            f"the broker returned an unknown schedule outcome: {reply.outcome}"
+        ) from None

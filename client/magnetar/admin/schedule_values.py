@@ -1,6 +1,6 @@
-"""What administration answers with about messages to be delivered later.
+"""Result types for delayed messages.
 
-Field names are those of the messages in `admin.proto`, which `codec` relies on.
+The field names match the messages in `admin.proto`, which `codec` relies on.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from magnetar.scheduled_id import ScheduledId
 
 
 class ScheduleOutcome(Enum):
-    """What became of a message that was to be cancelled or moved. Each is certain."""
+    """The definite result of cancelling or moving a delayed message."""
 
     CANCELLED = "cancelled"
     """The message will not be delivered; it was cancelled now or earlier."""
@@ -21,12 +21,22 @@ class ScheduleOutcome(Enum):
     DELIVERED = "delivered"
     """The message is already in the topic."""
     UNKNOWN = "unknown"
-    """There is no such message, or it was delivered or cancelled long ago."""
+    """The message does not exist, or it was delivered or cancelled long ago."""
 
 
 @dataclass(frozen=True, slots=True)
 class ScheduledMessage:
-    """One that waits. Times in milliseconds since the epoch."""
+    """A delayed message that is not yet delivered.
+
+    Attributes:
+        scheduled_id: The id for cancelling or moving the message.
+        deliver_at_ms: The delivery time, in milliseconds since the epoch.
+        producer_name: The name of the producer that sent the message.
+        sequence_id: The sequence id that the producer assigned.
+        publish_timestamp: The time of sending, in milliseconds since the epoch.
+        data_bytes: The size of the payload, in bytes.
+        key: The message's key, or None.
+    """
 
     scheduled_id: ScheduledId
     deliver_at_ms: int
@@ -39,8 +49,12 @@ class ScheduledMessage:
 
 @dataclass(frozen=True, slots=True)
 class SchedulePage:
-    """Some scheduled messages, by time, of a partitioned topic partition by partition. An empty
-    `next_page` says that there are no more."""
+    """One page of delayed messages.
+
+    Attributes:
+        messages: The messages, sorted by partition and then by delivery time.
+        next_page: The `page` argument for the next call. Empty on the last page.
+    """
 
     messages: tuple[ScheduledMessage, ...]
     next_page: str = ""

@@ -15,9 +15,7 @@ from magnetar.wire import admin_pb2 as pb
 
 
 class Subscriptions:
-    """`client.admin.subscriptions`. Every call raises TopicNotFound, and SubscriptionNotFound
-    when it names a subscription that is not there. `member` is one of a broadcast group; without
-    it a call does all its members."""
+    """Manages subscriptions and their backlogs, as `client.admin.subscriptions`."""
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
@@ -25,22 +23,61 @@ class Subscriptions:
     async def create(
         self, topic: str, subscription: str, start: Where = InitialPosition.Latest
     ) -> None:
-        """A durable subscription that begins at a message, an end, or a time; its first consumer
-        decides the type. Of a partitioned topic it is made where it is missing. Raises
-        ResourceExists, InvalidArgument for a message of another topic."""
+        """Create a durable subscription.
+
+        Its first consumer decides its type. On a partitioned topic, it is created in the partitions
+        that lack it.
+
+        Args:
+            topic: The topic's name.
+            subscription: The subscription's name.
+            start: The first message to receive, as a `MessageId`, an `InitialPosition`, or a time
+                in milliseconds since the epoch. By default, the subscription receives only new
+                messages.
+
+        Raises:
+            TopicNotFound: If the topic does not exist.
+            ResourceExists: If the subscription already exists.
+            InvalidArgument: If `start` is a message id of another topic, or is a message id and the
+                topic has several partitions.
+        """
         request = pb.CreateSubscriptionRequest(
             topic=full(topic), subscription=subscription, start=where_message(start)
         )
         await invoke(self._transport, "CreateSubscription", request, pb.DoneReply)
 
     async def list(self, topic: str) -> tuple[str, ...]:
-        """Names of the durable ones and of those in use, sorted."""
+        """List the subscriptions of a topic.
+
+        Args:
+            topic: The topic's name.
+
+        Returns:
+            The sorted names of the durable subscriptions, and of the non-durable ones in use.
+
+        Raises:
+            TopicNotFound: If the topic does not exist.
+        """
         request = pb.TopicRequest(topic=full(topic))
         reply = await invoke(self._transport, "ListSubscriptions", request, pb.NamesReply)
         return tuple(reply.names)
 
     async def stats(self, topic: str, subscription: str, *, member: str = "") -> SubscriptionStats:
-        """Backlog, consumers, and what is in the way."""
+        """Return the statistics of a subscription.
+
+        Args:
+            topic: The topic's name.
+            subscription: The subscription's name.
+            member: One member of a broadcast group. Empty means all members.
+
+        Returns:
+            The backlog, the consumers, and the reasons why delivery is blocked, summed over all
+            partitions.
+
+        Raises:
+            TopicNotFound: If the topic does not exist.
+            SubscriptionNotFound: If the subscription or member does not exist.
+        """
         request = pb.SubscriptionRequest(
             topic=full(topic), subscription=subscription, member=member
         )
@@ -52,24 +89,63 @@ class Subscriptions:
     async def delete(
         self, topic: str, subscription: str, force: bool = False, *, member: str = ""
     ) -> None:
-        """Delete it with its position. Raises ResourceInUse while consumers are connected;
-        `force` sends them away."""
+        """Delete a subscription and its position.
+
+        Args:
+            topic: The topic's name.
+            subscription: The subscription's name.
+            force: Whether to disconnect its consumers instead of failing.
+            member: One member of a broadcast group. Empty means all members.
+
+        Raises:
+            TopicNotFound: If the topic does not exist.
+            SubscriptionNotFound: If the subscription or member does not exist.
+            ResourceInUse: If consumers are connected and `force` is false.
+        """
         request = pb.DeleteSubscriptionRequest(
             topic=full(topic), subscription=subscription, force=force, member=member
         )
         await invoke(self._transport, "DeleteSubscription", request, pb.DoneReply)
 
     async def seek(self, topic: str, subscription: str, where: Where, *, member: str = "") -> None:
-        """Go on from a message (which comes again), an end, or a time; connected consumers stay
-        and receive from there."""
+        """Move a subscription to another position.
+
+        Its consumers stay connected and continue from there.
+
+        Args:
+            topic: The topic's name.
+            subscription: The subscription's name.
+            where: The next message to deliver, as a `MessageId`, an `InitialPosition`, or a time in
+                milliseconds since the epoch.
+            member: One member of a broadcast group. Empty means all members.
+
+        Raises:
+            TopicNotFound: If the topic does not exist.
+            SubscriptionNotFound: If the subscription or member does not exist.
+            InvalidArgument: If `where` is a message id of another topic, or is a message id and the
+                topic has several partitions.
+        """
         request = pb.SeekSubscriptionRequest(
             topic=full(topic), subscription=subscription, where=where_message(where), member=member
         )
         await invoke(self._transport, "SeekSubscription", request, pb.DoneReply)
 
     async def skip(self, topic: str, subscription: str, messages: int, *, member: str = "") -> int:
-        """Acknowledge the next so many messages without consuming them, of each partition;
-        answers how many there were."""
+        """Acknowledge the next messages of the backlog without consuming them.
+
+        Args:
+            topic: The topic's name.
+            subscription: The subscription's name.
+            messages: The number of messages to skip in each partition.
+            member: One member of a broadcast group. Empty means all members.
+
+        Returns:
+            The total number of skipped messages.
+
+        Raises:
+            TopicNotFound: If the topic does not exist.
+            SubscriptionNotFound: If the subscription or member does not exist.
+        """
         request = pb.SkipMessagesRequest(
             topic=full(topic),
             subscription=subscription,
@@ -79,12 +155,36 @@ class Subscriptions:
         return (await invoke(self._transport, "SkipMessages", request, pb.CountReply)).count
 
     async def replicate(self, topic: str, subscription: str) -> None:
-        """Share its acknowledgements with the topic's other clusters from now on."""
+        """Start replicating a subscription's acknowledgements to the topic's other clusters.
+
+        Args:
+            topic: The topic's name.
+            subscription: The subscription's name.
+
+        Raises:
+            TopicNotFound: If the topic does not exist.
+            SubscriptionNotFound: If the subscription does not exist.
+            NotSupported: If the subscription is not durable, or a broker is too old for
+                replication.
+        """
         request = pb.SubscriptionRequest(topic=full(topic), subscription=subscription)
         await invoke(self._transport, "ReplicateSubscription", request, pb.DoneReply)
 
     async def clear_backlog(self, topic: str, subscription: str, *, member: str = "") -> int:
-        """Acknowledge everything there is now without consuming it; answers how many."""
+        """Acknowledge the whole current backlog without consuming it.
+
+        Args:
+            topic: The topic's name.
+            subscription: The subscription's name.
+            member: One member of a broadcast group. Empty means all members.
+
+        Returns:
+            The number of skipped messages.
+
+        Raises:
+            TopicNotFound: If the topic does not exist.
+            SubscriptionNotFound: If the subscription or member does not exist.
+        """
         request = pb.SubscriptionRequest(
             topic=full(topic), subscription=subscription, member=member
         )
@@ -93,8 +193,24 @@ class Subscriptions:
     async def expire(
         self, topic: str, subscription: str, older_than_ms: int, *, member: str = ""
     ) -> int:
-        """Acknowledge without consuming what was stored longer ago than that; answers how many.
-        What consumers hold stays with them."""
+        """Acknowledge old messages without consuming them.
+
+        Messages that are currently delivered to a consumer are not affected.
+
+        Args:
+            topic: The topic's name.
+            subscription: The subscription's name.
+            older_than_ms: Expire the messages that were stored more than this many milliseconds
+                ago.
+            member: One member of a broadcast group. Empty means all members.
+
+        Returns:
+            The number of expired messages.
+
+        Raises:
+            TopicNotFound: If the topic does not exist.
+            SubscriptionNotFound: If the subscription or member does not exist.
+        """
         request = pb.ExpireMessagesRequest(
             topic=full(topic),
             subscription=subscription,
@@ -112,14 +228,27 @@ class Subscriptions:
         member: str = "",
         after: Sequence[MessageId] = (),
     ) -> PeekedMessages:
-        """The next messages it has not acknowledged, which stay where they are. Fewer than asked
-        for when there are no more, or when looking ended early, over long stretches of what is
-        acknowledged or not wanted by the filter, or since the answer would grow too large:
-        `stopped_at` of the answer then says where. Of a broadcast group one `member` is to be
-        named, if it has several; else InvalidArgument.
+        """Return a subscription's next unacknowledged messages without consuming them.
 
-        For the next page, give the last id of each partition so far as `after`. Raises
-        NotSupported if the broker is too old for that."""
+        Args:
+            topic: The topic's name.
+            subscription: The subscription's name.
+            max_messages: The maximum number of messages, from 1 to 1,000.
+            member: The member of a broadcast group. It is required if the group has several.
+            after: For the next page, the last id seen so far in each partition. Empty means the
+                start of the backlog.
+
+        Returns:
+            The messages that match the subscription's filter. There are fewer than `max_messages`
+            if the backlog ends, or if the broker reached a limit, which `stopped_at` then shows.
+
+        Raises:
+            TopicNotFound: If the topic does not exist.
+            SubscriptionNotFound: If the subscription or member does not exist.
+            InvalidArgument: If `max_messages` is out of range, `member` is required, or an id in
+                `after` belongs to another topic.
+            NotSupported: If the broker is too old for `after`.
+        """
         request = pb.PeekMessagesRequest(
             topic=full(topic),
             subscription=subscription,

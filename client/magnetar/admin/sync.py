@@ -1,4 +1,4 @@
-"""`client.admin` of `magnetar.sync`: the same calls, each blocking until it has its answer."""
+"""The blocking version of the administration API, which is `client.admin` in `magnetar.sync`."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ Group = TypeVar("Group")
 Parameters = ParamSpec("Parameters")
 Result = TypeVar("Result")
 Run = Callable[[Coroutine[Any, Any, Any]], Any]
-"""Runs in the loop's thread and waits."""
+"""A function that runs a coroutine in the event loop's thread and waits for its result."""
 
 
 class _Blocking(Generic[Group]):
@@ -47,7 +47,7 @@ def _blocking(
 
 
 class Clusters(_Blocking[AsyncClusters]):
-    """`client.admin.clusters`."""
+    """The blocking version of `magnetar.admin.clusters.Clusters`."""
 
     list = _blocking(AsyncClusters.list)
     rename = _blocking(AsyncClusters.rename)
@@ -58,7 +58,7 @@ class Clusters(_Blocking[AsyncClusters]):
 
 
 class Tenants(_Blocking[AsyncTenants]):
-    """`client.admin.tenants`."""
+    """The blocking version of `magnetar.admin.tenants.Tenants`."""
 
     create = _blocking(AsyncTenants.create)
     list = _blocking(AsyncTenants.list)
@@ -67,7 +67,7 @@ class Tenants(_Blocking[AsyncTenants]):
 
 
 class Namespaces(_Blocking[AsyncNamespaces]):
-    """`client.admin.namespaces`."""
+    """The blocking version of `magnetar.admin.tenants.Namespaces`."""
 
     create = _blocking(AsyncNamespaces.create)
     list = _blocking(AsyncNamespaces.list)
@@ -76,7 +76,7 @@ class Namespaces(_Blocking[AsyncNamespaces]):
 
 
 class Permissions(_Blocking[AsyncPermissions]):
-    """`client.admin.permissions`."""
+    """The blocking version of `magnetar.admin.permissions.Permissions`."""
 
     grant = _blocking(AsyncPermissions.grant)
     revoke = _blocking(AsyncPermissions.revoke)
@@ -84,7 +84,7 @@ class Permissions(_Blocking[AsyncPermissions]):
 
 
 class Access(_Blocking[AsyncAccess]):
-    """`client.admin.access`."""
+    """The blocking version of `magnetar.admin.access.Access`."""
 
     revoke_token = _blocking(AsyncAccess.revoke_token)
     restore_token = _blocking(AsyncAccess.restore_token)
@@ -93,7 +93,7 @@ class Access(_Blocking[AsyncAccess]):
 
 
 class Policies(_Blocking[AsyncPolicies]):
-    """`client.admin.policies`."""
+    """The blocking version of `magnetar.admin.tenants.Policies`."""
 
     set = _blocking(AsyncPolicies.set)
     get = _blocking(AsyncPolicies.get)
@@ -101,7 +101,7 @@ class Policies(_Blocking[AsyncPolicies]):
 
 
 class Topics(_Blocking[AsyncTopics]):
-    """`client.admin.topics`."""
+    """The blocking version of `magnetar.admin.topics.Topics`."""
 
     create = _blocking(AsyncTopics.create)
     grow = _blocking(AsyncTopics.grow)
@@ -116,7 +116,7 @@ class Topics(_Blocking[AsyncTopics]):
 
 
 class Subscriptions(_Blocking[AsyncSubscriptions]):
-    """`client.admin.subscriptions`."""
+    """The blocking version of `magnetar.admin.subscriptions.Subscriptions`."""
 
     create = _blocking(AsyncSubscriptions.create)
     list = _blocking(AsyncSubscriptions.list)
@@ -131,7 +131,7 @@ class Subscriptions(_Blocking[AsyncSubscriptions]):
 
 
 class Messages(_Blocking[AsyncMessages]):
-    """`client.admin.messages`."""
+    """The blocking version of `magnetar.admin.messages.Messages`."""
 
     get = _blocking(AsyncMessages.get)
     first_ids = _blocking(AsyncMessages.first_ids)
@@ -139,7 +139,7 @@ class Messages(_Blocking[AsyncMessages]):
 
 
 class Schedule(_Blocking[AsyncSchedule]):
-    """`client.admin.schedule`."""
+    """The blocking version of `magnetar.admin.schedule.Schedule`."""
 
     list = _blocking(AsyncSchedule.list)
     count = _blocking(AsyncSchedule.count)
@@ -148,7 +148,7 @@ class Schedule(_Blocking[AsyncSchedule]):
 
 
 class Brokers(_Blocking[AsyncBrokers]):
-    """`client.admin.brokers`."""
+    """The blocking version of `magnetar.admin.cluster.Brokers`."""
 
     list = _blocking(AsyncBrokers.list)
     load = _blocking(AsyncBrokers.load)
@@ -157,13 +157,13 @@ class Brokers(_Blocking[AsyncBrokers]):
 
 
 class Bookies(_Blocking[AsyncBookies]):
-    """`client.admin.bookies`."""
+    """The blocking version of `magnetar.admin.cluster.Bookies`."""
 
     list = _blocking(AsyncBookies.list)
 
 
 class Ledgers(_Blocking[AsyncLedgers]):
-    """`client.admin.ledgers`."""
+    """The blocking version of `magnetar.admin.ledgers.Ledgers`."""
 
     unclaimed = _blocking(AsyncLedgers.unclaimed)
     adopt = _blocking(AsyncLedgers.adopt)
@@ -171,7 +171,7 @@ class Ledgers(_Blocking[AsyncLedgers]):
 
 
 class Admin:
-    """See the asynchronous `magnetar.admin.admin.Admin`."""
+    """The blocking version of `magnetar.admin.admin.Admin`, with the same groups of calls."""
 
     def __init__(self, admin: asynchronous.Admin, run: Run) -> None:
         self.clusters = Clusters(admin.clusters, run)

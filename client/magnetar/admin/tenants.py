@@ -12,7 +12,7 @@ from magnetar.wire import admin_pb2 as pb
 
 
 class Tenants:
-    """`client.admin.tenants`."""
+    """Manages tenants, as `client.admin.tenants`."""
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
@@ -25,8 +25,20 @@ class Tenants:
         allowed_clusters: Sequence[str] = (),
         properties: Mapping[str, str] | None = None,
     ) -> TenantInfo:
-        """A tenant, with who may administer it, and in which clusters it may be (none named:
-        all). Raises ResourceExists."""
+        """Create a tenant.
+
+        Args:
+            tenant: The tenant's name.
+            admin_roles: The roles that may administer the tenant.
+            allowed_clusters: The clusters that the tenant may use. Empty means all clusters.
+            properties: Key-value pairs to store with the tenant.
+
+        Returns:
+            The new tenant.
+
+        Raises:
+            ResourceExists: If the tenant already exists.
+        """
         request = pb.CreateTenantRequest(
             tenant=tenant,
             admin_roles=admin_roles,
@@ -37,25 +49,46 @@ class Tenants:
         return read(TenantInfo, reply.tenant)
 
     async def list(self) -> tuple[str, ...]:
-        """All names, sorted."""
+        """List all tenants.
+
+        Returns:
+            The sorted names of the tenants.
+        """
         request = pb.ListTenantsRequest()
         return tuple((await invoke(self._transport, "ListTenants", request, pb.NamesReply)).names)
 
     async def get(self, tenant: str) -> TenantInfo:
-        """One tenant. Raises ResourceNotFound."""
+        """Return a tenant.
+
+        Args:
+            tenant: The tenant's name.
+
+        Returns:
+            The tenant's administrators, allowed clusters and properties.
+
+        Raises:
+            ResourceNotFound: If the tenant does not exist.
+        """
         request = pb.GetTenantRequest(tenant=tenant)
         reply = await invoke(self._transport, "GetTenant", request, pb.TenantReply)
         return read(TenantInfo, reply.tenant)
 
     async def delete(self, tenant: str) -> None:
-        """Delete an empty tenant. Raises ResourceInUse while it has namespaces,
-        ResourceNotFound."""
+        """Delete a tenant that has no namespaces.
+
+        Args:
+            tenant: The tenant's name.
+
+        Raises:
+            ResourceNotFound: If the tenant does not exist.
+            ResourceInUse: If the tenant still has namespaces.
+        """
         request = pb.DeleteTenantRequest(tenant=tenant)
         await invoke(self._transport, "DeleteTenant", request, pb.DoneReply)
 
 
 class Namespaces:
-    """`client.admin.namespaces`; a namespace is named tenant/namespace."""
+    """Manages namespaces, as `client.admin.namespaces`."""
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
@@ -63,8 +96,20 @@ class Namespaces:
     async def create(
         self, namespace: str, policies: Mapping[str, PolicyValue] | None = None
     ) -> NamespaceInfo:
-        """A namespace, with policies of its own. Raises ResourceExists, ResourceNotFound without
-        its tenant, InvalidArgument for a policy that is unknown or out of bounds."""
+        """Create a namespace.
+
+        Args:
+            namespace: The namespace, as `tenant/namespace`.
+            policies: The policies to set on the namespace, by name. It inherits all others.
+
+        Returns:
+            The new namespace.
+
+        Raises:
+            ResourceExists: If the namespace already exists.
+            ResourceNotFound: If the tenant does not exist.
+            InvalidArgument: If a policy is unknown or its value is invalid.
+        """
         request = pb.CreateNamespaceRequest(namespace=namespace)
         for name, value in (policies or {}).items():
             request.policies[name].CopyFrom(policy_message(value))
@@ -72,28 +117,59 @@ class Namespaces:
         return read(NamespaceInfo, reply.namespace)
 
     async def list(self, tenant: str) -> tuple[str, ...]:
-        """All of a tenant as tenant/namespace, sorted. Raises ResourceNotFound."""
+        """List the namespaces of a tenant.
+
+        Args:
+            tenant: The tenant's name.
+
+        Returns:
+            The sorted names, each as `tenant/namespace`.
+
+        Raises:
+            ResourceNotFound: If the tenant does not exist.
+        """
         request = pb.ListNamespacesRequest(tenant=tenant)
         return tuple(
             (await invoke(self._transport, "ListNamespaces", request, pb.NamesReply)).names
         )
 
     async def get(self, namespace: str) -> NamespaceInfo:
-        """One namespace. Raises ResourceNotFound."""
+        """Return a namespace.
+
+        Args:
+            namespace: The namespace, as `tenant/namespace`.
+
+        Returns:
+            The namespace and the policies that are set on it.
+
+        Raises:
+            ResourceNotFound: If the namespace does not exist.
+        """
         request = pb.GetNamespaceRequest(namespace=namespace)
         reply = await invoke(self._transport, "GetNamespace", request, pb.NamespaceReply)
         return read(NamespaceInfo, reply.namespace)
 
     async def delete(self, namespace: str) -> None:
-        """Delete an empty namespace, with the policies of its topics. Raises ResourceInUse while
-        it has topics, ResourceNotFound."""
+        """Delete a namespace that has no topics, and any topic policies stored in it.
+
+        Args:
+            namespace: The namespace, as `tenant/namespace`.
+
+        Raises:
+            ResourceNotFound: If the namespace does not exist.
+            ResourceInUse: If the namespace still has topics, or is replicated.
+        """
         request = pb.DeleteNamespaceRequest(namespace=namespace)
         await invoke(self._transport, "DeleteNamespace", request, pb.DoneReply)
 
 
 class Policies:
-    """`client.admin.policies`: of a namespace or a topic, and of the cluster when neither is
-    named. What can be set is listed in docs/policies.md."""
+    """Reads and changes policies, as `client.admin.policies`.
+
+    Each call applies to a namespace, to a topic, or to the cluster if neither is given. A topic's
+    policies override its namespace's, which override the cluster's. `effective` lists all policies
+    and their meanings.
+    """
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
@@ -101,8 +177,23 @@ class Policies:
     async def set(
         self, changes: Mapping[str, PolicyValue | None], *, namespace: str = "", topic: str = ""
     ) -> dict[str, PolicyValue]:
-        """Change some and answer what is set at that level now; None takes one back, so that the
-        wider level counts. Raises InvalidArgument, ResourceNotFound."""
+        """Set or remove policies at one level.
+
+        Args:
+            changes: The new values, by policy name. None removes a policy, so that it is inherited
+                again.
+            namespace: The namespace, as `tenant/namespace`, for the namespace level.
+            topic: The topic's name, for the topic level. The topic need not exist yet.
+
+        Returns:
+            All policies that are now set at this level.
+
+        Raises:
+            InvalidArgument: If a policy is unknown or its value is invalid, or both `namespace` and
+                `topic` are given.
+            ResourceNotFound: If `namespace` does not exist.
+            TopicNotFound: If the namespace of `topic` does not exist.
+        """
         request = pb.SetPoliciesRequest(namespace=namespace, topic=topic and full(topic))
         for name, value in changes.items():
             change = request.changes.add(name=name)
@@ -112,7 +203,19 @@ class Policies:
         return {name: policy_of(value) for name, value in reply.policies.items()}
 
     async def get(self, *, namespace: str = "", topic: str = "") -> dict[str, PolicyValue]:
-        """What is set at that level, nothing inherited. Raises ResourceNotFound."""
+        """Return the policies that are set at one level, without inherited ones.
+
+        Args:
+            namespace: The namespace, as `tenant/namespace`, for the namespace level.
+            topic: The topic's name, for the topic level. The topic need not exist yet.
+
+        Returns:
+            The values, by policy name.
+
+        Raises:
+            InvalidArgument: If both `namespace` and `topic` are given.
+            ResourceNotFound: If the namespace does not exist.
+        """
         request = pb.GetPoliciesRequest(namespace=namespace, topic=topic and full(topic))
         reply = await invoke(self._transport, "GetPolicies", request, pb.PoliciesReply)
         return {name: policy_of(value) for name, value in reply.policies.items()}
@@ -120,7 +223,19 @@ class Policies:
     async def effective(
         self, *, namespace: str = "", topic: str = ""
     ) -> tuple[EffectivePolicy, ...]:
-        """Every policy as it holds there, with the level it comes from."""
+        """Return the effective value of every policy, including inherited ones and defaults.
+
+        Args:
+            namespace: The namespace, as `tenant/namespace`, for the namespace level.
+            topic: The topic's name, for the topic level. The topic need not exist yet.
+
+        Returns:
+            Each policy with its value and the level that the value comes from.
+
+        Raises:
+            InvalidArgument: If both `namespace` and `topic` are given.
+            ResourceNotFound: If the namespace does not exist.
+        """
         request = pb.GetPoliciesRequest(namespace=namespace, topic=topic and full(topic))
         reply = await invoke(
             self._transport, "EffectivePolicies", request, pb.EffectivePoliciesReply

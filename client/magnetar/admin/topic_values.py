@@ -1,6 +1,6 @@
-"""What administration answers with about topics, subscriptions and messages.
+"""Result types for topics, subscriptions and messages.
 
-Field names are those of the messages in `admin.proto`, which `codec` relies on.
+The field names match the messages in `admin.proto`, which `codec` relies on.
 """
 
 from __future__ import annotations
@@ -14,14 +14,26 @@ from magnetar.message_id import MessageId
 from magnetar.scheduled_id import ScheduledId
 
 Where = MessageId | InitialPosition | int
-"""A place in a topic: at a message, at an end, or at the first message stored at or after a time,
-in milliseconds since the epoch."""
+"""A position in a topic, given as a message id, an end of the topic, or a time.
+
+A time is in milliseconds since the epoch, and selects the first message stored at or after it.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class TopicInfo:
-    """A topic as the metadata has it. `owner` is the broker that serves it now; empty: none
-    does, or it has partitions, each with its own."""
+    """The metadata of a topic.
+
+    Attributes:
+        name: The topic's full name.
+        partitions: The number of partitions. 0 means that the topic is not partitioned.
+        created_ms: The creation time, in milliseconds since the epoch.
+        terminated: Whether the topic no longer accepts messages. For a partitioned topic this is
+            always False, so use `TopicStats.terminated`.
+        owner: The id of the broker that serves the topic. Empty if no broker does, or if the topic
+            is partitioned, because each partition has its own owner.
+        properties: The key-value pairs stored with the topic.
+    """
 
     name: str
     partitions: int = 0
@@ -33,7 +45,12 @@ class TopicInfo:
 
 @dataclass(frozen=True, slots=True)
 class TopicSummary:
-    """A topic in a list; 0 partitions: it is not partitioned."""
+    """A topic in a listing.
+
+    Attributes:
+        name: The topic's full name.
+        partitions: The number of partitions. 0 means that the topic is not partitioned.
+    """
 
     name: str
     partitions: int = 0
@@ -41,9 +58,13 @@ class TopicSummary:
 
 @dataclass(frozen=True, slots=True)
 class TopicPage:
-    """Some topics, by name. An empty `next_page` says that there are no more.
+    """One page of topics.
 
-    What the `unreachable_brokers` have in memory, non-persistent topics, is missing.
+    Attributes:
+        topics: The topics, sorted by full name.
+        next_page: The `page` argument for the next call. Empty on the last page.
+        unreachable_brokers: The brokers that did not respond. Their non-persistent topics are
+            missing from the page.
     """
 
     topics: tuple[TopicSummary, ...]
@@ -53,7 +74,14 @@ class TopicPage:
 
 @dataclass(frozen=True, slots=True)
 class Traffic:
-    """What went in or out: since the owner loaded the topic, and a second in the last minute."""
+    """The traffic in one direction.
+
+    Attributes:
+        messages: The number of messages since the owner loaded the topic.
+        bytes: The number of bytes since the owner loaded the topic.
+        messages_per_second: The message rate over the last minute.
+        bytes_per_second: The byte rate over the last minute.
+    """
 
     messages: int = 0
     bytes: int = 0
@@ -71,7 +99,16 @@ class Traffic:
 
 @dataclass(frozen=True, slots=True)
 class LedgerStats:
-    """A ledger of a topic; `size_bytes` are those of one copy."""
+    """A ledger in a topic's log.
+
+    Attributes:
+        ledger_id: The ledger's id.
+        entries: The number of entries. Each entry is a batch of messages.
+        size_bytes: The size of one copy.
+        open: Whether the ledger is still being written.
+        closed_ms: The time when the ledger was closed, in milliseconds since the epoch. 0 while it
+            is open.
+    """
 
     ledger_id: int
     entries: int
@@ -82,7 +119,15 @@ class LedgerStats:
 
 @dataclass(frozen=True, slots=True)
 class ProducerStats:
-    """A connected producer. `pending_batches` came in and are not acknowledged yet."""
+    """A connected producer.
+
+    Attributes:
+        name: The producer's name.
+        epoch: The producer's epoch, which fences off earlier producers with the same name.
+        access_mode: The access mode, such as `"shared"` or `"exclusive"`.
+        pending_batches: The number of batches that were received but not yet acknowledged.
+        last_sequence_id: The sequence id of the last stored message, or -1 if there is none.
+    """
 
     name: str
     epoch: int
@@ -93,8 +138,17 @@ class ProducerStats:
 
 @dataclass(frozen=True, slots=True)
 class ConsumerStats:
-    """A connected consumer. `permits`: messages it has room for. `active`: of a failover
-    subscription the one that is served, else True."""
+    """A connected consumer.
+
+    Attributes:
+        name: The consumer's name.
+        consumer_id: The id that the broker assigned to the consumer.
+        permits: The number of further messages that the consumer is ready to receive.
+        delivered_messages: The number of messages delivered to the consumer.
+        unacknowledged_messages: The number of those that it has not yet acknowledged.
+        active: Whether the consumer receives messages. False only for the standby consumers of a
+            failover subscription.
+    """
 
     name: str
     consumer_id: int
@@ -106,7 +160,12 @@ class ConsumerStats:
 
 @dataclass(frozen=True, slots=True)
 class Blocked:
-    """What is in the way: `reason` for programs, `text` for people."""
+    """A reason why publishing or delivery is blocked.
+
+    Attributes:
+        reason: A code for programs, such as `"no_consumers"` or `"backlog_quota"`.
+        text: An explanation for people.
+    """
 
     reason: str
     text: str
@@ -114,30 +173,68 @@ class Blocked:
 
 @dataclass(frozen=True, slots=True)
 class QuotaStats:
-    """A topic's backlog and its quota; -1 as a limit: none."""
+    """A topic's backlog and its quota.
+
+    Attributes:
+        backlog_bytes: The size of the backlog.
+        limit_bytes: The limit on that size. -1 means no limit.
+        oldest_ms: The time when the oldest message in the backlog was stored, in milliseconds since
+            the epoch. 0 if it is unknown.
+        limit_age_ms: The limit on that message's age, in milliseconds. -1 means no limit.
+        policy: The action above the quota, which is `"producer_hold"`, `"producer_reject"` or
+            `"evict_oldest"`.
+        slowest_subscription: The subscription that is furthest behind.
+        problem: A description of the exceeded limit. Empty while the backlog is within its quota.
+        evicted_messages: The number of unconsumed messages that the quota dropped since the owner
+            loaded the topic.
+    """
 
     backlog_bytes: int
     limit_bytes: int
     oldest_ms: int
-    """When its oldest message was stored, in milliseconds since the epoch; 0: not known now."""
     limit_age_ms: int
     policy: str
     slowest_subscription: str
     problem: str
-    """Empty while the backlog is within its quota."""
     evicted_messages: int
-    """Dropped unconsumed since the owner loaded the topic."""
 
 
 @dataclass(frozen=True, slots=True)
 class SubscriptionStats:
-    """`backlog_messages` are not acknowledged, exactly. Of those some are delivered and
-    unacknowledged; some wait to be delivered again (`delayed_messages` of them later), or are on
-    their way to the dead-letter topic; some were set aside because their key or consumer could
-    not take them yet.
+    """The statistics of a subscription.
 
-    Of a broadcast group there are `members`, each with a position of its own: its backlog is that
-    of the member furthest behind, other numbers are sums.
+    For a broadcast group, the backlog is that of the member furthest behind, and the other counts
+    are sums over its members.
+
+    Attributes:
+        name: The name of the subscription or member.
+        type: The subscription's type.
+        durable: Whether the subscription keeps its position without consumers.
+        created_ms: The creation time, in milliseconds since the epoch.
+        filter: The filter expression. Empty means no filter.
+        tags: The tag expression that selects messages.
+        backlog_messages: The exact number of unacknowledged messages, delivered or not.
+        unacknowledged_messages: The messages in the backlog that consumers currently hold.
+        redelivering_messages: The messages in the backlog that wait to be delivered again.
+        outgoing: The traffic to consumers.
+        consumers: The connected consumers.
+        blocked: The reasons why delivery is blocked. Empty if it is not.
+        expired_messages: The number of messages that expired since the owner loaded the topic.
+        dead_lettered_messages: The number of messages moved to the dead-letter topic since the
+            owner loaded the topic.
+        dropped_messages: The number of messages dropped unconsumed since the owner loaded the
+            topic.
+        delayed_messages: The redelivering messages whose redelivery delay has not yet passed.
+        dead_lettering_messages: The messages that are being moved to the dead-letter topic.
+        set_aside_messages: The messages that wait because their key or consumer is busy.
+        held_keys: The number of keys that wait for one of their messages that failed.
+        draining_keys: The number of keys that wait for their previous consumer to finish.
+        hold_failed_keys: Whether later messages of a key wait for a failed one.
+        max_deliveries: The number of deliveries after which a message becomes a dead letter. 0
+            means no limit.
+        dead_letter_topic: The topic that receives the dead letters.
+        members: The statistics of each member of a broadcast group.
+        replicated: Whether acknowledgements are sent to the topic's other clusters.
     """
 
     name: str
@@ -153,73 +250,123 @@ class SubscriptionStats:
     consumers: tuple[ConsumerStats, ...] = ()
     blocked: tuple[Blocked, ...] = ()
     expired_messages: int = 0
-    """Since the owner loaded the topic."""
     dead_lettered_messages: int = 0
-    """Since the owner loaded the topic."""
     dropped_messages: int = 0
-    """Without having been consumed, since the owner loaded the topic."""
     delayed_messages: int = 0
     dead_lettering_messages: int = 0
     set_aside_messages: int = 0
     held_keys: int = 0
-    """Keys that wait for a message of theirs that failed."""
     draining_keys: int = 0
-    """Keys that wait for their former consumer."""
     hold_failed_keys: bool = False
     max_deliveries: int = 0
-    """0: a message is delivered as often as it takes."""
     dead_letter_topic: str = ""
     members: tuple[SubscriptionStats, ...] = ()
     replicated: bool = False
-    """Whether its acknowledgements are sent to the topic's other clusters."""
 
 
 @dataclass(frozen=True, slots=True)
 class SubscriptionLag:
-    """The acknowledgements of a replicated subscription that a peer lacks, and those it has."""
+    """The replication lag of one subscription's acknowledgements to one peer.
+
+    Attributes:
+        name: The subscription's name.
+        pending_acknowledgements: The number of acknowledgements that the peer has not confirmed.
+        confirmed_acknowledgements: The number of acknowledgements that the peer has confirmed.
+        pending_bytes: The estimated size of the stored messages with pending acknowledgements.
+        pending_seconds: The age of the oldest pending acknowledgement, accurate to 5 s. It is at
+            most the time since the topic was loaded.
+    """
 
     name: str
     pending_acknowledgements: int = 0
     confirmed_acknowledgements: int = 0
     pending_bytes: int = 0
-    """An estimate of the size of their messages, as far as these are still stored."""
     pending_seconds: float = 0.0
-    """The age of the oldest pending one, to within 5 s, since the topic was loaded at most."""
 
 
 @dataclass(frozen=True, slots=True)
 class ReplicationStats:
-    """What a topic still has to send to the peer `cluster`, including delayed messages."""
+    """A topic's replication backlog for one peer, including delayed messages.
+
+    Attributes:
+        cluster: The peer's name.
+        connected: Whether the topic is connected to the peer.
+        backlog_messages: The number of messages that the peer has not confirmed.
+        backlog_bytes: The size of those messages.
+        backlog_seconds: The age of the oldest of those messages.
+        pending_acknowledgements: The number of acknowledgements that the peer has not confirmed.
+        subscriptions: The lag of each replicated subscription.
+        waiting: The reason why replication is blocked. Empty if it is not.
+        outgoing: The traffic to the peer.
+        dropped_messages: The number of messages that a backlog quota or a truncation removed before
+            the peer confirmed them.
+    """
 
     cluster: str
     connected: bool = False
     backlog_messages: int = 0
     backlog_bytes: int = 0
     backlog_seconds: float = 0.0
-    """The age of the oldest message in the backlog."""
     pending_acknowledgements: int = 0
     subscriptions: tuple[SubscriptionLag, ...] = ()
     waiting: str = ""
-    """Why replication waits; empty if nothing is in its way."""
     outgoing: Traffic = Traffic()
     dropped_messages: int = 0
-    """Messages that a backlog quota or a truncation removed before the peer confirmed them."""
 
 
 @dataclass(frozen=True, slots=True)
 class OriginStats:
-    """What a topic has received of the messages that were published in `cluster`."""
+    """The progress of replication from one other cluster to this topic.
+
+    Attributes:
+        cluster: The name of the cluster in which the messages were published.
+        complete_until_ms: A time on that cluster's clock, in milliseconds since the epoch. Every
+            message for this cluster that it acknowledged until then has arrived, unless it dropped
+            the message. 0 if it is unknown.
+    """
 
     cluster: str
     complete_until_ms: int = 0
-    """Every message for this cluster that the origin acknowledged up to this time, by its own
-    clock, has arrived, unless the origin dropped it. 0: not known."""
 
 
 @dataclass(frozen=True, slots=True)
 class TopicStats:
-    """A topic as its owner sees it now. `messages`, `entries` and `storage_bytes` (of one copy)
-    are what is kept. Of a partitioned topic the sums, and `partitions` with what was summed."""
+    """The current statistics of a topic.
+
+    For a partitioned topic, the counts are sums over its partitions.
+
+    Attributes:
+        topic: The topic's full name.
+        owner: The id of the broker that serves the topic. Empty for a partitioned topic.
+        epoch: The ownership epoch, which grows with each new owner.
+        created_ms: The creation time, in milliseconds since the epoch.
+        terminated: Whether the topic no longer accepts messages.
+        incoming: The traffic from producers.
+        outgoing: The traffic to the consumers of all subscriptions.
+        messages: The number of stored messages, or -1 if it is currently unknown.
+        entries: The number of stored entries. Each entry is a batch of messages.
+        storage_bytes: The size of one copy of the stored entries.
+        state_bytes: The size of the open state ledger, which holds cursors and deduplication state.
+        pending_publish_bytes: The size of the messages that were received but are not yet stored.
+        ledgers: The ledgers of the topic's log.
+        producers: The connected producers.
+        waiting_producers: The number of producers that wait for exclusive access.
+        subscriptions: The statistics of each subscription.
+        blocked: The reasons why the topic is blocked or throttled. Empty if it is not.
+        scheduled_messages: The number of delayed messages that are not yet delivered.
+        next_due_ms: The time when the next delayed message is due, in milliseconds since the epoch.
+            0 if there is none.
+        expired_messages: The sum of `expired_messages` over all subscriptions.
+        dead_lettered_messages: The sum of `dead_lettered_messages` over all subscriptions.
+        dropped_messages: The number of messages dropped unconsumed since the owner loaded the
+            topic.
+        quota: The backlog quota. None for a partitioned topic, because each partition has its own.
+        partitions: The statistics of each partition, in order.
+        replication: The replication backlog for each peer.
+        origins: The progress of replication from each other cluster.
+        standby: The reason why this cluster refuses producers. It is set once the last publish has
+            finished, and is empty while producers are accepted.
+    """
 
     topic: str
     owner: str = ""
@@ -236,44 +383,55 @@ class TopicStats:
     ledgers: tuple[LedgerStats, ...] = ()
     producers: tuple[ProducerStats, ...] = ()
     waiting_producers: int = 0
-    """Those that wait to have the topic to themselves."""
     subscriptions: tuple[SubscriptionStats, ...] = ()
     blocked: tuple[Blocked, ...] = ()
     scheduled_messages: int = 0
     next_due_ms: int = 0
-    """When the first scheduled message is due; 0: none waits."""
     expired_messages: int = 0
     dead_lettered_messages: int = 0
     dropped_messages: int = 0
-    """Without having been consumed, since the owner loaded the topic."""
     quota: QuotaStats | None = None
-    """None of a partitioned topic: each partition has its own."""
     partitions: tuple[TopicStats, ...] = ()
     replication: tuple[ReplicationStats, ...] = ()
     origins: tuple[OriginStats, ...] = ()
     standby: str = ""
-    """Why this cluster refuses producers, once the last publish has settled; else empty."""
 
 
 @dataclass(frozen=True, slots=True)
 class FailoverStatus:
-    """It is done when `waiting` is empty. Then `origins` says up to which time of each other
-    cluster the topics of the active one are complete."""
+    """The progress of a failover.
+
+    Attributes:
+        active_cluster: The cluster that is or becomes active.
+        waiting: The reason why the failover is not finished. Empty once it is, and only then are
+            the following fields set.
+        origins: For each other cluster, the time up to which the active cluster has its messages.
+        gaps: Up to 100 descriptions of data that could not be replicated. Empty with `force`,
+            because the other clusters are not checked.
+        incomplete_subscriptions: The number of subscriptions, counted per partition, that are
+            missing in the active cluster or lack part of their backlog there. They come first in
+            `gaps`.
+    """
 
     active_cluster: str
     waiting: str = ""
     origins: tuple[OriginStats, ...] = ()
     gaps: tuple[str, ...] = ()
-    """What could not cross, in words; at most 100, and not known with `force`."""
     incomplete_subscriptions: int = 0
-    """How many subscriptions, counted per partition, lack a part of their backlog in the active
-    cluster or do not exist there. They come first in `gaps`."""
 
 
 @dataclass(frozen=True, slots=True)
 class Holder:
-    """What keeps a ledger: `reason` for programs (`due`: nothing, it goes soon), `text` for
-    people, and who or until when, where that is a subscription or a retention."""
+    """A reason why a ledger is not yet deleted.
+
+    Attributes:
+        reason: A code for programs, such as `"unconsumed"` or `"retention_time"`. The code `"due"`
+            means that the ledger will be deleted soon.
+        text: An explanation for people.
+        subscription: The subscription that has not consumed the ledger, if that is the reason.
+        until_ms: The end of the retention time, in milliseconds since the epoch, if that is the
+            reason.
+    """
 
     reason: str
     text: str
@@ -283,8 +441,17 @@ class Holder:
 
 @dataclass(frozen=True, slots=True)
 class LedgerSpace:
-    """A ledger of a topic: of its messages, its state, its schedule, or deleted and not yet
-    gone. -1 entries: not counted; 0 bytes (of one copy): not known."""
+    """The disk usage of one ledger of a topic.
+
+    Attributes:
+        ledger_id: The ledger's id.
+        use: `"messages"`, `"state"`, `"schedule"`, or `"deleted"` while its deletion is pending.
+        entries: The number of entries, or -1 if they were not counted.
+        size_bytes: The size of one copy. 0 if it is unknown.
+        last_append_ms: The time of the last append, in milliseconds since the epoch. 0 if it is
+            unknown.
+        held_by: The reasons why the ledger is not yet deleted.
+    """
 
     ledger_id: int
     use: str
@@ -296,7 +463,14 @@ class LedgerSpace:
 
 @dataclass(frozen=True, slots=True)
 class SpaceReport:
-    """Why a topic takes the space it takes; `storage_bytes` are those of one copy."""
+    """The disk usage of a topic, by ledger.
+
+    Attributes:
+        topic: The topic's full name.
+        storage_bytes: The size of one copy of the topic's data.
+        ledgers: The topic's ledgers. Empty for a partitioned topic.
+        partitions: The report for each partition.
+    """
 
     topic: str
     storage_bytes: int = 0
@@ -306,9 +480,26 @@ class SpaceReport:
 
 @dataclass(frozen=True, slots=True)
 class StoredMessage:
-    """A message looked at without consuming it; what it is called is as in `Message`.
+    """A message that was read without being consumed.
 
-    `data` is cut to a bound where `data_bytes`, the whole size, is more.
+    Attributes:
+        message_id: The message's id.
+        data: The payload, truncated to 1 MiB.
+        data_bytes: The size of the whole payload.
+        topic_name: The full name of the topic or partition.
+        properties: The message's properties.
+        partition_key: The partition key, or None.
+        ordering_key: The ordering key, or None.
+        tag: The tag, or None.
+        producer_name: The name of the producer that sent the message.
+        sequence_id: The sequence id that the producer assigned.
+        publish_timestamp: The time of sending, in milliseconds since the epoch.
+        event_timestamp: The event time that the application set, in milliseconds since the epoch. 0
+            if it set none.
+        append_timestamp: The time when the broker stored the message, in milliseconds since the
+            epoch.
+        redelivery_count: The message's redelivery count in the subscription, for peeked messages.
+        scheduled_id: The id that `send` returned if the message was delayed, otherwise None.
     """
 
     message_id: MessageId
@@ -324,19 +515,22 @@ class StoredMessage:
     publish_timestamp: int = 0
     event_timestamp: int = 0
     append_timestamp: int = 0
-    """When the broker stored it, in milliseconds since the epoch."""
     redelivery_count: int = 0
     scheduled_id: ScheduledId | None = None
-    """What `send` answered with, for a message that was to be delivered later."""
 
 
 class PeekedMessages(tuple[StoredMessage, ...]):
-    """What a peek found.
+    """The result of a peek, which is a tuple of `StoredMessage`.
 
-    `stopped_at` is empty when these are as many as were asked for, or all there are. Otherwise
-    looking ended early, at the message named, of each partition where it did: a call reads 10,000
-    entries of one and answers with 4 MiB. What comes after it was not looked at, and a reader that
-    starts there sees it.
+    In each partition, one peek reads at most 10,000 entries and returns at most 4 MiB.
+
+    Args:
+        messages: The messages that were found.
+        stopped_at: The initial value of the attribute `stopped_at`.
+
+    Attributes:
+        stopped_at: For each partition in which the peek reached a limit, the id of the last message
+            that it examined. Pass these as `after` to continue. Empty if no limit was reached.
     """
 
     stopped_at: tuple[MessageId, ...]

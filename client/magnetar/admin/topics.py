@@ -1,4 +1,4 @@
-"""Topics: making them, looking at them, ending them."""
+"""Creates, inspects and deletes topics."""
 
 from __future__ import annotations
 
@@ -18,19 +18,45 @@ MAX_UINT64 = (1 << 64) - 1
 
 
 def count(number: int, what: str, most: int = MAX_UINT32) -> int:
-    """A count as the wire can have it; raises InvalidArgument."""
+    """Check that a number fits an unsigned protobuf field.
+
+    Args:
+        number: The number to check.
+        what: The argument's name, for the error message.
+        most: The largest valid value.
+
+    Returns:
+        The number, unchanged.
+
+    Raises:
+        InvalidArgument: If the number is negative or too large.
+    """
     if not 0 <= number <= most:
-        raise InvalidArgument(f"{what} is from 0 to {most}, not {number}")
+        raise InvalidArgument(f"{what} must be from 0 to {most}, not {number}")
     return number
 
 
 def full(topic: str) -> str:
-    """The topic's full name; raises InvalidTopicName before anything is sent."""
+    """Expand a topic name to its full form.
+
+    Args:
+        topic: A short or full topic name.
+
+    Returns:
+        The full name, with its scheme, tenant and namespace.
+
+    Raises:
+        InvalidTopicName: If the name is invalid.
+    """
     return TopicName.parse(topic).full
 
 
 class Topics:
-    """`client.admin.topics`."""
+    """Manages topics, as `client.admin.topics`.
+
+    A topic name is either short, such as `orders` in the namespace `public/default`, or qualified,
+    such as `shop/eu/orders` or `persistent://shop/eu/orders`.
+    """
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
@@ -38,8 +64,22 @@ class Topics:
     async def create(
         self, topic: str, partitions: int = 0, properties: Mapping[str, str] | None = None
     ) -> TopicInfo:
-        """A topic; with 0 partitions one that has none. Raises ResourceExists, and
-        ResourceNotFound without its namespace."""
+        """Create a persistent topic.
+
+        Args:
+            topic: The topic's name.
+            partitions: The number of partitions, up to 10,000. 0 creates a topic without
+                partitions.
+            properties: Key-value pairs to store with the topic, up to 64 KiB in total.
+
+        Returns:
+            The new topic.
+
+        Raises:
+            ResourceExists: If the topic already exists.
+            ResourceNotFound: If the namespace does not exist.
+            NotSupported: If the name is that of a non-persistent topic.
+        """
         request = pb.CreateTopicRequest(
             topic=full(topic),
             partitions=count(partitions, "partitions"),
@@ -49,8 +89,19 @@ class Topics:
         return read(TopicInfo, reply.topic)
 
     async def grow(self, topic: str, partitions: int) -> TopicInfo:
-        """Give a partitioned topic more partitions. Raises InvalidArgument for fewer than it has,
-        and for a topic without any; TopicNotFound."""
+        """Add partitions to a partitioned topic.
+
+        Args:
+            topic: The topic's name.
+            partitions: The new total number of partitions, up to 10,000.
+
+        Returns:
+            The updated topic.
+
+        Raises:
+            TopicNotFound: If the topic does not exist.
+            InvalidArgument: If the topic is not partitioned, or already has more partitions.
+        """
         request = pb.GrowTopicRequest(topic=full(topic), partitions=count(partitions, "partitions"))
         reply = await invoke(self._transport, "GrowTopic", request, pb.TopicInfoReply)
         return read(TopicInfo, reply.topic)
@@ -58,11 +109,23 @@ class Topics:
     async def list(
         self, namespace: str, pattern: str = "", *, page_size: int = 0, page: str = ""
     ) -> TopicPage:
-        """Topics of a namespace by name, `page_size` at a time (0: as the broker likes), those
-        first that are not persistent and in the memory of a broker now.
+        """List one page of the topics in a namespace.
 
-        `pattern` is a glob over the last part of the name, such as `orders-*`. `page` is the
-        `next_page` of the answer before. Raises ResourceNotFound.
+        Non-persistent topics are included while a broker has them in memory, and come first.
+
+        Args:
+            namespace: The namespace, as `tenant/namespace`.
+            pattern: A glob for the last part of the name, such as `orders-*`. Empty means all
+                topics.
+            page_size: The maximum number of topics, up to 10,000. 0 means the server's default of
+                1,000.
+            page: The `next_page` of the previous result. Empty means the first page.
+
+        Returns:
+            The topics, sorted by full name.
+
+        Raises:
+            ResourceNotFound: If the namespace does not exist.
         """
         request = pb.ListTopicsRequest(
             namespace=namespace, pattern=pattern, page_size=count(page_size, "page_size"), page=page
@@ -72,52 +135,123 @@ class Topics:
         )
 
     async def get(self, topic: str) -> TopicInfo:
-        """As the metadata has it, without loading it. Raises TopicNotFound."""
+        """Return the metadata of a persistent topic, without loading the topic.
+
+        Args:
+            topic: The topic's name.
+
+        Returns:
+            The topic's partitions, owner and properties.
+
+        Raises:
+            TopicNotFound: If the topic does not exist.
+            NotSupported: If the topic is non-persistent.
+        """
         request = pb.TopicRequest(topic=full(topic))
         reply = await invoke(self._transport, "GetTopic", request, pb.TopicInfoReply)
         return read(TopicInfo, reply.topic)
 
     async def stats(self, topic: str) -> TopicStats:
-        """What goes on in a topic; of a partitioned one the sums and each partition. Raises
-        TopicNotFound."""
+        """Return the statistics of a topic.
+
+        Args:
+            topic: The topic's name.
+
+        Returns:
+            The topic's traffic, storage, producers and subscriptions. For a partitioned topic, the
+            result has the totals and the statistics of each partition.
+
+        Raises:
+            TopicNotFound: If the topic does not exist.
+        """
         request = pb.TopicRequest(topic=full(topic))
         reply = await invoke(self._transport, "TopicStats", request, pb.TopicStatsReply)
         return read(TopicStats, reply.stats)
 
     async def terminate(self, topic: str) -> tuple[MessageId, ...]:
-        """Take no more messages, for ever; consumers read on to the end. Answers with the last
-        message of the topic, or of each partition; none of empty ones. Raises TopicNotFound."""
+        """Stop a topic from accepting messages, permanently.
+
+        Consumers can still read up to its end.
+
+        Args:
+            topic: The topic's name.
+
+        Returns:
+            The id of the last message of each partition that is not empty. A topic without
+            partitions has at most one.
+
+        Raises:
+            TopicNotFound: If the topic does not exist.
+            ResourceInUse: If the topic has delayed messages that are not yet delivered.
+        """
         request = pb.TopicRequest(topic=full(topic))
         reply = await invoke(self._transport, "TerminateTopic", request, pb.MessageIdsReply)
         return tuple(id_of(one) for one in reply.message_ids)
 
     async def truncate(self, topic: str) -> int:
-        """Delete all messages there are now, consumed or not; answers how many. Subscriptions
-        stay. Raises TopicNotFound."""
+        """Delete all current messages of a topic, consumed or not.
+
+        Its subscriptions remain.
+
+        Args:
+            topic: The topic's name.
+
+        Returns:
+            The number of deleted messages.
+
+        Raises:
+            TopicNotFound: If the topic does not exist.
+        """
         request = pb.TopicRequest(topic=full(topic))
         return (await invoke(self._transport, "TruncateTopic", request, pb.CountReply)).count
 
     async def unload(self, topic: str) -> None:
-        """Have the owner close the topic, all partitions. Clients connect again by themselves, and
-        the topic is loaded anew. Raises TopicNotFound, NotSupported for one that is only in memory.
+        """Close a topic on its owner.
+
+        Clients reconnect automatically, which loads the topic again.
+
+        Args:
+            topic: The topic's name.
+
+        Raises:
+            TopicNotFound: If the topic does not exist.
+            NotSupported: If the topic is non-persistent, because its messages would be lost.
         """
         await invoke(
             self._transport, "UnloadTopic", pb.TopicRequest(topic=full(topic)), pb.DoneReply
         )
 
     async def delete(self, topic: str, force: bool = False) -> None:
-        """Delete a topic with its messages, policies and grants, all partitions together.
+        """Delete a topic with all its partitions, messages, policies and grants.
 
-        Raises ResourceInUse while it has subscriptions, producers, readers, or messages that wait
-        for their time; `force` deletes and sends away whatever there is. Raises TopicNotFound. A
-        deletion that failed on its way goes on when it is asked for again.
+        If a deletion fails midway, calling this again completes it.
+
+        Args:
+            topic: The topic's name.
+            force: Whether to delete a topic that is in use. This disconnects its clients, and
+                deletes its subscriptions and delayed messages.
+
+        Raises:
+            TopicNotFound: If the topic does not exist.
+            ResourceInUse: If `force` is false and the topic has subscriptions, producers, readers
+                or delayed messages.
+            InvalidArgument: If the name is that of a single partition.
         """
         request = pb.DeleteTopicRequest(topic=full(topic), force=force)
         await invoke(self._transport, "DeleteTopic", request, pb.DoneReply)
 
     async def why_space(self, topic: str) -> SpaceReport:
-        """Which ledgers the topic has, and what keeps each from being deleted. Raises
-        TopicNotFound."""
+        """Explain a topic's disk usage.
+
+        Args:
+            topic: The topic's name.
+
+        Returns:
+            The topic's ledgers, each with the reasons why it is not yet deleted.
+
+        Raises:
+            TopicNotFound: If the topic does not exist.
+        """
         request = pb.TopicRequest(topic=full(topic))
         reply = await invoke(self._transport, "WhySpace", request, pb.WhySpaceReply)
         return read(SpaceReport, reply.report)

@@ -1,4 +1,4 @@
-"""How a call of administration reaches a broker: one message there, one back."""
+"""The interface that carries an administration call to a broker: one request, one reply."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ READS = frozenset(
         "ListClusters",
     }
 )
-"""Calls that change nothing."""
+"""The calls that change nothing."""
 REPEATABLE = READS | {
     "CancelScheduled",
     "MoveScheduled",
@@ -57,27 +57,29 @@ REPEATABLE = READS | {
     "SubscribePattern",
     "Unsubscribe",
 }
-"""Calls that end the same when they are made twice, so that they are made again when an answer
-was lost."""
+"""The idempotent calls, which are retried if their reply is lost."""
 
 Reply = TypeVar("Reply", bound=Message)
 
 
 class Transport(Protocol):
-    """Reaches some broker."""
+    """Sends administration calls to a broker."""
 
     async def call(self, method: str, request: Message) -> bytes:
-        """The reply's bytes. Raises NotOwner when it was certainly not done, ConnectionFailed
-        and OperationTimeout when that is unknown."""
+        """Send a request and return the serialized reply.
+
+        Raises NotOwner if the call certainly was not executed, and ConnectionFailed or
+        OperationTimeout if its outcome is unknown.
+        """
 
 
 async def invoke(transport: Transport, method: str, request: Message, kind: type[Reply]) -> Reply:
-    """The reply; raises the error it holds."""
+    """Call `method` and return its reply as a `kind`. Raises the error in the reply, if any."""
     frame = await transport.call(method, request)
     try:
         reply = kind.FromString(frame)
     except DecodeError as error:
-        raise InvalidFrame(f"not an answer to {method}: {error}") from error
+        raise InvalidFrame(f"invalid response to {method}: {error}") from error
     reported = getattr(reply, "error", None)
     if isinstance(reported, broker_pb2.Error) and reply.HasField("error"):
         raise to_exception(reported)

@@ -1,6 +1,6 @@
-"""What administration answers with: tenants, namespaces, policies and the cluster's processes.
+"""Result types for tenants, namespaces, policies, access control, brokers and bookies.
 
-Field names are those of the messages in `admin.proto`, which `codec` relies on.
+The field names match the messages in `admin.proto`, which `codec` relies on.
 """
 
 from __future__ import annotations
@@ -13,7 +13,14 @@ PolicyValue = int | bool | str
 
 @dataclass(frozen=True, slots=True)
 class TenantInfo:
-    """A tenant: who may administer it, and in which clusters it may be (none named: all)."""
+    """A tenant.
+
+    Attributes:
+        name: The tenant's name.
+        admin_roles: The roles that may administer the tenant.
+        allowed_clusters: The clusters that the tenant may use. Empty means all clusters.
+        properties: The key-value pairs stored with the tenant.
+    """
 
     name: str
     admin_roles: tuple[str, ...] = ()
@@ -23,7 +30,12 @@ class TenantInfo:
 
 @dataclass(frozen=True, slots=True)
 class NamespaceInfo:
-    """`name` is tenant/namespace; `policies` are those set on it, nothing inherited."""
+    """A namespace.
+
+    Attributes:
+        name: The name, as `tenant/namespace`.
+        policies: The policies that are set on the namespace, without inherited ones.
+    """
 
     name: str
     policies: Mapping[str, PolicyValue] = field(default_factory=dict, hash=False)
@@ -31,8 +43,15 @@ class NamespaceInfo:
 
 @dataclass(frozen=True, slots=True)
 class Permission:
-    """What a role may do: `admin` with a tenant; `produce` and `consume` with the topics of a
-    namespace, or with one. A prefix limits it to subscriptions whose names begin so."""
+    """The actions that one role may perform on a tenant, a namespace or a topic.
+
+    Attributes:
+        role: The role.
+        actions: `"admin"` for a tenant, otherwise `"produce"`, `"consume"` or both.
+        topic: The topic's full name. Empty means the whole tenant or namespace.
+        subscription_prefix: The prefix of the subscriptions that the role may use. Empty means all
+            subscriptions.
+    """
 
     role: str
     actions: tuple[str, ...]
@@ -42,7 +61,15 @@ class Permission:
 
 @dataclass(frozen=True, slots=True)
 class EffectivePolicy:
-    """One policy as it holds, and the level it comes from: default, cluster, namespace, topic."""
+    """The effective value of one policy.
+
+    Attributes:
+        name: The policy's name.
+        value: The value that applies.
+        source: The level that sets the value, which is `"default"`, `"cluster"`, `"namespace"` or
+            `"topic"`.
+        meaning: A description of the policy.
+    """
 
     name: str
     value: PolicyValue
@@ -52,22 +79,33 @@ class EffectivePolicy:
 
 @dataclass(frozen=True, slots=True)
 class BrokerInfo:
-    """A broker that is alive."""
+    """A live broker.
+
+    Attributes:
+        broker_id: The broker's id.
+        address: Its address for clients, as `host:port`.
+        admin_address: Its HTTP address, as `host:port`. Empty if it does not serve HTTP.
+        incarnation: An id that distinguishes this run of the broker from earlier ones.
+        leader: Whether this broker balances the load of all brokers.
+        draining: Whether the broker is giving up its topics and accepts no new ones.
+    """
 
     broker_id: str
     address: str
     admin_address: str
-    """Where it serves HTTP; empty: nowhere."""
     incarnation: str
-    """Tells this life of it from its others."""
     leader: bool = False
-    """Whether it balances the load of all brokers."""
     draining: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class TopicLoad:
-    """A topic's part of its broker's load."""
+    """One topic's share of its broker's load.
+
+    Attributes:
+        topic: The full name of the topic or partition.
+        load: The load, in the same unit as `BrokerLoad.load`.
+    """
 
     topic: str
     load: float
@@ -75,23 +113,35 @@ class TopicLoad:
 
 @dataclass(frozen=True, slots=True)
 class BrokerLoad:
-    """How busy a broker is."""
+    """The load of a broker.
+
+    Attributes:
+        broker_id: The broker's id.
+        load: Messages per second plus KiB per second, in and out, over the last 10 to 20 seconds.
+        topics: The number of topics and partitions that the broker serves.
+        movable: The busiest of the topics that the leader may move now.
+    """
 
     broker_id: str
     load: float
-    """Messages plus KiB per second, in and out, over the last 10 to 20 seconds."""
     topics: int
     movable: tuple[TopicLoad, ...]
-    """The busiest of the topics that the leader may move now."""
 
 
 @dataclass(frozen=True, slots=True)
 class BookieInfo:
-    """A bookie that is or was there."""
+    """A bookie of the cluster, which may be down.
+
+    Attributes:
+        bookie_id: The bookie's id.
+        state: `"writable"`, `"read-only"` or `"down"`.
+        address: Its storage address, as `host:port`. Empty while it is down.
+        admin_address: Its HTTP address. Empty while it is down, or if it does not serve HTTP.
+        rack: Its rack. Empty while it is down, or if it has none.
+    """
 
     bookie_id: str
     state: str
-    """writable, read-only or down."""
     address: str
     admin_address: str
     rack: str
@@ -99,21 +149,33 @@ class BookieInfo:
 
 @dataclass(frozen=True, slots=True)
 class UnclaimedLedger:
-    """A ledger that bookies hold and that the metadata, restored from a backup, do not know."""
+    """A ledger that bookies store, but that the metadata restored from a backup does not list.
+
+    Attributes:
+        ledger_id: The ledger's id.
+        entries: The number of entries, according to the bookies that are up.
+        holds: `"messages"`, or a description of the ledger's other content.
+        producer: The producer of the first message. Empty if it is unknown.
+        first_time_ms: The time when the first message was stored, in milliseconds since the epoch.
+            0 if it is unknown.
+    """
 
     ledger_id: int
     entries: int
     holds: str
-    """messages, or something else of a topic."""
     producer: str = ""
-    """Who sent the first message."""
     first_time_ms: int = 0
-    """When it was stored."""
 
 
 @dataclass(frozen=True, slots=True)
 class RevokedToken:
-    """`expires_ms` is 0 if the token never expires, or was revoked by its id alone."""
+    """A revoked token.
+
+    Attributes:
+        token_id: The token's id.
+        expires_ms: The token's expiry, in milliseconds since the epoch. 0 if it never expires, or
+            was revoked by its id alone.
+    """
 
     token_id: str
     expires_ms: int
@@ -121,7 +183,18 @@ class RevokedToken:
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """What a client may not do, and how often it tried. Without credentials `role` is empty."""
+    """A request that a broker refused, possibly several times.
+
+    Attributes:
+        role: The client's role. Empty if it had no valid credentials.
+        host: The client's host.
+        operation: The refused operation, such as `"topics.produce"`.
+        resource: The tenant, namespace or topic of the request.
+        reason: The reason for the refusal.
+        count: The number of times that the request was refused.
+        last_time_ms: The time of the latest refusal, in milliseconds since the epoch.
+        broker_id: The broker that refused the request.
+    """
 
     role: str
     host: str
@@ -135,7 +208,15 @@ class Refusal:
 
 @dataclass(frozen=True, slots=True)
 class ClusterInfo:
-    """A peer, or, if `local`, the cluster that answers."""
+    """This cluster or one of its peers.
+
+    Attributes:
+        name: The cluster's name.
+        local: Whether this is the cluster that served the call.
+        service_url: The peer's service URL. Empty for the local cluster.
+        admin_url: The URL of the peer's REST API. Empty if none is registered.
+        has_token: Whether a token is stored for the peer.
+    """
 
     name: str
     local: bool

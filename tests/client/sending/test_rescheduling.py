@@ -162,10 +162,10 @@ async def test_what_names_no_message_that_waits_is_told_apart() -> None:
         for never in (ScheduledId(-1, 999, 0, 0), ScheduledId(-1, sent.ledger_id, 0, 7)):
             assert await producer.cancel(never) is UNKNOWN
             assert await producer.reschedule(never, deliver_after=1) is UNKNOWN
-        with pytest.raises(InvalidArgument, match="is in the topic already"):
+        with pytest.raises(InvalidArgument, match="is already in the topic"):
             await producer.cancel(at_once)
         nothing: Any = "scheduled"
-        with pytest.raises(InvalidArgument, match="give a ScheduledId, not 'scheduled'"):
+        with pytest.raises(InvalidArgument, match="expected a ScheduledId, got 'scheduled'"):
             await producer.reschedule(nothing, deliver_after=1)
         with pytest.raises(InvalidArgument, match="was scheduled before"):
             await producer.cancel(ScheduledId(-1, 0, -1, 0))
