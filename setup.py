@@ -1,6 +1,7 @@
-"""Puts the servers' rooms into the built package, where `magnetar.cli.server_packages` finds them.
+"""Copies the server packages into the built package, for `magnetar.cli.server_packages`.
 
-All else is in pyproject.toml. An editable installation uses the rooms where they are.
+Everything else is configured in pyproject.toml. An editable installation uses the packages in
+place.
 """
 
 import shutil
@@ -34,7 +35,7 @@ class BuildWithServerPackages(build_py):
 
     def run(self) -> None:
         if not self.editable_mode:
-            # What an earlier build left here would be packed again, deleted modules too.
+            # Files from an earlier build would be packed again, even deleted modules.
             shutil.rmtree(self.build_lib, ignore_errors=True)
         super().run()
 

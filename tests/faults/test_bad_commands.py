@@ -124,4 +124,4 @@ def test_a_broker_whose_port_is_taken_says_so_and_ends(tmp_path: Path, taken_por
     last_line = done.stderr.strip().splitlines()[-1]
     assert last_line.startswith("magnetar: ")
     assert f"cannot listen on 127.0.0.1:{taken_port}" in last_line
-    assert "the port is taken; --port names another" in last_line
+    assert "the port is in use" in last_line and "choose another with --port" in last_line

@@ -1,7 +1,13 @@
-"""How a client proves who it is. The classes have the names and arguments of pulsar-client.
+"""Client credentials. The classes have the same names and arguments as in pulsar-client.
 
-Credentials are asked for whenever a call or stream begins, and again while streams are open. They
-never appear in a `repr` or an error.
+The client reads its credentials at the start of every call or stream, and periodically while
+streams are open. They never appear in a `repr` or an error message.
+
+- `token`: a bearer token.
+- `oauth2`: tokens from an OAuth 2.0 identity provider.
+- `basic`: a user name and a password.
+- `certificate`: a TLS client certificate.
+- `parameters`: parses the parameter strings of Pulsar's clients.
 """
 
 from __future__ import annotations
@@ -25,20 +31,36 @@ USERNAME_VARIABLE: Final = "MAGNETAR_USERNAME"
 PASSWORD_FILE_VARIABLE: Final = "MAGNETAR_PASSWORD_FILE"
 PASSWORD_VARIABLE: Final = "MAGNETAR_PASSWORD"
 VARIABLES: Final = (TOKEN_FILE_VARIABLE, TOKEN_VARIABLE, OAUTH2_FILE_VARIABLE, USERNAME_VARIABLE)
-"""Each of these chooses a way to authenticate; the first that is set counts."""
+"""The environment variables that select an authentication method, in order of precedence."""
 CERTIFICATE_VARIABLE: Final = "MAGNETAR_TLS_CERTIFICATE"
 KEY_VARIABLE: Final = "MAGNETAR_TLS_KEY"
 
 
 class Authentication(Protocol):
-    """What `Client(authentication=...)` takes."""
+    """The interface of the `authentication` argument of `Client`."""
 
     async def header(self) -> str:
-        """The `authorization` header of a call that begins now; empty for none."""
+        """Return the `authorization` header for a new call.
+
+        Returns:
+            The header's value, or an empty string to send no header.
+        """
 
 
 def from_environment() -> Authentication | None:
-    """What a client uses if it is given no authentication. Raises InvalidArgument."""
+    """Create the credentials that a client uses if it is given no `authentication`.
+
+    The first variable that is set decides: `MAGNETAR_TOKEN_FILE`, `MAGNETAR_TOKEN`,
+    `MAGNETAR_OAUTH2_FILE`, or `MAGNETAR_USERNAME` with `MAGNETAR_PASSWORD_FILE` or
+    `MAGNETAR_PASSWORD`.
+
+    Returns:
+        The credentials, or None if none of the variables is set.
+
+    Raises:
+        InvalidArgument: If a value is invalid, the OAuth2 or password file cannot be read, or a
+            user name has no password.
+    """
     if file := os.environ.get(TOKEN_FILE_VARIABLE):
         return AuthenticationToken(Path(file))
     if text := os.environ.get(TOKEN_VARIABLE):
@@ -55,7 +77,17 @@ def from_environment() -> Authentication | None:
 def certificate_files(
     authentication: Authentication | None, certificate: str | None, key: str | None
 ) -> tuple[str | None, str | None]:
-    """The certificate and key that a client presents, alone or together with other credentials."""
+    """Choose the client certificate, which may be combined with other credentials.
+
+    Args:
+        authentication: The client's credentials. An `AuthenticationTLS` takes precedence.
+        certificate: The path of the certificate file, or None.
+        key: The path of the private key file, or None.
+
+    Returns:
+        The paths of the certificate and the key, each of which may be None. If the arguments give
+        neither, they come from `MAGNETAR_TLS_CERTIFICATE` and `MAGNETAR_TLS_KEY`.
+    """
     if isinstance(authentication, AuthenticationTLS):
         return authentication.certificate_path, authentication.private_key_path
     if certificate or key:
@@ -69,6 +101,6 @@ def _password(username: str) -> str:
     if password := os.environ.get(PASSWORD_VARIABLE):
         return password
     raise InvalidArgument(
-        f"the user {username!r} needs a password: set {PASSWORD_VARIABLE} or"
+        f"the user {username!r} needs a password; set {PASSWORD_VARIABLE} or"
         f" {PASSWORD_FILE_VARIABLE}, or use `magnetar --password-file FILE COMMAND`"
     )

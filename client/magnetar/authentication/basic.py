@@ -1,4 +1,4 @@
-"""A user name and a password, sent as in HTTP (RFC 7617)."""
+"""Authentication with a user name and a password, as in HTTP Basic (RFC 7617)."""
 
 from __future__ import annotations
 
@@ -9,16 +9,19 @@ from magnetar.errors import InvalidArgument
 
 
 class AuthenticationBasic:
-    """Authenticates with a user name and password. Use it with `magnetar+tls://`.
+    """Authenticates as a user in the brokers' password file or LDAP directory.
+
+    Use it with a `magnetar+tls://` URL, because the password is not otherwise encrypted.
 
     Args:
-        username: A user in the brokers' users file or LDAP directory. It must not contain a colon.
-        password: The user's password.
-        method: Must be `basic`, also for LDAP.
-        auth_params_string: A JSON object with the other three arguments, which it replaces.
+        username: The user name, which must not contain a colon.
+        password: The password.
+        method: Must be `"basic"`, also for LDAP. It exists for compatibility with pulsar-client.
+        auth_params_string: A JSON object with the keys `username`, `password` and optionally
+            `method`. If it is given, the other arguments are ignored.
 
     Raises:
-        InvalidArgument: The user name or password is missing, or an argument is invalid.
+        InvalidArgument: If the user name or password is missing, or an argument is invalid.
     """
 
     def __init__(
@@ -33,15 +36,21 @@ class AuthenticationBasic:
             username, password = fields.get("username"), fields.get("password")
             method = fields.get("method", "basic")
         if not (isinstance(username, str) and isinstance(password, str) and username and password):
-            raise InvalidArgument("username and password must be strings that are not empty")
+            raise InvalidArgument("username and password must be non-empty strings")
         if ":" in username:
-            raise InvalidArgument("a user name cannot contain a colon")
+            raise InvalidArgument("the user name must not contain a colon")
         if method.lower() != "basic":
-            raise InvalidArgument(f"the only method is 'basic', also for LDAP; not {method!r}")
+            raise InvalidArgument(
+                f"unsupported authentication method {method!r}; use 'basic', also for LDAP"
+            )
         self._header = basic_header(username, password)
 
     async def header(self) -> str:
-        """Return the `authorization` header for a call."""
+        """Return the `authorization` header for a new call.
+
+        Returns:
+            `Basic`, followed by the encoded user name and password.
+        """
         return self._header
 
 

@@ -1,4 +1,4 @@
-"""A client certificate, which the TLS handshake presents."""
+"""Authentication with a TLS client certificate."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ import os
 class AuthenticationTLS:
     """Authenticates with a client certificate. It requires a `magnetar+tls://` URL.
 
-    The files are read again for each new connection.
+    The files are read again for each new connection, so they can be renewed in place.
 
     Args:
-        certificate_path: The PEM file with the certificate.
-        private_key_path: The PEM file with its private key.
+        certificate_path: The PEM file with the certificate and its chain.
+        private_key_path: The PEM file with the unencrypted private key.
     """
 
     def __init__(
@@ -22,5 +22,9 @@ class AuthenticationTLS:
         self.private_key_path = os.fspath(private_key_path)
 
     async def header(self) -> str:
-        """Return an empty `authorization` header, since the TLS handshake identifies the client."""
+        """Return the `authorization` header for a new call.
+
+        Returns:
+            An empty string, because the TLS handshake identifies the client.
+        """
         return ""

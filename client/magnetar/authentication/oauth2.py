@@ -17,12 +17,12 @@ from magnetar.runtime.small_files import text_of
 
 TIMEOUT_S: Final = 10.0
 RETRY_MS: Final = 5_000
-"""Pause between attempts to renew a token that is still valid."""
+"""The pause between attempts to renew a token that is still valid."""
 DEFAULT_LIFETIME_S: Final = 60
-"""Assumed if the provider does not say when a token expires."""
+"""The lifetime assumed for a token if the provider does not state one."""
 RENEW_AT: Final = 0.5
 DISCARD_AT: Final = 0.9
-"""Fractions of a token's lifetime."""
+"""The fractions of its lifetime at which a token is renewed, and no longer used."""
 
 _POST: Final = "client_secret_post"
 _BASIC: Final = "client_secret_basic"
@@ -36,17 +36,18 @@ class _Token(NamedTuple):
 
 
 class AuthenticationOauth2:
-    """Gets tokens from an OAuth 2.0 identity provider, and renews them before they expire.
+    """Fetches tokens from an OAuth 2.0 identity provider, and renews them before they expire.
 
     Args:
-        auth_params_string: A JSON object with `issuer_url`, `client_id`, `client_secret`, and
-            optionally `audience` and `scope`. Its field `private_key` may name a JSON file (a path,
-            a `file:` URL or a `data:` URL) with some of these, which is read again for each new
-            token.
-        clock: Replaces the system clock, for tests.
+        auth_params_string: A JSON object with the keys `issuer_url`, `client_id` and
+            `client_secret`, and optionally `audience` and `scope`. The key `private_key` may name a
+            JSON file with some of these keys, as a path, a `file:` URL or a `data:` URL. That file
+            is read again for each new token.
+        clock: The source of time, for tests. None means the system clock.
 
     Raises:
-        InvalidArgument: A parameter is missing or invalid.
+        InvalidArgument: If the parameters are invalid or incomplete, the file cannot be read, or
+            `issuer_url` uses neither HTTPS nor a loopback host.
     """
 
     def __init__(self, auth_params_string: str, *, clock: Clock | None = None) -> None:
@@ -59,11 +60,18 @@ class AuthenticationOauth2:
         self._renewal: asyncio.Future[None] | None = None
 
     async def header(self) -> str:
-        """Return the `authorization` header, waiting for a new token only if none is valid.
+        """Return the `authorization` header for a new call.
+
+        This waits for the provider only if there is no valid token. Otherwise tokens are renewed in
+        the background.
+
+        Returns:
+            `Bearer`, followed by the access token.
 
         Raises:
-            Unauthorized: The identity provider refused the credentials.
-            ConnectionFailed: The identity provider could not be reached.
+            Unauthorized: If the provider refuses to issue a token.
+            ConnectionFailed: If the provider is unreachable or sends an invalid response.
+            InvalidArgument: If the key file or the provider's discovery document is invalid.
         """
         now_ms, token = self._clock.wall_ms(), self._token
         if now_ms >= token.discard_ms:
@@ -74,7 +82,7 @@ class AuthenticationOauth2:
         return self._token.header
 
     def _renew(self) -> asyncio.Future[None]:
-        """All calls of an event loop share one request."""
+        """Start fetching a token, or return the fetch that is already running in this loop."""
         renewal = self._renewal
         if not renewal or renewal.done() or renewal.get_loop() is not asyncio.get_running_loop():
             renewal = self._renewal = in_thread(self._fetch, "magnetar oauth2")
@@ -127,7 +135,8 @@ class AuthenticationOauth2:
         for name in ("issuer_url", "client_id", "client_secret"):
             if not found.get(name):
                 raise InvalidArgument(
-                    f"OAuth2 needs {name}, in its parameters or in the file that private_key names"
+                    f"the OAuth2 parameter {name} is missing; add it to the parameters or to the"
+                    " private_key file"
                 )
         return found
 

@@ -1,4 +1,4 @@
-"""The text formats in which Pulsar's clients take the parameters of authentication."""
+"""Parses authentication parameters in the formats of Pulsar's clients."""
 
 from __future__ import annotations
 
@@ -10,8 +10,11 @@ from magnetar.errors import InvalidArgument
 
 
 def fields_of(text: str | bytes, what: str) -> dict[str, str]:
-    """The strings in a JSON object. `issuerUrl`, as Java has it, becomes `issuer_url`. Raises
-    InvalidArgument."""
+    """Parse a JSON object, and return its string fields.
+
+    Java-style keys such as `issuerUrl` become `issuer_url`. `what` names the input in errors.
+    Raises InvalidArgument.
+    """
     try:
         found = json.loads(text.removeprefix("\ufeff") if isinstance(text, str) else text)
     except (TypeError, ValueError) as error:
@@ -26,5 +29,5 @@ def fields_of(text: str | bytes, what: str) -> dict[str, str]:
 
 
 def path_of(location: str) -> Path:
-    """`/path`, `file:/path` or `file:///path`."""
+    """Convert `/path`, `file:/path` or `file:///path` to a Path."""
     return Path(re.sub("^file:(//)?", "", location))

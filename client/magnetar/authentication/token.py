@@ -1,4 +1,4 @@
-"""A bearer token that the application has."""
+"""Authentication with a bearer token."""
 
 from __future__ import annotations
 
@@ -16,15 +16,15 @@ _TOKEN: Final = re.compile(r"[A-Za-z0-9._~+/=-]+")
 
 
 class AuthenticationToken:
-    """Authenticates with a bearer token.
+    """Authenticates with a bearer token, such as one from `magnetar token create`.
 
     Args:
-        token: The token itself, a function that returns it, or a file that contains it. A file is a
-            `Path` or a string that begins with `file:`, and is read again when it changes. A
-            function is called in the event loop, so it must not block.
+        token: The token itself, the file that contains it, or a function that returns it. Give a
+            file as a `Path`, or as a string that starts with `file:`. It is read again whenever it
+            changes. A function is called in the event loop, so it must not block.
 
     Raises:
-        InvalidArgument: The token is empty, malformed or of another type.
+        InvalidArgument: If `token` has another type, or is a string that is not a valid token.
     """
 
     def __init__(self, token: str | Callable[[], str] | os.PathLike[str]) -> None:
@@ -41,22 +41,32 @@ class AuthenticationToken:
             ).read
         elif callable(token):
             function = token
-            self._get = lambda: _checked(function(), "what the function returned for a token")
+            self._get = lambda: _checked(function(), "the result of the token function")
         else:
             raise InvalidArgument(
-                f"a token is a text, a function or a Path, not {type(token).__name__}"
+                f"the token must be a string, a function or a Path, not {type(token).__name__}"
             )
 
     def token(self) -> str:
         """Return the current token.
 
+        Returns:
+            The token, without surrounding white space.
+
         Raises:
-            InvalidArgument: The file or function does not provide a valid token.
+            InvalidArgument: If the file cannot be read, or the token is empty or malformed.
         """
         return self._get()
 
     async def header(self) -> str:
-        """Return the `authorization` header with the current token."""
+        """Return the `authorization` header for a new call.
+
+        Returns:
+            `Bearer`, followed by the current token.
+
+        Raises:
+            InvalidArgument: If the file cannot be read, or the token is empty or malformed.
+        """
         return f"Bearer {self._get()}"
 
 
@@ -64,7 +74,7 @@ def _checked(text: object, where: str) -> str:
     found = text.strip() if isinstance(text, str) else ""
     if not _TOKEN.fullmatch(found):
         raise InvalidArgument(
-            f"{where} is empty or no token; `magnetar token create` prints one: one line of"
-            " letters, digits and dots"
+            f"{where} is empty or malformed; expected one line of letters, digits and dots, as"
+            " printed by `magnetar token create`"
         )
     return found

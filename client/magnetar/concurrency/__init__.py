@@ -1,5 +1,9 @@
-"""Event loops, tasks, threads and forked processes: what all of the SDK needs to end well.
+"""Helpers for event loops, tasks, threads and forked processes.
 
-`closable`, `together` and `waiters` close, run and wait. `opening` reports an await that was
-forgotten. `after_fork` makes gRPC work in forked processes, `real_threads` under gevent.
+- `closable`: the base class of objects that `async with` closes.
+- `opening`: a coroutine wrapper that reports a forgotten `await`.
+- `together`: runs coroutines concurrently and waits for all of them to end.
+- `waiters`: a set of tasks that wait for a change.
+- `after_fork`: makes gRPC work in forked processes.
+- `real_threads`: operating-system threads under gevent.
 """

@@ -1,9 +1,10 @@
 """Makes gRPC work in forked processes.
 
-gRPC's library needs its threads, which do not exist in a forked child, so what the child inherits
-of it would wait for ever. A child whose parent had connections therefore loads the library again,
-from a copy of its file, and never touches or frees what it inherited. gRPC's own fork handlers are
-made for its blocking interface; with the asynchronous one they sometimes crash the child.
+gRPC's native library needs its background threads. They do not exist in a forked child, so the
+inherited library would block forever. If the parent had connections, the child therefore loads the
+library again from a copy of its file, and never uses or frees the inherited objects. gRPC's own
+fork handlers are designed for its blocking API, and sometimes crash the child with the asynchronous
+one.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from weakref import WeakSet
 from magnetar.errors import NotSupported
 
 _HANDLERS: Final = "GRPC_ENABLE_FORK_SUPPORT"
-"""Read by gRPC when it is imported."""
+"""The environment variable that enables gRPC's fork handlers. gRPC reads it on import."""
 
 
 @contextmanager
@@ -51,16 +52,19 @@ _inherited: list[Any] = []
 
 
 def use_grpc(user: object) -> None:
-    """Call this before `user` creates a channel. Afterwards the name `grpc` in all modules of the
-    SDK refers to a copy that works in this process. Raises NotSupported."""
+    """Prepare gRPC for this process before `user` creates a channel.
+
+    Afterwards, the name `grpc` in every SDK module refers to a copy that works in this process.
+    Raises NotSupported if gRPC cannot be reloaded after a fork.
+    """
     global _used, _stale
     if _stale:
         try:
             again = _loaded_again()
         except (ImportError, OSError) as error:
             raise NotSupported(
-                "this process was forked from one that had links, and gRPC cannot be loaded anew"
-                f" ({error}): fork before the first link, or start processes by `spawn`"
+                f"cannot reload gRPC in a process that was forked with open connections ({error});"
+                " fork before the first connection, or start processes with `spawn`"
             ) from error
         _replace(grpc, again)
         _stale = False
@@ -75,8 +79,11 @@ def _replace(inherited: object, again: object) -> None:
 
 
 def keep(*things: object) -> None:
-    """Never free these objects in this process: they share descriptors with the parent, or would
-    wait for threads that no longer exist."""
+    """Prevent these objects from ever being freed in this process.
+
+    They share file descriptors with the parent, or their finalizers would wait for threads that no
+    longer exist.
+    """
     _inherited.extend(things)
 
 
@@ -84,13 +91,13 @@ def _begin_child() -> None:
     global _used, _stale
     if _used:
         _used, _stale = False, True
-        keep(grpc, *_users, _inherited)  # itself too: else it is freed when the process ends
+        keep(grpc, *_users, _inherited)  # the list too, or it is freed at exit
         _users.clear()
-        gc.freeze()  # garbage may have channels as well
+        gc.freeze()  # uncollected garbage may hold channels too
 
 
 def _loaded_again() -> Any:
-    """Load gRPC again, as modules that other importers of `grpc` do not see."""
+    """Import a second copy of gRPC that other importers of `grpc` do not see."""
     ours = {name: module for name, module in sys.modules.items() if _is_grpc(name)}
     for name in ours:
         del sys.modules[name]
@@ -113,7 +120,10 @@ def _is_grpc(name: str) -> bool:
 
 
 class _Finder:
-    """Finds the library at another path, since the system loads each file only once."""
+    """An import finder that loads gRPC's native library from another path.
+
+    The operating system loads each file only once.
+    """
 
     def __init__(self, path: str) -> None:
         self._path = path
@@ -121,7 +131,6 @@ class _Finder:
     def find_spec(
         self, name: str, _path: object = None, _target: object = None
     ) -> ModuleSpec | None:
-        """See importlib.abc.MetaPathFinder."""
         if name != _LIBRARY:
             return None
         return spec_from_file_location(
@@ -131,7 +140,10 @@ class _Finder:
 
 @contextmanager
 def _copied(file: str) -> Iterator[str]:
-    """A copy of the file, in memory if possible: temporary folders may not allow execution."""
+    """Yield the path of a temporary copy of the file.
+
+    The copy is in memory if possible, because temporary folders may forbid execution.
+    """
     content = Path(file).read_bytes()
     if not hasattr(os, "memfd_create"):
         with tempfile.TemporaryDirectory() as folder:

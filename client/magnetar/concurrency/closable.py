@@ -27,9 +27,11 @@ One = TypeVar("One", bound=_Connected)
 def in_own_loop(
     close: Callable[[One], Coroutine[Any, Any, None]],
 ) -> Callable[[One], Coroutine[Any, Any, None]]:
-    """Make `close` do nothing if the object's event loop is closed or belongs to a parent process:
-    its connections no longer exist. Raises WrongEventLoop if the object belongs to another running
-    loop."""
+    """Decorate a `close` method so that it runs only in the object's own event loop.
+
+    The method does nothing if that loop is closed or belongs to the parent process, because the
+    connections no longer exist. It raises WrongEventLoop if it is called from another loop.
+    """
 
     @wraps(close)
     async def closing(self: One) -> None:
@@ -41,11 +43,11 @@ def in_own_loop(
 
 
 class Closable(ABC):
-    """An object that `async with` returns and closes at the end."""
+    """An asynchronous context manager that closes itself on exit."""
 
     @abstractmethod
     async def close(self) -> None:
-        """Close the object; closing it twice is fine."""
+        """Close the object. Closing it again has no effect."""
 
     async def __aenter__(self) -> Self:
         return self

@@ -1,5 +1,4 @@
-"""What `create_producer` and similar methods return: a coroutine that reports a forgotten
-`await`."""
+"""A coroutine wrapper that reports a forgotten `await` on `create_producer` and similar calls."""
 
 from __future__ import annotations
 
@@ -17,9 +16,11 @@ Parameters = ParamSpec("Parameters")
 
 
 class Opening(Coroutine[Any, Any, Opened], Generic[Opened]):
-    """`await` it to open the object; `async with` also closes it.
+    """The pending result of a call such as `create_producer`.
 
-    A producer has a `send`, as every coroutine has: what Python says of that one helps nobody.
+    Use it with `await`, or with `async with`, which also closes the result. Coroutines have a
+    `send` method as producers do, so without this wrapper a forgotten `await` would cause a
+    confusing error.
     """
 
     def __init__(self, coroutine: Coroutine[Any, Any, Opened], method_name: str) -> None:
@@ -44,14 +45,17 @@ class Opening(Coroutine[Any, Any, Opened], Generic[Opened]):
         await self._opened.__aexit__(kind, error, trace)
 
     def send(self, value: Any, *more: Any, **options: Any) -> Any:
-        """Called by event loops, with None."""
+        """Resume the coroutine.
+
+        Raises InvalidArgument if it is mistaken for a producer's `send`.
+        """
         if value is not None or more or options:
             self._coroutine.close()
             raise InvalidArgument(self._forgotten())
         return self._coroutine.send(value)
 
     def throw(self, *error: Any) -> Any:
-        """Called by event loops."""
+        """Raise an exception inside the coroutine."""
         return self._coroutine.throw(*error)
 
     def close(self) -> None:
@@ -61,19 +65,19 @@ class Opening(Coroutine[Any, Any, Opened], Generic[Opened]):
     def __getattr__(self, name: str) -> Any:
         if name.startswith(("cr_", "__")):
             return getattr(self._coroutine, name)
-        raise AttributeError(f"no {name!r} here: {self._forgotten()}")
+        raise AttributeError(f"a coroutine has no attribute {name!r}: {self._forgotten()}")
 
     def __aiter__(self) -> NoReturn:
         raise InvalidArgument(self._forgotten())
 
     def _forgotten(self) -> str:
-        return f"an `await` was forgotten, write `await client.{self._method_name}(...)`"
+        return f"an `await` was forgotten; write `await client.{self._method_name}(...)`"
 
 
 def opening(
     method: Callable[Concatenate[Owner, Parameters], Coroutine[Any, Any, Opened]],
 ) -> Callable[Concatenate[Owner, Parameters], Opening[Opened]]:
-    """Decorates a client's method that opens something."""
+    """Decorate a client method so that it returns an `Opening`."""
 
     @wraps(method)
     def call(

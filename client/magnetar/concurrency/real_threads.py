@@ -1,8 +1,8 @@
-"""Real threads, even if gevent has replaced them with greenlets.
+"""Operating-system threads, even if gevent has replaced threads with greenlets.
 
-After `monkey.patch_all()` a new thread is a greenlet, and one that runs an event loop or waits for
-gRPC would block all others. gevent keeps the functions that it replaced, so the SDK uses those for
-its own threads. A greenlet that calls the SDK lets the others run while it waits.
+After `monkey.patch_all()`, a new thread is a greenlet, and a greenlet that runs an event loop or
+waits for gRPC would block all others. gevent keeps the original functions, so the SDK uses those
+for its own threads. A greenlet that calls the SDK yields to other greenlets while it waits.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ _log = logging.getLogger(__name__)
 
 
 def under_gevent() -> bool:
-    """Whether gevent has patched the standard library."""
+    """Return whether gevent has patched the standard library."""
     monkey = sys.modules.get("gevent.monkey")
     return monkey is not None and bool(monkey.saved)
 
 
 class _RealThread:
-    """The part of threading.Thread that gRPC and this module use; always a daemon."""
+    """A daemon thread with the subset of `threading.Thread` that gRPC and this module use."""
 
     def __init__(
         self, target: Callable[[], object], name: str | None = None, daemon: bool | None = None
@@ -57,14 +57,17 @@ class _RealThread:
 
 
 def thread(target: Callable[[], object], name: str) -> threading.Thread | _RealThread:
-    """Create a real daemon thread."""
+    """Create an operating-system daemon thread, without starting it."""
     kind = _RealThread if under_gevent() else threading.Thread
     return kind(target=target, name=name, daemon=True)
 
 
 def in_thread(work: Callable[[], Result], name: str) -> asyncio.Future[Result]:
-    """Run a blocking function in a new thread. Unlike an executor's, it does not delay the end of
-    the program. The future need not be awaited."""
+    """Run a blocking function in a new thread, and return a future for its result.
+
+    Unlike an executor's thread, this thread does not delay the program's exit. The future need not
+    be awaited.
+    """
     loop = asyncio.get_running_loop()
     future: asyncio.Future[Result] = loop.create_future()
     future.add_done_callback(lambda done: done.cancelled() or done.exception())
@@ -85,7 +88,10 @@ def in_thread(work: Callable[[], Result], name: str) -> asyncio.Future[Result]:
 
 @contextmanager
 def for_grpc(grpc: ModuleType) -> Iterator[None]:
-    """Use this while creating channels: the first one starts gRPC's thread, which must be real."""
+    """Make gRPC start operating-system threads inside this block.
+
+    Create channels inside it, because the first channel starts gRPC's background thread.
+    """
     library = getattr(grpc, "_cygrpc", None)
     if library is None or not under_gevent():
         yield
@@ -100,7 +106,7 @@ def for_grpc(grpc: ModuleType) -> Iterator[None]:
 
 
 def wait_in_greenlet(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, Result]) -> Result:
-    """Run work in another thread's loop and wait; this thread's other greenlets keep running."""
+    """Run a coroutine in another thread's loop, and wait without blocking other greenlets."""
     hub = import_module("gevent").get_hub()
     done = hub.loop.async_()
     tasks: list[asyncio.Task[Result]] = []

@@ -1,4 +1,4 @@
-"""Runs coroutines concurrently and ends all of them before returning."""
+"""Runs coroutines concurrently, and waits for all of them to end before returning."""
 
 from __future__ import annotations
 
@@ -9,18 +9,21 @@ from typing import Any, Final, NoReturn
 from magnetar.errors import MagnetarError
 
 LAST_CHANCE_S: Final = 1.0
-"""Time to finish outstanding work after all tasks of a program were cancelled."""
+"""The time allowed for finishing pending work after all of a program's tasks were cancelled."""
 
 
 async def all_done(work: Iterable[Awaitable[None]]) -> None:
-    """Wait until all are done, then raise the first error."""
+    """Wait for all the awaitables to finish, then raise the first error, if any."""
     for result in await asyncio.gather(*work, return_exceptions=True):
         if isinstance(result, BaseException):
             raise result
 
 
 async def until_one_fails(*work: Coroutine[Any, Any, NoReturn]) -> MagnetarError:
-    """Return the first MagnetarError; any other exception is raised."""
+    """Run the coroutines until one fails, then cancel the others.
+
+    A MagnetarError is returned. Any other exception is raised.
+    """
     tasks = [asyncio.get_running_loop().create_task(one) for one in work]
     try:
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -36,10 +39,10 @@ async def until_one_fails(*work: Coroutine[Any, Any, NoReturn]) -> MagnetarError
 
 
 async def last_chance(serving: Coroutine[Any, Any, None], done: Coroutine[Any, Any, None]) -> None:
-    """Run `serving` until `done` returns, either of them fails, or the time is up.
+    """Run `serving` until `done` returns, either of them fails, or LAST_CHANCE_S has passed.
 
-    `asyncio.run` cancels every task when its program ends, and so do handlers of SIGTERM: also
-    those that carry what the program has sent just before.
+    `asyncio.run` and many SIGTERM handlers cancel every task at exit, including the tasks that
+    still have to transmit the program's last messages.
     """
     tasks = [asyncio.get_running_loop().create_task(one) for one in (serving, done)]
     try:

@@ -1,4 +1,4 @@
-"""Tasks that wait for a change."""
+"""A set of tasks that wait for a change."""
 
 from __future__ import annotations
 
@@ -6,7 +6,10 @@ import asyncio
 
 
 class Waiters:
-    """The waiting tasks. A cancelled one is removed at once, since the change may never come."""
+    """A set of tasks that wait for `wake`.
+
+    A cancelled task is removed immediately, because `wake` may never be called.
+    """
 
     __slots__ = ("_waiting",)
 

@@ -1,6 +1,18 @@
-"""Connections to brokers: which one owns a topic, streams to it, and the next one after a failure.
+"""Connections to brokers: topic lookups, streams, retries and reconnection.
 
-Start at `connection`. `channels` has the gRPC connections, `owner_calls` makes single requests,
-`attempts` repeats them, `topic_watch` follows which topics exist, and `keep_alive` notices a
-broker that no longer answers.
+- `service_url`: parses `magnetar://` URLs.
+- `connection`: finds the owner of a topic and opens streams to it.
+- `channels`: the pool of gRPC channels.
+- `trust`: certificate authorities and the client certificate.
+- `attempts`: retries an operation until its deadline.
+- `backoff`: the delays between attempts.
+- `owner_calls`: single requests to the owner of a topic.
+- `reconnecting_link`: replaces the lost stream of a producer or consumer.
+- `keep_alive`: keeps streams active and detects a hung broker.
+- `relayed_owners`: brokers that are reachable only through a relay.
+- `topic_watch`: watches topics being created, deleted and given more partitions.
+- `renewals`: renews the credentials of open streams.
+- `credential_retries`: decides how long to wait for valid credentials.
+- `site_choice`: chooses the site that serves a namespace.
+- `sites`: routes lookups and streams to the chosen site.
 """

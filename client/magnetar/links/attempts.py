@@ -1,4 +1,4 @@
-"""Repeats an operation until it succeeds or its deadline passes."""
+"""Retries an operation until it succeeds or its deadline passes."""
 
 from __future__ import annotations
 
@@ -13,11 +13,14 @@ from magnetar.runtime.clock import Clock
 _log = logging.getLogger(__name__)
 
 MIN_ATTEMPT_S: Final = 0.01
-"""If an attempt begins with less time than this, a timeout says nothing about the server."""
+"""With less time left than this, a timeout is due to the deadline and not to the server."""
 
 
 class Attempts:
-    """The attempts at one operation. `deadline_s` is on the monotonic clock; None: no deadline."""
+    """The retry state of one operation.
+
+    `deadline_s` is on the monotonic clock, and None means no deadline.
+    """
 
     def __init__(
         self, clock: Clock, random: Random, deadline_s: float | None, backoff: Backoff | None = None
@@ -29,19 +32,19 @@ class Attempts:
 
     @property
     def left_s(self) -> float | None:
-        """Seconds until the deadline; None if there is none."""
+        """The seconds until the deadline, or None if there is no deadline."""
         return None if self.deadline_s is None else self.deadline_s - self._clock.monotonic_s()
 
     def limit_s(self, max_s: float) -> float:
-        """The timeout of the next attempt, at most `most_s`."""
+        """Return the timeout for the next attempt, at most `max_s`."""
         left_s = self.left_s
         return max_s if left_s is None else max(min(max_s, left_s), 0.001)
 
     async def failed(self, failure: MagnetarError, *, again_at_once: bool = False) -> None:
-        """Wait before the next attempt.
+        """Record a failed attempt, and wait before the next one.
 
-        Raises `failure` if there is no time for another attempt, or if another cannot help. If the
-        deadline cut the last attempt short, raises the failure of the one before.
+        Raises `failure` if no time is left or a retry cannot help. If the deadline cut this attempt
+        short, raises the previous attempt's error instead, which is more informative.
         """
         if isinstance(failure, NotSupported):
             raise failure

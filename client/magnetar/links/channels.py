@@ -1,7 +1,7 @@
-"""gRPC channels to brokers, each with a connection of its own.
+"""gRPC channels to brokers, each with its own TCP connection.
 
-Proxies between a client and its brokers limit the concurrent calls of one connection: nginx and AWS
-to 128, HAProxy to 100. Further calls would wait there for ever, so they use another connection.
+Proxies limit the concurrent calls on one connection: nginx and AWS to 128, HAProxy to 100. Further
+calls would wait there forever, so they use another connection.
 """
 
 from __future__ import annotations
@@ -23,17 +23,17 @@ from magnetar.links.trust import SERVER_NAME_VARIABLE, ClientTls, trusted_roots
 from magnetar.wire.options import CLIENT_OPTIONS, through_proxy
 
 PROXY_VARIABLE: Final = "MAGNETAR_HTTP_PROXY"
-"""Names the HTTP proxy to use. Other proxy variables are ignored."""
+"""The environment variable that names the HTTP proxy. Other proxy variables are ignored."""
 MAX_CALLS_PER_CONNECTION: Final = 90
 CALLS_END_S: Final = 0.1
-"""How long closing waits at most for gRPC to finish its calls."""
+"""The longest time that closing waits for one of gRPC's calls to finish."""
 
 _log = logging.getLogger(__name__)
 _open: WeakSet[Channels] = WeakSet()
 
 
 class Channels:
-    """The channels of one client."""
+    """The pool of gRPC channels of one client."""
 
     def __init__(self, url: ServiceUrl, tls: ClientTls) -> None:
         self._tls = tls
@@ -46,12 +46,12 @@ class Channels:
         self._file_versions: object = None
         self._certificates: WeakKeyDictionary[grpc.aio.Channel, bytes] = WeakKeyDictionary()
         self._retired: set[grpc.aio.Channel] = set()
-        """Have an outdated certificate, and are closed when their last call ends."""
+        """Channels with an outdated certificate. Each is closed when its last call ends."""
 
     def certificate(self) -> bytes:
-        """Return the client certificate that a new connection presents; empty if there is none."""
+        """Return the client certificate for new connections, or empty bytes if there is none."""
         if self._url.tls and self._tls.certificate:
-            with suppress(OSError, InvalidArgument):  # half renewed: the previous one stays
+            with suppress(OSError, InvalidArgument):  # mid-renewal: keep the previous one
                 versions = [
                     (status.st_mtime_ns, status.st_size, status.st_ino)
                     for status in map(
@@ -67,7 +67,11 @@ class Channels:
         return self._certificates.get(channel, b"")
 
     def known(self, address: str) -> grpc.aio.Channel | None:
-        """A channel with room for another call, or None if the address has no channel yet."""
+        """Return a channel to the address that has capacity for another call.
+
+        Returns None if the address has no channel yet, or only channels with an outdated
+        certificate.
+        """
         channels = self._by_address.get(address)
         if channels is None:
             return None
@@ -83,7 +87,10 @@ class Channels:
         return channels[-1]
 
     def open(self, address: str) -> grpc.aio.Channel:
-        """Create a channel, for the caller to `keep` or `close_soon`. Raises InvalidArgument."""
+        """Create a channel, which the caller must pass to `keep` or `close_soon`.
+
+        Raises InvalidArgument for invalid TLS files or an invalid proxy URL.
+        """
         use_grpc(self)
         _open.add(self)
         proxy = os.environ.get(PROXY_VARIABLE)
@@ -100,7 +107,10 @@ class Channels:
             return channel
 
     def _read_credentials(self) -> grpc.ChannelCredentials:
-        """Files that are only half renewed must not end a producer that reconnects."""
+        """Read the TLS files, falling back on the previous credentials if they are invalid.
+
+        A producer that reconnects while the files are being renewed must not fail.
+        """
         try:
             self._credentials = grpc.ssl_channel_credentials(
                 trusted_roots(self._tls.trust_certs), *self._tls.key_and_chain()
@@ -112,15 +122,21 @@ class Channels:
         return self._credentials
 
     def keep(self, address: str, channel: grpc.aio.Channel) -> grpc.aio.Channel:
-        """Store the channel, unless another task has stored one; return the stored one."""
+        """Add the channel to the pool and return it.
+
+        If another task has added one for the address first, close this channel and return that one.
+        """
         kept = self._by_address.setdefault(address, [channel])[0]
         if kept is not channel:
             self.close_soon(channel)
         return kept
 
     def forget(self, address: str) -> None:
-        """After a failed call, drop the address's channels, so that the next call opens a new one
-        and does not wait for gRPC's own back-off. If there are several, connected ones are kept."""
+        """Close the channels to an address after a failed call.
+
+        The next call then opens a new channel instead of waiting for gRPC's own backoff. If the
+        address has several channels, the connected ones are kept.
+        """
         channels = self._by_address.pop(address, [])
         connected = (
             []
@@ -135,7 +151,7 @@ class Channels:
 
     @contextmanager
     def call(self, channel: grpc.aio.Channel) -> Iterator[None]:
-        """Count a call while it is in progress."""
+        """Count a call against the channel's limit for the duration of the block."""
         self._calls[channel] += 1
         try:
             yield
@@ -143,7 +159,7 @@ class Channels:
             self._ended(channel)
 
     def stream(self, channel: grpc.aio.Channel, call: Any) -> Any:
-        """Count the call until it ends, and return it."""
+        """Count a streaming call against the channel's limit until it ends, and return it."""
         self._calls[channel] += 1
         call.add_done_callback(lambda _: self._ended(channel))
         return call
@@ -160,7 +176,7 @@ class Channels:
             self.close_soon(channel)
 
     def close_soon(self, channel: grpc.aio.Channel) -> None:
-        """Close the channel in the background; its streams end."""
+        """Close the channel and its streams in the background."""
         task = asyncio.get_running_loop().create_task(channel.close())
         self._closing.add(task)
         task.add_done_callback(self._closing.discard)
@@ -180,8 +196,11 @@ class Channels:
 
 
 async def _calls_ended() -> None:
-    """Wait until gRPC has finished the calls of closed channels. Otherwise it reports their end to
-    the program's next event loop, which prints "Event loop is closed"."""
+    """Wait until gRPC has finished the calls of closed channels.
+
+    Otherwise gRPC reports their end to the program's next event loop, which prints "Event loop is
+    closed".
+    """
     in_use = sum(one._calls.total() for one in _open)
     while len(left := [task for task in asyncio.all_tasks() if _is_call(task)]) > in_use:
         done, _ = await asyncio.wait(left, timeout=CALLS_END_S, return_when=asyncio.FIRST_COMPLETED)
@@ -190,5 +209,5 @@ async def _calls_ended() -> None:
 
 
 def _is_call(task: asyncio.Task[Any]) -> bool:
-    """Whether this is one of gRPC's own tasks, which waits for the end of a call."""
+    """Return whether the task is an internal gRPC task that waits for the end of a call."""
     return getattr(task.get_coro(), "__qualname__", "").startswith("_AioCall.")

@@ -50,7 +50,7 @@ from magnetar.wire.renewal import RENEW_CREDENTIALS
 
 PROTOCOL_VERSION = 1
 MIN_LOOKUP_TIMEOUT_S = 2.0
-"""Minimum timeout of a lookup: the broker may have to take over the topic first."""
+"""The minimum timeout of a lookup. The broker may have to take over the topic first."""
 SERVICE = "/magnetar.v1.Broker/"
 PRODUCE = SERVICE + "Produce"
 CONSUME = SERVICE + "Consume"
@@ -63,30 +63,30 @@ Result = TypeVar("Result")
 
 _log = logging.getLogger(__name__)
 _HUNG_UP = re.compile("Socket closed|reset by peer|Broken pipe|End of TCP stream|_ALERT_")
-"""A server that refuses a connection because of TLS cannot tell the client why."""
+"""Matches gRPC's errors for a dropped connection, the only sign of a TLS mismatch."""
 _NO_TLS = "if the broker requires TLS, begin its URL with magnetar+tls://"
 _NO_CERTIFICATE = (
-    "if the broker requires a client certificate, give one from an authority that it trusts"
-    " (tls_certificate_file_path)"
+    "if the broker requires a client certificate, set tls_certificate_file_path to one from an"
+    " authority that it trusts"
 )
 
 
 @dataclass(frozen=True, slots=True)
 class ConnectionSettings:
-    """Timeouts and intervals of a client, in seconds."""
+    """The connection settings of a client. Times are in seconds."""
 
     operation_timeout_s: float = 30.0
-    """For a whole operation, including all attempts."""
+    """The timeout of a whole operation, including all attempts."""
     attempt_timeout_s: float = 5.0
-    """For one attempt at one broker."""
+    """The timeout of one attempt at one broker."""
     tls: ClientTls = field(default_factory=ClientTls)
     keep_alive_s: float = 10.0
-    """Longest time without a frame, in either direction of a stream."""
+    """The longest time without a frame in either direction of a stream."""
     authentication: Authentication | None = field(default=None, repr=False)
     first_backoff_s: float = 0.05
     max_backoff_s: float = 1.0
     only_listed: bool = False
-    """Whether only the addresses of the service URL are contacted; they relay to other brokers."""
+    """Whether to contact only the brokers in the service URL, which relay to the others."""
     listener_name: str = ""
     site_switch_s: float = 10.0
     site_provider: SiteProvider | None = None
@@ -97,15 +97,15 @@ class ConnectionSettings:
 
 
 class LinkLost(ConnectionFailed):
-    """The connection failed; no broker answered."""
+    """The connection failed without a response from a broker."""
 
 
 class WrongPort(LinkLost):
-    """The server at this address is not a broker, lacks TLS, or has another host's certificate."""
+    """The server is not a broker, does not use TLS, or has another host's certificate."""
 
 
 class NoBroker(ConnectionFailed, NotSupported):
-    """No address of the service URL belongs to a broker, so another attempt would not help."""
+    """No address in the service URL belongs to a broker, so retrying would not help."""
 
 
 def _translated(error: grpc.aio.AioRpcError, address: str) -> MagnetarError:
@@ -118,18 +118,18 @@ def _translated(error: grpc.aio.AioRpcError, address: str) -> MagnetarError:
         return OperationTimeout(text)
     if "http1.x" in text:
         return WrongPort(
-            f"{address} speaks HTTP/1: it is a server's --http-port, or another program's; clients"
-            f" connect to a broker's own port, by default {DEFAULT_PORT}"
+            f"{address} speaks HTTP/1, so it is a server's --http-port or another program; connect"
+            f" to a broker's --port, by default {DEFAULT_PORT}"
         )
     if "WRONG_VERSION_NUMBER" in text:
         return WrongPort(
-            f"{address} takes no encrypted links: begin its URL with magnetar://, or name the"
-            " broker's --tls-port, or the port of the load balancer that ends the encryption"
+            f"{address} does not accept TLS connections; begin its URL with magnetar://, or use"
+            " the broker's --tls-port or the port of the load balancer that terminates TLS"
         )
     if "Hostname Verification" in text or "is not in peer certificate" in text:
         return WrongPort(
-            f"the certificate of {address} is for another host, so nothing was sent; connect by a"
-            " name that the certificate has, or give that name as tls_server_name or"
+            f"the certificate of {address} is for another host, so nothing was sent; connect with"
+            " a name that is in the certificate, or set that name as tls_server_name or"
             f" {SERVER_NAME_VARIABLE}"
         )
     if "certificate has expired" in text:
@@ -143,7 +143,10 @@ def _translated(error: grpc.aio.AioRpcError, address: str) -> MagnetarError:
 
 
 def _check_size(request: bytes) -> None:
-    """gRPC reports an oversized request like a lost connection, so it would be retried."""
+    """Raise InvalidArgument if the request exceeds the frame limit.
+
+    Otherwise gRPC would report it like a lost connection, and it would be retried.
+    """
     if len(request) > MAX_FRAME_BYTES:
         raise InvalidArgument(
             f"the request has {len(request):,} bytes, more than the limit of {MAX_FRAME_BYTES:,};"
@@ -152,15 +155,22 @@ def _check_size(request: bytes) -> None:
 
 
 def _cancelled(error: asyncio.CancelledError, address: str) -> BaseException:
-    """Closing a channel cancels all calls on it; report that as a lost connection."""
+    """Convert a cancellation to LinkLost if the channel was closed.
+
+    Closing a channel cancels all calls on it. If the current task itself is being cancelled, the
+    error is returned unchanged.
+    """
     task = asyncio.current_task()
     if task is not None and task.cancelling():
-        return error  # it is this task that is cancelled
+        return error  # this task itself is being cancelled
     return LinkLost(f"{address}: the channel was closed")
 
 
 class Stream:
-    """A bidirectional stream of frames. `read` and `write` raise ConnectionFailed at its end."""
+    """A bidirectional stream of frames.
+
+    `read` and `write` raise ConnectionFailed once it has ended.
+    """
 
     def __init__(self, call: Any, address: str, channel: grpc.aio.Channel) -> None:
         self._call = call
@@ -170,7 +180,7 @@ class Stream:
         self.frames_read = 0
 
     async def broker_responds(self, within_s: float) -> bool:
-        """Whether the broker responds to a separate call on the same connection."""
+        """Return whether the broker responds to a separate call on the same connection."""
         hello: Any = self._channel.unary_unary(SERVICE + "Hello")
         try:
             await hello(_HELLO, timeout=within_s)
@@ -179,7 +189,7 @@ class Stream:
         return True
 
     async def write(self, frame: bytes) -> None:
-        """Send a frame; returns when the transport has accepted it."""
+        """Send a frame, and wait until the transport has accepted it."""
         try:
             await self._call.write(frame)
         except grpc.aio.AioRpcError as error:
@@ -209,8 +219,11 @@ class Stream:
 
 @dataclass(frozen=True, slots=True)
 class Owner:
-    """Where to send requests about a topic: to its owner, or, with `relay`, to a broker that
-    forwards them. `via` is the address of the broker that answered the lookup."""
+    """The destination for requests about a topic.
+
+    `address` is the topic's owner or, if `relay` is set, a broker that forwards requests to the
+    owner. `via` is the address of the broker that served the lookup.
+    """
 
     address: str
     via: str
@@ -218,16 +231,21 @@ class Owner:
 
 
 Open = Callable[[bool], bytes]
-"""Returns the first frame of a stream; the argument says whether the broker must forward it."""
+"""A function that builds a stream's first frame. Its argument is the `relay` flag."""
 Opened = Callable[[bytes], bool]
-"""Handles the first reply. Returns False if the broker asked to wait for another one; raises the
-error that the reply contains."""
+"""A function that handles a stream's first reply, and raises any error in it.
+
+It returns False if the broker asks the client to wait for another reply.
+"""
 
 
 def _owner(via: str, reply: pb.LookupReply) -> Owner:
-    """If the owner itself answered, use the address it answered at: it may not be reachable under
-    the address it is known by, as behind a port-forward. There a balancer may spread streams over
-    all brokers, so that it takes a relay to be sure of the right one."""
+    """Choose the destination for a topic from the lookup reply of the broker at `via`.
+
+    If the owner itself replied, `via` is used, because its advertised address may be unreachable,
+    for example behind a port forward. If the two addresses differ, `via` may be a load balancer, so
+    the stream asks to be relayed.
+    """
     if reply.here or reply.relay:
         return Owner(via, via, relay=reply.relay or via != reply.owner_address)
     return Owner(reply.owner_address, via, relay=False)
@@ -275,19 +293,19 @@ class Connections:
 
     @property
     def used(self) -> bool:
-        """Whether it has been used, and so belongs to an event loop."""
+        """Whether the connections have been used, which binds them to an event loop."""
         return self._loop is not None
 
     @property
     def loop_is_gone(self) -> bool:
-        """Whether its event loop is closed, or belongs to a parent process."""
+        """Whether the connections' event loop is closed or belongs to the parent process."""
         return self._loop is not None and (self._loop.is_closed() or self._process != os.getpid())
 
     def enter(self) -> None:
         """Raise WrongEventLoop unless the caller runs in the event loop of the first use.
 
-        `send` calls this for each message, so it avoids `_get_running_loop`, which makes a system
-        call: a thread runs one loop at a time.
+        `send` calls this for every message, so the fast path avoids `_get_running_loop`, which
+        makes a system call. That is safe because a thread runs only one loop at a time.
         """
         known = self._loop
         if known is not None and _thread_state.loop is known and known.is_running():
@@ -299,8 +317,8 @@ class Connections:
             raise WrongEventLoop(
                 made_before_fork(self._process)
                 if self._process != os.getpid()
-                else "this belongs to another event loop, where it was first used: make a client in"
-                " each, or one of magnetar.sync for all threads"
+                else "the client belongs to another event loop, where it was first used; create"
+                " one client per event loop, or share a magnetar.sync client between threads"
             )
         _thread_state.loop = loop
 
@@ -317,12 +335,14 @@ class Connections:
         retry: tuple[type[MagnetarError], ...] = RETRYABLE,
         moved_to: str = "",
     ) -> Stream:
-        """Find the topic's owner and open a stream to it; repeat until that succeeds.
+        """Find the topic's owner and open a stream to it, retrying until that succeeds.
 
-        `deadline_s` is on the monotonic clock; None tries for ever, as it does from when a broker
-        asks for patience. A topic that `must_exist` is not made. Raises the first error that
-        another attempt cannot cure, and ConnectionFailed or OperationTimeout at the deadline.
+        `deadline_s` is on the monotonic clock, and None means no deadline. The deadline is lifted
+        once the broker asks the client to wait. With `must_exist`, a missing topic is not created.
         With `moved_to`, the first attempt goes to that address without a lookup.
+
+        Raises the first error that is not in `retry`, and ConnectionFailed or OperationTimeout at
+        the deadline.
         """
         return await self.with_valid_credentials(
             partial(
@@ -343,8 +363,10 @@ class Connections:
     async def with_valid_credentials(
         self, operation: Callable[[], Awaitable[Result]], deadline_s: float | None = None
     ) -> Result:
-        """Repeat the operation while new credentials are late. A client whose credentials were
-        never accepted fails at once."""
+        """Run the operation, and retry it while waiting for renewed credentials.
+
+        A client whose credentials were never accepted fails immediately.
+        """
         retries, backoff = self.credential_retries(), self.backoff()
         while True:
             try:
@@ -386,7 +408,9 @@ class Connections:
                     self.sites.track(topic, cluster, stream)
                     stream.relayed = found.relay
                     while not await self._read_opening(stream, opened):
-                        if waiting:  # told again, to keep the stream busy both ways
+                        if (
+                            waiting
+                        ):  # echo the broker's keep-alive, so that neither direction is idle
                             await stream.write(b"")
                         waiting, attempts.deadline_s = True, None
                         attempt.reschedule(None)
@@ -402,7 +426,7 @@ class Connections:
                 self.forget(owner)
             if self._closed:
                 raise failure
-            # Told of an owner that cannot be reached, another broker may already serve.
+            # Reporting an unreachable owner may make another broker take over at once.
             await attempts.failed(
                 failure, again_at_once=bool(unreachable) and unreachable != reported_before
             )
@@ -415,14 +439,17 @@ class Connections:
         except TimeoutError as error:
             raise self._timeout_error() from error
         if reply.partitions:
-            raise InvalidArgument(f"{reply.topic} is partitioned; name one of its partitions")
+            raise InvalidArgument(f"{reply.topic} is partitioned; specify one of its partitions")
         return _owner(via, reply)
 
     async def partitions_of(
         self, topic: str, deadline_s: float, *, must_exist: bool = False
     ) -> int:
-        """The number of partitions; 0 if the topic is not partitioned. Creates a missing topic,
-        unless it `must_exist`. Raises the errors of `open_stream`."""
+        """Return the topic's number of partitions, or 0 if it is not partitioned.
+
+        A missing topic is created unless `must_exist` is set. Raises the same errors as
+        `open_stream`.
+        """
         return await self.with_valid_credentials(
             partial(self._partitions_of, topic, deadline_s, must_exist), deadline_s
         )
@@ -442,8 +469,11 @@ class Connections:
             await attempts.failed(failure)
 
     async def open_watch(self, namespace: str, frame: bytes) -> Stream:
-        """Send this frame and return the stream of answers. Each call takes the next broker of the
-        service URL; if it cannot be reached, the first `read` raises."""
+        """Send a WatchTopics request and return the stream of responses.
+
+        Each call uses the next broker in the service URL. If that broker is unreachable, this call
+        or the first `read` raises.
+        """
         addresses = self.sites.addresses_for(namespace)
         address = addresses[self._next_watched % len(addresses)]
         self._next_watched += 1
@@ -465,7 +495,7 @@ class Connections:
         await self._channels.close()
 
     def to_each_site(self) -> list[Connections]:
-        """New connections for each site of the service URL alone. The caller closes them."""
+        """Return new connections for each site in the service URL. The caller closes them."""
         settings = replace(self.settings, site_provider=None)
         return [
             Connections(ServiceUrl(site, self._url.tls), settings, self.clock, self.random)
@@ -473,11 +503,11 @@ class Connections:
         ]
 
     def backoff(self) -> Backoff:
-        """A new series of pauses between attempts to reach a broker."""
+        """Return a new backoff for attempts to reach a broker."""
         return Backoff(self.random, self.settings.first_backoff_s, self.settings.max_backoff_s)
 
     def credential_retries(self) -> CredentialRetries:
-        """For one operation or watch."""
+        """Return a new credential retry state for one operation or watch."""
         return CredentialRetries(
             self.settings.authentication, self.clock, self.settings.operation_timeout_s
         )
@@ -486,18 +516,18 @@ class Connections:
         return Attempts(self.clock, self.random, deadline_s, self.backoff())
 
     def attempts_for(self, seconds: float | None = None) -> Attempts:
-        """Attempts within this time; None: the operation timeout."""
+        """Return a retry state that expires after `seconds`, by default the operation timeout."""
         if seconds is None:
             seconds = self.settings.operation_timeout_s
         return self._attempts(self.clock.monotonic_s() + seconds)
 
     def _timeout_error(self, address: str = "") -> OperationTimeout:
-        return OperationTimeout(f"no answer from {address or ', '.join(self._url.all_addresses)}")
+        return OperationTimeout(f"no response from {address or ', '.join(self._url.all_addresses)}")
 
     async def _find_owner(
         self, topic: str, unreachable: str, must_exist: bool = False
     ) -> tuple[str, pb.LookupReply]:
-        """Like `_look_up`, but ask for a relay at once if the owner was unreachable before."""
+        """Look up the topic, and request a relay if its owner is known to be unreachable."""
         via, reply = await self._look_up(topic, unreachable, must_exist)
         if self._is_unlisted(reply.owner_address):
             reply.relay = True
@@ -521,9 +551,9 @@ class Connections:
     async def _look_up_at(
         self, request: pb.LookupRequest, addresses: tuple[str, ...]
     ) -> tuple[str, pb.LookupReply]:
-        """Start with the last broker that answered."""
+        """Send the lookup to each address in turn, starting with the last that responded."""
         failure: MagnetarError = ConnectionFailed("no broker in the service URL")
-        first = self._next_seed  # other lookups change it meanwhile
+        first = self._next_seed  # concurrent lookups may change it
         for offset in range(len(addresses)):
             seed = (first + offset) % len(addresses)
             address = addresses[seed]
@@ -540,7 +570,7 @@ class Connections:
             reply = pb.LookupReply.FromString(frame)
             if reply.HasField("error"):
                 failure = to_exception(reply.error)
-                if isinstance(failure, ConnectionFailed):  # the trouble may be this broker's alone
+                if isinstance(failure, ConnectionFailed):  # another broker may be healthy
                     self._next_seed += 1
                 raise failure
             self._was_accepted = True
@@ -559,7 +589,7 @@ class Connections:
         )
 
     def _lookup_timeout_s(self) -> float:
-        """Timeout of one lookup: short enough to ask another broker if this one does not answer."""
+        """Return a lookup timeout that leaves time in the attempt to try another broker."""
         attempt_s = self.settings.attempt_timeout_s
         return 0.9 * max(attempt_s / len(self._url.addresses), min(attempt_s, MIN_LOOKUP_TIMEOUT_S))
 
@@ -577,7 +607,7 @@ class Connections:
         )
 
     def _metadata(self, method: str, header: str) -> tuple[tuple[str, str], ...]:
-        """What goes with a call that begins now."""
+        """Return the gRPC headers for a new call."""
         request = request_id.given_or_new(request_id.current(), self.random)
         _log.debug("calling %s as request %s", method, request, extra={"request_id": request})
         headers = {
@@ -596,7 +626,7 @@ class Connections:
         timeout_s: float,
         header: str | None = None,
     ) -> bytes:
-        """Make one call. After LinkLost or OperationTimeout its outcome is unknown."""
+        """Make one unary call. After LinkLost or OperationTimeout, its outcome is unknown."""
         _check_size(request)
         try:
             call: Any = channel.unary_unary(method)
@@ -617,7 +647,7 @@ class Connections:
     async def open_response_stream(
         self, channel: grpc.aio.Channel, address: str, method: str, frame: bytes
     ) -> Stream:
-        """Send this frame and return the stream of answers; raises LinkLost."""
+        """Send one request frame and return the stream of responses. Raises LinkLost."""
         _check_size(frame)
 
         def begin(**more: Any) -> Any:
@@ -661,13 +691,15 @@ class Connections:
             raise
 
     async def reach(self, address: str) -> grpc.aio.Channel:
-        """Return a channel to a broker that supports this protocol version. Raises LinkLost,
-        OperationTimeout and NotSupported."""
+        """Return a channel to the broker, after checking that it supports this protocol version.
+
+        Raises LinkLost, OperationTimeout and NotSupported.
+        """
         self.enter()
         if self._closed:
-            raise AlreadyClosed("the client is closed; make a new one")
+            raise AlreadyClosed("the client is closed; create a new one")
         if self._is_unlisted(address):
-            raise LinkLost(f"{address} is not in the service URL, so it is not contacted")
+            raise LinkLost(f"cannot contact {address}: it is not in the service URL")
         known = self._channels.known(address)
         if known is not None:
             return known
@@ -683,7 +715,7 @@ class Connections:
         except WrongPort as error:
             self._channels.close_soon(channel)
             self._wrong_ports.add(address)
-            # Later it may be a balancer that has no broker at the moment.
+            # After a first success, this may be a load balancer with no broker behind it yet.
             if self._reached_broker or not self._wrong_ports.issuperset(self._url.all_addresses):
                 raise
             raise NoBroker(str(error)) from error
@@ -698,5 +730,5 @@ class Connections:
         return self._channels.keep(address, channel)
 
     def forget(self, address: str) -> None:
-        """See `Channels.forget`."""
+        """Close the channels to an address after a failed call."""
         self._channels.forget(address)

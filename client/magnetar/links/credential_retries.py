@@ -1,4 +1,4 @@
-"""Decides how long something that was running waits for valid credentials."""
+"""Decides how long a running operation waits for valid credentials."""
 
 from __future__ import annotations
 
@@ -13,14 +13,16 @@ from magnetar.runtime.clock import Clock
 
 _NOTE: Final = "raised while the Magnetar client was getting its credentials"
 _OUT_OF_DATE: Final = re.compile(r"the token (or certificate )?(has expired|is not valid yet)")
-"""Brokers of all releases say so. Other refusals are final: repeating a wrong password could lock
-the account."""
+"""Matches the error that brokers of all releases return for outdated credentials.
+
+Other refusals are final, because retrying a wrong password could lock the account.
+"""
 
 _log = logging.getLogger(__name__)
 
 
 async def header_of(authentication: Authentication | None) -> str:
-    """Return the `authorization` header. Errors are marked for `CredentialRetries`."""
+    """Return the `authorization` header, marking any error for `CredentialRetries`."""
     try:
         header = "" if authentication is None else await authentication.header()
     except Exception as error:
@@ -33,7 +35,7 @@ async def header_of(authentication: Authentication | None) -> str:
 
 
 def says_out_of_date(error: Exception) -> bool:
-    """Return whether a broker found the credentials expired, or not valid yet."""
+    """Return whether the error says that the credentials have expired or are not valid yet."""
     return bool(_OUT_OF_DATE.search(str(error)))
 
 
@@ -53,7 +55,7 @@ class CredentialRetries:
         self._first_s = None
 
     def allow(self, error: Exception) -> bool:
-        """Return whether to try again after this error."""
+        """Return whether to retry after this error."""
         out_of_date = isinstance(error, Unauthorized) and says_out_of_date(error)
         if self._fixed or not (out_of_date or _NOTE in getattr(error, "__notes__", ())):
             return False

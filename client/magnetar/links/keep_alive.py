@@ -1,8 +1,8 @@
-"""Keeps a stream active in both directions, and notices a broker that hangs.
+"""Keeps a stream active in both directions, and detects a hung broker.
 
-Proxies and load balancers close a stream that is idle for a while, often for a minute. And a
-process that hangs may still answer the transport's own pings. So both sides send an empty frame at
-an interval, whatever else they send.
+Proxies and load balancers close idle streams, often after a minute, and a hung process may still
+respond to transport-level pings. Both sides therefore send an empty frame at a fixed interval,
+regardless of other traffic.
 """
 
 from __future__ import annotations
@@ -14,20 +14,26 @@ from magnetar.links.connection import LinkLost, Stream
 from magnetar.runtime.clock import Clock
 
 SILENT_INTERVALS: Final = 3
-"""Intervals without a frame after which the broker is asked whether it still responds."""
+"""The number of intervals without a frame after which the broker is probed."""
 RESPONSE_INTERVALS: Final = 1.5
-"""Time to answer. It is generous, because reconnecting would slow a busy broker down further."""
+"""The probe's timeout, in intervals.
+
+It is generous, because reconnecting would slow down a busy broker further.
+"""
 MAX_SILENT_INTERVALS: Final = 8
-"""Intervals without a frame after which the stream is replaced, even if the broker responds."""
+"""The number of silent intervals after which a stream is replaced, even if the probe succeeds."""
 LATE_SHARE: Final = 0.25
 LATE_S: Final = 0.1
-"""An interval that ends later than both together is ignored: this program was busy."""
+"""An interval is ignored if it ends more than LATE_SHARE of its length plus LATE_S late."""
 
 Watchdog = Coroutine[Any, Any, NoReturn]
 
 
 class KeepAlive:
-    """The keep-alive of one producer or consumer. When an empty frame is `due`, it calls `wake`."""
+    """The keep-alive timer of one producer or consumer.
+
+    It sets `due` and calls `wake` whenever an empty frame must be sent.
+    """
 
     def __init__(self, clock: Clock, wake: Callable[[], None]) -> None:
         self._clock = clock
@@ -36,17 +42,17 @@ class KeepAlive:
         self.due = False
 
     def set_interval(self, interval_ms: int) -> None:
-        """Set the interval that the broker confirmed for a new stream; 0: it sends no frames."""
+        """Set the interval that the broker confirmed for a new stream. 0 disables keep-alives."""
         self._interval_ms = interval_ms
         self.due = False
 
     def take_due(self) -> bool:
-        """Whether the caller must send an empty frame now; resets `due`."""
+        """Return whether the caller must send an empty frame now, and reset `due`."""
         due, self.due = self.due, False
         return due
 
     def watch(self, stream: Stream) -> Iterator[Watchdog]:
-        """See `watching`."""
+        """Yield a coroutine that runs the timer and raises LinkLost if the broker hangs."""
         return watching(stream, self._clock, self._interval_ms, self._tick)
 
     def _tick(self) -> None:
@@ -57,7 +63,7 @@ class KeepAlive:
 def watching(
     stream: Stream, clock: Clock, interval_ms: int, tick: Callable[[], None] = lambda: None
 ) -> Iterator[Watchdog]:
-    """A coroutine that raises LinkLost when the broker hangs; none if it sends no keep-alives."""
+    """Yield a coroutine that raises LinkLost if the broker hangs, unless `interval_ms` is 0."""
     if interval_ms:
         yield _until_silent(stream, clock, interval_ms, tick)
 
@@ -65,10 +71,11 @@ def watching(
 async def _until_silent(
     stream: Stream, clock: Clock, interval_ms: int, tick: Callable[[], None]
 ) -> NoReturn:
-    """Raise LinkLost when the broker hangs; call `tick` after each interval.
+    """Call `tick` after each interval, and raise LinkLost if the broker hangs.
 
-    Only intervals count that ended on time. A program that blocks its event loop, or has more to
-    do than it can, reads late what came in time; to leave a broker for that would make it worse.
+    Only intervals that end on time count as silent. A program with a blocked or overloaded event
+    loop reads frames late even if they arrived in time, and reconnecting would only add to its
+    load.
     """
     interval_s = interval_ms / 1000
     frames_read, silent = stream.frames_read, 0
@@ -88,6 +95,6 @@ async def _until_silent(
             and stream.frames_read == frames_read
         ):
             raise LinkLost(
-                f"{stream.address}: no data for {silent * interval_s:g} s, although the broker"
-                f" sends some every {interval_s:g} s; the broker or the connection hangs"
+                f"{stream.address}: no data for {silent * interval_s:g} s, although a keep-alive"
+                f" is due every {interval_s:g} s; the broker or the connection hangs"
             )

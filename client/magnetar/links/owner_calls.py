@@ -15,7 +15,7 @@ Reply = TypeVar("Reply")
 
 
 class OwnerCalls:
-    """Remembers the owner until a call fails or the broker says that it is not the owner."""
+    """Sends requests to a topic's owner, whose address it caches until a call fails."""
 
     def __init__(self, connections: Connections, topic: str) -> None:
         self._connections = connections
@@ -33,10 +33,10 @@ class OwnerCalls:
         call_timeout_s: float,
         retry_timeout_s: float,
     ) -> Reply:
-        """Ask, again until there is an answer, which `read` takes or raises.
+        """Send a request with retries, and return the result of `read` on the response.
 
-        `answer_s` is how long one answer may take. Raises the first error that another attempt
-        cannot cure, and after `patience_s` the last of the others: then the outcome is unknown.
+        `call_timeout_s` limits each attempt. Raises the first error that is not retryable. After
+        `retry_timeout_s`, raises the last retryable error, and the outcome is unknown.
         """
 
         async def with_retries() -> Reply:
@@ -45,14 +45,14 @@ class OwnerCalls:
                 try:
                     return read(await self._call_once(method, request, call_timeout_s))
                 except RETRYABLE as error:
-                    if says_out_of_date(error):  # while the call waited at the broker
+                    if says_out_of_date(error):  # they expired while the call waited at the broker
                         attempts = self._connections.attempts_for(retry_timeout_s)
                     await attempts.failed(error, again_at_once=self._failed(error))
 
         return await self._connections.with_valid_credentials(with_retries)
 
     async def stream(self, method: str, request: Open) -> AsyncGenerator[bytes, None]:
-        """Send a request once and yield the answers."""
+        """Send a request once, and yield the response frames."""
         owner = await self._find()
         channel = await self._connections.reach(owner.address)
         stream = await self._connections.open_response_stream(
@@ -74,7 +74,7 @@ class OwnerCalls:
             async with asyncio.timeout(connections.settings.attempt_timeout_s):
                 channel = await connections.reach(owner.address)
         except TimeoutError as error:
-            raise OperationTimeout(f"no answer from {owner.address}") from error
+            raise OperationTimeout(f"no response from {owner.address}") from error
         if cluster != connections.sites.cluster_of(self.topic):
             raise NotOwner(f"{self.topic} has moved to another site")
         return await connections.call_on(
@@ -88,7 +88,7 @@ class OwnerCalls:
         return self._owner
 
     def _failed(self, error: MagnetarError) -> bool:
-        """Forget the owner. Returns True if another broker may be able to answer now."""
+        """Forget the cached owner, and return whether to retry without a backoff."""
         owner, self._owner = self._owner, None
         if owner is None:
             return False

@@ -1,4 +1,4 @@
-"""What producers and consumers share: a task that replaces their stream whenever it is lost."""
+"""The base class of producers and consumers, which replaces their stream whenever it is lost."""
 
 from __future__ import annotations
 
@@ -14,28 +14,27 @@ from magnetar.links.keep_alive import KeepAlive
 
 
 class ReconnectingLink(ABC):
-    """Keeps a stream to a topic's owner open until `_stop` is called, or until an error that a new
-    stream cannot fix."""
+    """Keeps a stream to a topic's owner open until `_stop` or a permanent error."""
 
     _kind: ClassVar[str]
-    """For error texts."""
+    """The noun for this object in error messages, such as "producer"."""
     _retryable_errors: ClassVar[tuple[type[MagnetarError], ...]]
-    """Errors after which a new stream is opened."""
+    """The errors after which a new stream is opened."""
     _cancellation_note: ClassVar[str] = ""
-    """What to add when the task is cancelled before everything was done."""
+    """Text appended to the error that is raised after the background task was cancelled."""
 
     def __init__(self, connections: Connections) -> None:
         self._connections = connections
         self._cluster: int | None = None
-        """See `Sites.cluster_of`."""
+        """The `Sites.cluster_of` value for the most recent stream."""
         self._stream: Stream | None = None
         self._task: asyncio.Task[None] | None = None
         self._waker: asyncio.Future[None] | None = None
-        """What the writer waits for when it has nothing to send."""
+        """The future that the writer waits for while it has nothing to send."""
         self._end: MagnetarError | None = None
         self._moved_to = ""
         self._detached = asyncio.Event()
-        """The broker confirmed the end, or the link was lost."""
+        """Set when the broker has confirmed the close, or the stream was lost."""
         self._keep_alive = KeepAlive(connections.clock, self._wake)
 
     @property
@@ -54,40 +53,43 @@ class ReconnectingLink(ABC):
 
     @abstractmethod
     def _serve(self, stream: Stream) -> tuple[Coroutine[Any, Any, NoReturn], ...]:
-        """What runs while there is a stream; the first error ends it."""
+        """Return the coroutines that serve the stream. The first error ends all of them."""
 
     @abstractmethod
     def _drop_link(self) -> None:
-        """Close the stream, and remember what the next one has to repeat."""
+        """Close the stream, and remember what must be resent on the next one."""
 
     @abstractmethod
     def _was_last_stream(self, error: MagnetarError) -> bool:
-        """Whether the stream that ended with this error was the last one."""
+        """Return whether the stream ended in an orderly close, so that no new one is needed."""
 
     @property
     @abstractmethod
     def _progress(self) -> object:
-        """Changes when a stream was of use; the next one is then opened without a wait."""
+        """A value that changes when a stream does useful work.
+
+        If it has changed, the next stream is opened without a backoff.
+        """
 
     @abstractmethod
     async def _finish_pending(self) -> None:
-        """Finish outstanding work when the program ends."""
+        """Finish pending work when the program exits."""
 
     @abstractmethod
     def _wake(self) -> None:
-        """Make the writer look for something to send."""
+        """Wake the writer, so that it checks for data to send."""
 
     def _enter_cluster(self, topic: str) -> bool:
-        """Call before a stream is opened. Returns whether the last one went to another cluster."""
+        """Record the cluster of the next stream, and return whether it has changed."""
         before, self._cluster = self._cluster, self._connections.sites.cluster_of(topic)
         return before not in (None, self._cluster)
 
     def _new_owner(self, topic: str) -> str:
-        """Where the last stream said that the topic moved, unless the client left that cluster."""
+        """Return the address that the topic moved to, or "" if unknown or in another cluster."""
         return self._moved_to if self._cluster == self._connections.sites.cluster_of(topic) else ""
 
     def _start_task(self, name: str) -> None:
-        """Start the task that serves the stream and its successors."""
+        """Start the background task that serves and replaces the stream."""
         self._task = asyncio.get_running_loop().create_task(self._run(), name=name)
 
     async def _run(self) -> None:
@@ -102,9 +104,8 @@ class ReconnectingLink(ABC):
             finally:
                 self._finish(
                     AlreadyClosed(
-                        f"the {self._kind}'s task was cancelled, as all are at the end of"
-                        " asyncio.run"
-                        f"{self._cancellation_note}"
+                        f"the {self._kind}'s task was cancelled, for example by the end of"
+                        f" asyncio.run{self._cancellation_note}"
                     )
                 )
             raise
@@ -129,7 +130,7 @@ class ReconnectingLink(ABC):
             if not isinstance(error, self._retryable_errors):
                 raise error
             moved_to = error.owner_address if isinstance(error, TopicMoved) else ""
-            # Through a relay, the address is one for the relaying broker's network.
+            # A relayed address is valid only in the relaying broker's network.
             self._moved_to = "" if relayed else moved_to
             if moved_to or self._progress != before:
                 backoff.reset()
@@ -137,7 +138,7 @@ class ReconnectingLink(ABC):
                 await self._connections.clock.sleep(backoff.next_s())
 
     async def _until_woken(self) -> None:
-        """Wait for `_wake`; called by the writer when it has nothing to send."""
+        """Wait for `_wake`. The writer calls this when it has nothing to send."""
         self._waker = asyncio.get_running_loop().create_future()
         try:
             await self._waker
@@ -152,7 +153,7 @@ class ReconnectingLink(ABC):
         self._finish(AlreadyClosed(f"the {self._kind} is closed"))
 
     def _finish(self, error: MagnetarError) -> None:
-        """End for good; later calls raise this error."""
+        """Close the link permanently. Later calls raise the first error given here."""
         if self._end is None:
             self._end = error
         if self._stream is not None:

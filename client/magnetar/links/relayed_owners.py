@@ -1,4 +1,4 @@
-"""Owners that this client reaches only through another broker."""
+"""Topic owners that this client can reach only through another broker."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from magnetar.runtime.clock import Clock
 from magnetar.runtime.recent import Recent
 
 REMEMBERED_S: Final = 300.0
-"""After this time the owner's own address is tried again."""
+"""The time after which the owner's own address is tried again."""
 MAX_REMEMBERED: Final = 1_000
 
 

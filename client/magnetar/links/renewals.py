@@ -17,7 +17,7 @@ from magnetar.wire.renewal import MAX_STREAMS_PER_RENEWAL, STREAM_ID_HEADER, VAL
 MIN_PAUSE_S: Final = 0.1
 MAX_PAUSE_S: Final = 30.0
 PAUSE_SHARE: Final = 1 / 3
-"""New credentials are looked for after this share of the time that the old ones have left."""
+"""The fraction of the credentials' remaining lifetime to wait before checking for new ones."""
 
 Presented = tuple[str, bytes]
 """An `authorization` header and a client certificate."""
@@ -40,7 +40,11 @@ class _Address:
 
 
 class Renewals:
-    """`current` returns the client's credentials, and `call` sends a request with them."""
+    """Renews the credentials of a client's open streams.
+
+    `current` returns the client's current credentials, and `call` sends a renewal request with
+    them.
+    """
 
     def __init__(
         self,
@@ -55,7 +59,7 @@ class Renewals:
         self._tasks: set[asyncio.Task[None]] = set()
 
     def follow(self, address: str, call: Any, presented: Presented) -> None:
-        """Keep renewing a gRPC call that began with these credentials, if its broker can."""
+        """Keep renewing the credentials of a streaming call, if its broker supports renewal."""
         if any(presented):
             self._start(self._add(address, call, presented))
 
@@ -103,14 +107,14 @@ class Renewals:
     async def _try_renewing(self, address: str, at: _Address) -> None:
         try:
             problem = await self._renew(address, at.streams)
-        except Exception as error:  # also of the application's token function
+        except Exception as error:  # including errors from the application's token function
             problem = repr(error)
         if problem and problem != at.problem and at.streams:
             _log.warning("cannot renew credentials at %s; trying again: %s", address, problem)
         at.problem = problem
 
     async def _renew(self, address: str, streams: dict[str, _Stream]) -> str:
-        """Return the reason why a stream was not renewed; empty if there is none."""
+        """Renew the outdated streams, and return the reason for a refusal, or "" if none."""
         presented, problem = await self._current(), ""
         outdated = [name for name, stream in streams.items() if stream.presented != presented]
         for first in range(0, len(outdated), MAX_STREAMS_PER_RENEWAL):
@@ -132,6 +136,10 @@ class Renewals:
         return self._clock.monotonic_s() + (valid_ms / 1000 or math.inf)
 
     def _due_s(self, stream: _Stream) -> float:
-        """A broker that only logs refusals keeps a stream after its end; the pauses grow again."""
+        """Return when to check for new credentials for the stream.
+
+        A broker that only logs refusals keeps a stream open after its credentials expire. The
+        pauses then grow again.
+        """
         now_s = self._clock.monotonic_s()
         return now_s + min(max(abs(stream.ends_s - now_s) * PAUSE_SHARE, MIN_PAUSE_S), MAX_PAUSE_S)

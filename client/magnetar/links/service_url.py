@@ -1,5 +1,7 @@
-"""`magnetar://host:port[,host:port…]`, or `magnetar+tls://` for an encrypted link. Semicolons
-separate the brokers of different sites."""
+"""Service URLs of the form `magnetar://host:port[,host:port…]`.
+
+The scheme `magnetar+tls://` enables TLS. Semicolons separate the brokers of different sites.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +18,7 @@ ENVIRONMENT_VARIABLE = "MAGNETAR_SERVICE_URL"
 
 @dataclass(frozen=True, slots=True)
 class ServiceUrl:
-    """The brokers to ask first; each of them can name a topic's owner."""
+    """A parsed service URL: the bootstrap brokers, any of which can look up a topic's owner."""
 
     addresses: tuple[str, ...]
     tls: bool
@@ -32,29 +34,29 @@ class ServiceUrl:
 
     @classmethod
     def parse(cls, text: str) -> ServiceUrl:
-        """Parse a URL; the port is optional. Raises InvalidArgument."""
+        """Parse a service URL, in which ports are optional. Raises InvalidArgument."""
         scheme, separator, rest = text.strip().partition("://")
         scheme = scheme.lower()
         if not separator or scheme not in ("magnetar", "magnetar+tls"):
             meant = f"magnetar://{(rest if separator else scheme).rstrip('/') or 'host:port'}"
-            raise InvalidArgument(f"{text!r} is no service URL; write {meant}")
+            raise InvalidArgument(f"invalid service URL {text!r}; write {meant}")
         sites = (site.strip().removeprefix(f"{scheme}://").rstrip("/") for site in rest.split(";"))
         first, *others = (tuple(_address(part, text) for part in site.split(",")) for site in sites)
         return cls(first, scheme == "magnetar+tls", tuple(others))
 
     @classmethod
     def default(cls) -> ServiceUrl:
-        """The URL in MAGNETAR_SERVICE_URL, or else the default port of this machine."""
+        """Return the URL in MAGNETAR_SERVICE_URL, or else that of a broker on localhost."""
         return cls.parse(os.environ.get(ENVIRONMENT_VARIABLE) or DEFAULT_URL)
 
 
 def _address(part: str, text: str) -> str:
     if "://" in part:
         raise InvalidArgument(
-            f"in the service URL {text!r}: write the scheme once, with commas between brokers and"
+            f"invalid service URL {text!r}: write the scheme once, with commas between brokers and"
             " semicolons between sites, as in 'magnetar://east1,east2;west1'"
         )
     try:
         return str(Address.parse(part, DEFAULT_PORT))
     except ValueError as error:
-        raise InvalidArgument(f"in the service URL {text!r}: {error}") from error
+        raise InvalidArgument(f"invalid service URL {text!r}: {error}") from error

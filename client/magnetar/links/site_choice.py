@@ -1,4 +1,4 @@
-"""Chooses the site that serves one namespace, among those of the service URL. No I/O."""
+"""Chooses which site in the service URL serves a namespace. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -6,8 +6,12 @@ import math
 
 
 class SiteChoice:
-    """Sites are positions in the URL. The one that serves is left when it says that it is on
-    standby, or after it has failed for `switch_s`. Two switches are at least `switch_s` apart."""
+    """The choice of site for one namespace.
+
+    Sites are identified by their index in the URL. The client leaves the serving site when that
+    site reports standby, or has been failing for `switch_s`. Two switches are at least `switch_s`
+    apart.
+    """
 
     def __init__(self, sites: int, switch_s: float) -> None:
         self._sites = sites
@@ -16,7 +20,7 @@ class SiteChoice:
         self._failing_since_s = math.inf
         self.serving: int | None = None
         self.next = 0
-        """The site to ask."""
+        """The site for the next lookup."""
 
     def failed(self, site: int, sent_s: float, now_s: float) -> None:
         if site == self.serving:
@@ -33,7 +37,10 @@ class SiteChoice:
             self.next = site
 
     def responded(self, site: int, now_s: float) -> bool:
-        """Whether to use the answer: a late one from a site that was left must not lead back."""
+        """Record a successful lookup, and return whether to use its response.
+
+        A late response from a site that the client has left is ignored.
+        """
         if site not in (self.next, self.serving):
             return False
         if self.serving not in (None, site):

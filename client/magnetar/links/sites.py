@@ -1,8 +1,8 @@
-"""Sends the lookups of each namespace to one site, and ends its streams at any other.
+"""Sends each namespace's lookups to one site, and closes its streams to other sites.
 
-Message ids, producer names and sequence ids mean something only in the cluster that gave them. So
-a namespace gets a new number with each change of cluster, which links compare as they reconnect.
-This also notices a host name that now leads to another cluster.
+Message ids, producer names and sequence ids are valid only in the cluster that issued them. Each
+namespace therefore has a counter of cluster changes, which producers and consumers compare when
+they reconnect. This also detects a host name that now points to another cluster.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from magnetar.wire.errors import RETRYABLE
 PROVIDER_INTERVAL_S: Final = 1.0
 
 SiteProvider = Callable[[str], int]
-"""Returns the site for a tenant/namespace, as its position in the service URL, from 0."""
+"""A function that maps a tenant/namespace to the index of a site in the service URL."""
 LookupResult = tuple[str, pb.LookupReply]
 
 _log = logging.getLogger(__name__)
@@ -49,7 +49,7 @@ class _Namespace:
 
 
 class Sites:
-    """A `provider` replaces the automatic choice."""
+    """Tracks the serving site of each namespace. A `provider` replaces the automatic choice."""
 
     def __init__(
         self, url: ServiceUrl, switch_s: float, provider: SiteProvider | None, clock: Clock
@@ -67,11 +67,11 @@ class Sites:
         return len(self._sites) > 1
 
     def cluster_of(self, topic: str) -> int:
-        """The number of the cluster that serves the topic: how often the client has moved."""
+        """Return how many times the topic's namespace has moved to another cluster."""
         return self._of_topic(topic).cluster
 
     def addresses_for(self, namespace: str) -> tuple[str, ...]:
-        """Those of the site that serves it; before any does, those of all sites."""
+        """Return the addresses of the namespace's site, or of all sites if none is chosen yet."""
         serving = self._named(namespace).choice.serving
         return self._url.all_addresses if serving is None else self._sites[serving]
 
@@ -86,7 +86,10 @@ class Sites:
     async def look_up(
         self, topic: str, look_up_at: Callable[[tuple[str, ...]], Awaitable[LookupResult]]
     ) -> LookupResult:
-        """Ask the brokers of one site. Raises what `ask` raises, and NotOwner."""
+        """Call `look_up_at` with the addresses of the chosen site, and record the outcome.
+
+        Raises the errors of `look_up_at`, and NotOwner if another site must be tried.
+        """
         namespace, now_s = self._of_topic(topic), self._clock.monotonic_s
         choice = namespace.choice
         if self._provider is not None:
@@ -99,7 +102,7 @@ class Sites:
             choice.failed(site, sent_s, now_s())
             raise
         except (TopicNotFound, Unauthorized) as error:
-            # A site that is only being tried may lack the namespace; the usual one may return.
+            # A fallback site may lack the namespace, and the usual site may recover.
             if site != (choice.serving or 0):
                 choice.declined(site, now_s())
                 if choice.serving is not None:
@@ -133,7 +136,11 @@ class Sites:
         return self._namespaces[name]
 
     def _follow(self, provider: SiteProvider, namespace: _Namespace) -> None:
-        """A provider that fails after its first answer leaves the client where it is."""
+        """Switch to the site that the provider returns.
+
+        If the provider fails, the current site is kept. Raises InvalidArgument if there is no
+        current site yet.
+        """
         choice = namespace.choice
         try:
             site = range(len(self._sites)).index(provider(namespace.name))

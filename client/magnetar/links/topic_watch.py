@@ -1,8 +1,8 @@
-"""Follows which topics are created, deleted and given more partitions.
+"""Watches topics being created, deleted and given more partitions.
 
-One stream a namespace serves everything of a client that watches topics by name; a pattern has
-a stream of its own. Each answer tells all there is, so a lost one is made up for by the next
-link's first.
+A client uses one stream per namespace for all topics that it watches by name, and one stream per
+pattern. Each response lists all matching topics, so the first response on a new stream makes up for
+any that were lost.
 """
 
 from __future__ import annotations
@@ -23,17 +23,17 @@ from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import RETRYABLE, to_exception
 
 COLLECT_S: Final = 0.05
-"""Wait this long for more names before opening a new stream."""
+"""The time to wait for more topic names before reopening a stream."""
 
 _log = logging.getLogger(__name__)
 
 Request = Callable[[], pb.WatchTopicsRequest]
 Topics = dict[str, int]
-"""Partitions by full name; 0: not partitioned."""
+"""The number of partitions by full topic name. 0 means not partitioned."""
 
 
 class WatchStream:
-    """Keeps a stream of changes open, to any broker, until it is stopped."""
+    """Keeps a WatchTopics stream open to any broker until it is stopped."""
 
     def __init__(
         self,
@@ -61,7 +61,7 @@ class WatchStream:
                 self._stream.close()
 
     def stop(self) -> asyncio.Task[None]:
-        """Stop reporting changes. Returns the task that is ending."""
+        """Stop reporting changes, and return the cancelled task."""
         self._task.cancel()
         return self._task
 
@@ -76,10 +76,10 @@ class WatchStream:
                     self._failed(
                         error
                         if isinstance(error, MagnetarError)
-                        else MagnetarError(f"the watch of topics failed: {error!r}")
+                        else MagnetarError(f"the topic watch failed: {error!r}")
                     )
                     return
-                _log.debug("a stream of watched topics ended: %s", error)
+                _log.debug("a topic watch stream ended: %s", error)
             await clock.sleep(COLLECT_S if self._reopening else backoff.next_s())
 
     def _may_retry(self, error: Exception) -> bool:
@@ -89,7 +89,7 @@ class WatchStream:
         return not subscribing and self._credential_retries.allow(error)
 
     async def _follow(self, backoff: Backoff) -> None:
-        """Serve one stream; raises the error that ended it."""
+        """Open one stream and handle its responses. Raises the error that ends the stream."""
         self._reopening = responded = False
         request = self._request()
         request.keep_alive_ms = self._connections.settings.keep_alive_ms
@@ -122,7 +122,7 @@ class WatchStream:
 
 
 class TopicWatches:
-    """All topics that a client's producers and consumers watch."""
+    """The topic watches of all producers and consumers of one client."""
 
     def __init__(self, connections: Connections) -> None:
         self._connections = connections
@@ -132,8 +132,10 @@ class TopicWatches:
     def by_name(
         self, topic: TopicName, on_change: Callable[[int | None], None]
     ) -> Callable[[], None]:
-        """Report the topic's number of partitions, or None while it does not exist. Call the
-        returned function to stop."""
+        """Watch one topic, and return a function that stops the watch.
+
+        `on_change` receives the number of partitions, or None while the topic does not exist.
+        """
         key = topic.tenant, topic.namespace
         named = self._named.get(key)
         if named is None:
@@ -155,8 +157,11 @@ class TopicWatches:
         on_topics: Callable[[Topics], None],
         failed: Callable[[MagnetarError], None],
     ) -> Callable[[], None]:
-        """Report all matching topics of the namespace, now and after each change. `failed` is
-        called once, with an error that another attempt cannot fix."""
+        """Watch the topics that match a pattern, and return a function that stops the watch.
+
+        `on_topics` receives all matching topics, initially and after each change. `failed` is
+        called once if the watch fails permanently.
+        """
         request = pb.WatchTopicsRequest(namespace=namespace, pattern=pattern)
         stream = WatchStream(self._connections, lambda: request, on_topics, failed)
         self._patterns.append(stream)
@@ -173,7 +178,7 @@ class TopicWatches:
         self._named.pop(key, None)
 
     async def close(self) -> None:
-        """End every stream."""
+        """Close every stream."""
         streams = [*(named.stream for named in self._named.values()), *self._patterns]
         self._named.clear()
         self._patterns.clear()
@@ -199,12 +204,12 @@ class _NamedTopics:
             self.stream.reopen_stream()
 
     def remove(self, name: str, on_change: Callable[[int | None], None]) -> bool:
-        """Whether no topic is watched any more and the stream was stopped."""
+        """Remove a callback. Return True if it was the last, which also stops the stream."""
         callbacks = self._callbacks.get(name, [])
         with suppress(ValueError):
             callbacks.remove(on_change)
         if not callbacks:
-            # Its stream goes on to tell of the name until the next change.
+            # The stream keeps reporting this topic until it is reopened.
             self._callbacks.pop(name, None)
         if not self._callbacks:
             self.stream.stop()
@@ -215,13 +220,14 @@ class _NamedTopics:
         return pb.WatchTopicsRequest(namespace=self._namespace, topics=sorted(self._requested))
 
     def _on_topics(self, topics: Topics) -> None:
-        for name in self._requested:  # of others this stream knows nothing
+        for name in self._requested:  # this stream does not cover names added later
             for on_change in list(self._callbacks.get(name, ())):
                 on_change(topics.get(name))
 
     def _failed(self, error: MagnetarError) -> None:
         _log.warning(
-            "topics of %s are not watched, so new partitions are found by reopening only: %s",
+            "cannot watch the topics of %s, so only new producers and consumers will see new"
+            " partitions: %s",
             self._namespace,
             error,
         )
@@ -229,11 +235,11 @@ class _NamedTopics:
 
 
 def _parsed(frame: bytes) -> pb.WatchTopicsReply:
-    """Parse a reply; raises the error that it contains."""
+    """Parse a WatchTopics reply, and raise the error in it, if any."""
     try:
         reply = pb.WatchTopicsReply.FromString(frame)
     except Exception as error:
-        raise ConnectionFailed(f"not an answer about topics: {error}") from error
+        raise ConnectionFailed(f"invalid WatchTopics response: {error}") from error
     if reply.HasField("error"):
         raise to_exception(reply.error)
     return reply

@@ -1,4 +1,4 @@
-"""The authorities that a client trusts, and the certificate that it presents."""
+"""The certificate authorities that a client trusts, and the certificate that it presents."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from magnetar.errors import InvalidArgument
 from magnetar.runtime.pem import CERTIFICATE, load_pair, read_certificates
 
 TRUST_VARIABLE: Final = "MAGNETAR_TLS_TRUST_CERTS"
-"""Names the file of certificate authorities if a client was given none."""
+"""The environment variable that names the default file of certificate authorities."""
 SERVER_NAME_VARIABLE: Final = "MAGNETAR_TLS_SERVER_NAME"
 _GRPC_VARIABLE: Final = "GRPC_DEFAULT_SSL_ROOTS_FILE_PATH"
 _HASHED_NAME: Final = re.compile(r"[0-9a-f]{8}\.\d+")
@@ -34,10 +34,14 @@ class ClientTls:
 
     def __post_init__(self) -> None:
         if self.key and not self.certificate:
-            raise InvalidArgument("tls_private_key_file_path needs tls_certificate_file_path")
+            raise InvalidArgument("tls_private_key_file_path requires tls_certificate_file_path")
 
     def key_and_chain(self) -> tuple[bytes, bytes] | tuple[None, None]:
-        """Checked here, because gRPC does not say what is wrong. Raises InvalidArgument."""
+        """Return the client's private key and certificate chain, or two Nones.
+
+        Raises InvalidArgument for invalid files, because gRPC would not say what is wrong with
+        them.
+        """
         if not self.certificate:
             return None, None
         return load_pair(
@@ -46,26 +50,32 @@ class ClientTls:
 
 
 def trusted_roots(path: str | None) -> bytes | None:
-    """PEM certificates: those of the file, or of the one that the environment names, else those
-    of the system and of gRPC. None leaves the choice to gRPC. Raises InvalidArgument."""
+    """Return the trusted certificate authorities as PEM, or None to let gRPC choose.
+
+    They come from `path`, else from the file in MAGNETAR_TLS_TRUST_CERTS, else from the system and
+    gRPC's bundle. Raises InvalidArgument if the file is invalid.
+    """
     path = path or os.environ.get(TRUST_VARIABLE)
     if path:
         return read_certificates(path)
     if os.environ.get(_GRPC_VARIABLE):
         return None
-    paths = ssl.get_default_verify_paths()  # by SSL_CERT_FILE and SSL_CERT_DIR too
+    paths = ssl.get_default_verify_paths()  # honours SSL_CERT_FILE and SSL_CERT_DIR
     return _system_roots(paths.cafile, paths.capath)
 
 
 @lru_cache(maxsize=1)
 def _system_roots(file: str | None, folder: str | None) -> bytes | None:
-    """gRPC by itself looks only into the list that its package brings, which is taken too."""
+    """Return the system's certificate authorities plus gRPC's bundle, as PEM.
+
+    By default, gRPC uses only its bundle.
+    """
     contents = [pkgutil.get_data("grpc._cython", "_credentials/roots.pem") or b""]
     files = [Path(file)] if file else []
     if folder:
         files += [one for one in Path(folder).iterdir() if _HASHED_NAME.fullmatch(one.name)]
     for one in files:
-        with suppress(OSError):  # a link into nowhere, or not for everybody
+        with suppress(OSError):  # a broken symlink, or no permission
             contents.append(one.read_bytes())
     if not files:  # Windows keeps them elsewhere
         contents += [

@@ -1,7 +1,22 @@
-"""The seams: the only places where Magnetar meets clocks, chance, sockets and disks.
+"""The seams for time, sockets and disks, and their real implementations.
 
-Protocol code takes a `Clock`, a `Network` and a `Disk` as arguments and an explicit
-`random.Random`; the simulator passes seeded ones. Start reading at `clock`, then `network`.
+Protocol code takes a `Clock`, a `Network`, a `Disk` and a `random.Random` as arguments, so that the
+simulator can pass deterministic ones.
+
+- `clock`: the `Clock` seam and the system clock.
+- `network`: the `Network` seam and addresses.
+- `tcp`: framed connections over TCP.
+- `ports`: opens listening sockets and explains failures.
+- `tls`: the TLS configuration of a server, with reloading.
+- `tls_server`: a port that accepts both TLS and plain connections.
+- `pem`: reads certificates and private keys.
+- `disk`: the `Disk` seam.
+- `file_disk`: a `Disk` backed by a real folder.
+- `file_sync`: makes files and folders durable.
+- `small_files`: reads settings, keys and credentials.
+- `openid`: HTTP requests to an identity provider.
+- `recent`: a bounded set of names that expire.
+- `log_throttle`: limits repeated log messages.
 """
 
 from magnetar.runtime.clock import Clock, SystemClock

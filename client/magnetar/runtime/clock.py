@@ -1,4 +1,4 @@
-"""Time as a seam."""
+"""The seam for time."""
 
 from __future__ import annotations
 
@@ -8,20 +8,20 @@ from typing import Protocol
 
 
 class Clock(Protocol):
-    """What protocol code may know of time. Timers of the running loop follow the same clock."""
+    """The source of time for protocol code. The event loop's timers follow the same clock."""
 
     def monotonic_s(self) -> float:
-        """Seconds since an arbitrary start; never goes back."""
+        """Return the seconds since an arbitrary start. The value never decreases."""
 
     def wall_ms(self) -> int:
-        """Milliseconds since the epoch; may jump."""
+        """Return the milliseconds since the epoch. The value may jump in either direction."""
 
     async def sleep(self, seconds: float) -> None:
         """Suspend the calling task."""
 
 
 class SystemClock:
-    """The machine's clocks."""
+    """A `Clock` backed by the operating system's clocks."""
 
     def monotonic_s(self) -> float:
         return time.monotonic()

@@ -1,7 +1,7 @@
-"""Files as a seam: what a write-once log needs, and no more.
+"""The seam for files, limited to the operations that an append-only log needs.
 
-Errors of `append_and_sync` are `DiskFull` (nothing of this call counts as written; the tail is
-truncated back) or `DiskFailure` (fatal). A name is relative to the disk's root folder.
+`append_and_sync` raises `DiskFull` if the append was rolled back, or `DiskFailure`, which is fatal.
+File names are relative to the disk's root folder.
 """
 
 from __future__ import annotations
@@ -14,29 +14,28 @@ from magnetar.runtime.network import Buffer
 
 
 class DiskFull(StorageError):
-    """No room; nothing of the write counts."""
+    """The disk is full, and nothing of the failed write was kept."""
 
 
 class OutOfResources(StorageError):
-    """The process lacks something that its host has to give, such as descriptors; it works again
-    once that is there."""
+    """The process has run out of file descriptors or memory. The operation can succeed later."""
 
 
 class AppendFile(Protocol):
-    """A file that only grows. One append at a time; the owner serialises."""
+    """An append-only file. The caller must not run two appends concurrently."""
 
     @property
     def name(self) -> str: ...
 
     @property
     def size_bytes(self) -> int:
-        """Length after the last completed append."""
+        """The file's length after the last completed append."""
 
     async def append_and_sync(self, parts: Sequence[Buffer]) -> None:
-        """Append all parts and make them durable; raises DiskFull or DiskFailure."""
+        """Append all parts and make them durable. Raises DiskFull or DiskFailure."""
 
     def read_at(self, offset: int, length: int) -> bytes:
-        """Up to `length` bytes at `offset` (short at the end of the file); raises StorageError."""
+        """Read up to `length` bytes at `offset`, fewer at the end. Raises StorageError."""
 
     async def truncate_and_sync(self, length: int) -> None: ...
 
@@ -45,22 +44,22 @@ class AppendFile(Protocol):
 
 class Disk(Protocol):
     def names(self, prefix: str = "") -> list[str]:
-        """Sorted names of the files present."""
+        """Return the sorted names of the files that start with `prefix`."""
 
     async def create(self, name: str) -> AppendFile:
-        """Create, and make the file and its folder entry durable before returning."""
+        """Create a file, and make it and its folder entry durable."""
 
     async def open(self, name: str) -> AppendFile:
-        """Open for reading and appending; raises FileNotFoundError."""
+        """Open a file for reading and appending. Raises FileNotFoundError."""
 
     async def unlink(self, name: str) -> None:
-        """Remove, and make the removal durable. Nobody reads the file any more."""
+        """Delete a file durably. The file must no longer be in use."""
 
     async def replace(self, name: str, content: bytes) -> None:
         """Write a small file atomically and durably."""
 
     def read(self, name: str) -> bytes:
-        """All of a small file; raises FileNotFoundError."""
+        """Read a whole small file. Raises FileNotFoundError."""
 
     def free_bytes(self) -> int: ...
 

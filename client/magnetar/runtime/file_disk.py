@@ -1,9 +1,9 @@
-"""Files of a real folder, as a `Disk`.
+"""A `Disk` backed by a real folder.
 
-One thread does everything that may wait for the device: writes, and syncs of files and folders.
-Its result returns to the loop in one `call_soon_threadsafe`. These system calls
-release the GIL, so the loop goes on meanwhile. A second thread removes files, so that appends do
-not wait for that.
+One thread runs everything that may wait for the device: writes, and syncs of files and folders.
+These system calls release the GIL, so the event loop keeps running. Each result returns to the loop
+in one `call_soon_threadsafe`. A second thread deletes files, so that appends do not wait for
+deletions.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _LOCK_NAME: Final = ".lock"
 _NO_SPACE: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 _EXHAUSTED: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM})
 OPEN_FILES: Final = 256
-"""Files of one disk that are open at once."""
+"""The default limit on the files that one disk keeps open."""
 FREE_STEP_BYTES: Final = 8 << 20
 _FREEING_PAUSE_S: Final = 0.01
 
@@ -39,7 +39,7 @@ T = TypeVar("T")
 
 
 class _DiskThread:
-    """Runs calls one after the other, off the loop."""
+    """A thread that runs blocking calls one at a time, off the event loop."""
 
     def __init__(self, name: str) -> None:
         self._jobs: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
@@ -47,7 +47,10 @@ class _DiskThread:
         self._thread: threading.Thread | None = None
 
     async def run(self, call: Callable[[], T]) -> T:
-        """The call's result or exception; a call begun is finished even if its waiter is gone."""
+        """Run `call` in the thread and return its result.
+
+        The call completes even if the waiting task is cancelled.
+        """
         if self._thread is None:
             self._thread = threading.Thread(target=self._work, name=self._name, daemon=True)
             self._thread.start()
@@ -69,14 +72,14 @@ class _DiskThread:
                 result = call()
             except BaseException as caught:
                 error = caught
-            with contextlib.suppress(RuntimeError):  # the loop is closed: nobody waits
+            with contextlib.suppress(RuntimeError):  # the loop is closed
                 loop.call_soon_threadsafe(settle, result, error)
 
         self._jobs.put(job)
         return await future
 
     def stop(self) -> None:
-        """End after the calls already queued."""
+        """Stop the thread after the calls that are already queued."""
         if self._thread is not None:
             self._jobs.put(None)
             self._thread.join()
@@ -88,14 +91,14 @@ class _DiskThread:
 
 
 class _Descriptors:
-    """Which files are open, the one used longest ago first. A disk may have thousands of files."""
+    """An LRU set that limits the open files of a disk, which may have thousands."""
 
     def __init__(self, max_open: int) -> None:
         self._max_open = max_open
         self._files: OrderedDict[FileAppendFile, None] = OrderedDict()
 
     def used(self, file: FileAppendFile) -> None:
-        """Mark an open file as most recently used; this may close others."""
+        """Mark an open file as most recently used, and close the oldest files above the limit."""
         self._files[file] = None
         self._files.move_to_end(file)
         if len(self._files) > self._max_open:
@@ -107,8 +110,10 @@ class _Descriptors:
 
 
 class FileAppendFile:
-    """A file that only grows, written at known offsets by the disk's thread. Its descriptor is
-    given back while others are used, and taken again when needed."""
+    """An append-only file that the disk's thread writes at explicit offsets.
+
+    Its descriptor may be closed while the file is idle, and is reopened on demand.
+    """
 
     def __init__(
         self, name: str, path: Path, descriptor: int, thread: _DiskThread, descriptors: _Descriptors
@@ -125,21 +130,24 @@ class FileAppendFile:
 
     @property
     def name(self) -> str:
-        """Relative to the disk's root."""
+        """The file's name, relative to the disk's root."""
         return self._name
 
     @property
     def size_bytes(self) -> int:
-        """Length after the last completed append."""
+        """The file's length after the last completed append."""
         return self._size_bytes
 
     async def append_and_sync(self, parts: Sequence[Buffer]) -> None:
-        """Append all parts and make them durable; raises DiskFull or DiskFailure."""
+        """Append all parts and make them durable. Raises DiskFull or DiskFailure."""
         with self._writing():
             self._size_bytes = await self._thread.run(lambda: self._append(parts))
 
     def read_at(self, offset: int, length: int) -> bytes:
-        """Read up to `length` bytes at `offset`. Raises CorruptRecord and OutOfResources."""
+        """Read up to `length` bytes at `offset`, fewer at the end of the file.
+
+        Raises CorruptRecord and OutOfResources.
+        """
         try:
             descriptor = self._opened()
             data = os.pread(descriptor, length, offset)
@@ -151,10 +159,10 @@ class FileAppendFile:
             return data
         except OSError as error:
             kind = OutOfResources if error.errno in _EXHAUSTED else CorruptRecord
-            raise kind(f"{self._name} cannot be read at {offset}: {error}") from error
+            raise kind(f"cannot read {self._name} at offset {offset}: {error}") from error
 
     async def truncate_and_sync(self, length: int) -> None:
-        """Cut to `length` bytes, durably; raises DiskFailure."""
+        """Truncate the file to `length` bytes, durably. Raises DiskFailure."""
 
         def cut() -> None:
             os.ftruncate(self._descriptor, length)
@@ -165,12 +173,12 @@ class FileAppendFile:
         self._size_bytes = length
 
     def close(self) -> None:
-        """Give the descriptor back; no call may be under way."""
+        """Close the descriptor. No other call may be in progress."""
         self._writes = 0
         self.release_descriptor()
 
     def release_descriptor(self) -> None:
-        """Give the descriptor back until it is needed again, unless it is being written to."""
+        """Close the descriptor until it is needed again, unless a write is in progress."""
         if self._descriptor >= 0 and not self._writes:
             os.close(self._descriptor)
             self._descriptor = -1
@@ -184,7 +192,7 @@ class FileAppendFile:
 
     @contextlib.contextmanager
     def _writing(self) -> Iterator[None]:
-        """The disk's thread uses the descriptor meanwhile."""
+        """Keep the descriptor open for the disk's thread during the block."""
         try:
             self._opened()
         except OSError as error:
@@ -199,18 +207,18 @@ class FileAppendFile:
 
     def _append(self, parts: Sequence[Buffer]) -> int:
         if self._failed:
-            raise DiskFailure(f"{self._name} failed before; nothing more is written to it")
+            raise DiskFailure(f"cannot write {self._name}: an earlier operation on it failed")
         start = self._size_bytes
         try:
             end = self._write(parts, start)
         except OSError as error:
             if error.errno not in _NO_SPACE:
                 raise self._failure("write", error) from error
-            # Cut and sync, so that no half of this write comes back after a crash.
+            # Truncate and sync, so that a partial write cannot reappear after a crash.
             self._fatally("truncate", lambda: os.ftruncate(self._descriptor, start))
             self._fatally("sync", lambda: sync_data(self._descriptor))
-            raise DiskFull(f"no room to write {self._name}") from error
-        # A failed sync is never tried again: the kernel may have dropped the dirty pages.
+            raise DiskFull(f"cannot write {self._name}: the disk is full") from error
+        # A failed sync is never retried: the kernel may have dropped the dirty pages.
         self._fatally("sync", lambda: sync_data(self._descriptor))
         return end
 
@@ -236,15 +244,18 @@ class FileAppendFile:
 
     def _failure(self, what: str, error: OSError) -> DiskFailure:
         self._failed = True
-        return DiskFailure(f"{what} of {self._name} failed: {error}")
+        return DiskFailure(f"cannot {what} {self._name}: {error}")
 
 
 class FileDisk:
-    """`Disk` over a folder. Names may hold one level of folders (`folder/file`)."""
+    """A `Disk` backed by a folder. Names may have one level of subfolder (`folder/file`)."""
 
     def __init__(self, root: Path, *, open_files: int = OPEN_FILES) -> None:
-        """Takes the folder for itself until `close` or the end of the process, and keeps so many
-        of its files open. Raises DiskFailure when another process has it."""
+        """Lock the folder until `close` or the end of the process.
+
+        At most `open_files` idle files stay open. Raises DiskFailure if another process has locked
+        the folder.
+        """
         self._descriptors = _Descriptors(open_files)
         self._root = root
         root.mkdir(parents=True, exist_ok=True)
@@ -254,11 +265,11 @@ class FileDisk:
 
     @property
     def root(self) -> Path:
-        """The folder itself, for what needs one of its own (the index)."""
+        """The root folder, for components such as the index that manage their own files."""
         return self._root
 
     def names(self, prefix: str = "") -> list[str]:
-        """Sorted names of the files whose name begins with `prefix`, within its folder."""
+        """Return the sorted names of the files that start with `prefix`, without recursing."""
         folder, separator, _ = prefix.rpartition("/")
         path = self._root / folder
         if not path.is_dir():
@@ -267,7 +278,10 @@ class FileDisk:
         return sorted(name for name in names if name.startswith(prefix) and name != _LOCK_NAME)
 
     async def create(self, name: str) -> FileAppendFile:
-        """Create, durably with its folder entry; raises FileExistsError, DiskFull, DiskFailure."""
+        """Create a file, and make it and its folder entry durable.
+
+        Raises FileExistsError, DiskFull and DiskFailure.
+        """
         path = self._path(name)
 
         def make() -> int:
@@ -286,13 +300,13 @@ class FileDisk:
         return FileAppendFile(name, path, descriptor, self._thread, self._descriptors)
 
     async def open(self, name: str) -> FileAppendFile:
-        """Open for reading and appending; raises FileNotFoundError."""
+        """Open a file for reading and appending. Raises FileNotFoundError."""
         path = self._path(name)
         descriptor = os.open(path, os.O_RDWR | os.O_CLOEXEC)
         return FileAppendFile(name, path, descriptor, self._thread, self._descriptors)
 
     async def unlink(self, name: str) -> None:
-        """Remove, make the removal durable, and free the space."""
+        """Delete a file durably, and free its space."""
         path = self._path(name)
         await self._remover.run(lambda: _translated(f"unlink {name}", lambda: _remove(path)))
 
@@ -305,21 +319,21 @@ class FileDisk:
         )
 
     def read(self, name: str) -> bytes:
-        """All of a small file; raises FileNotFoundError."""
+        """Read a whole small file. Raises FileNotFoundError."""
         return self._path(name).read_bytes()
 
     def free_bytes(self) -> int:
-        """What this process may still write."""
+        """Return the free space that is available to this process."""
         state = os.statvfs(self._root)
         return state.f_bavail * state.f_frsize
 
     def total_bytes(self) -> int:
-        """Size of the file system."""
+        """Return the size of the file system."""
         state = os.statvfs(self._root)
         return state.f_blocks * state.f_frsize
 
     def close(self) -> None:
-        """Wait for what was begun, end the threads and give the folder free."""
+        """Wait for queued operations, stop the threads and unlock the folder."""
         self._thread.stop()
         self._remover.stop()
         if self._lock >= 0:
@@ -329,12 +343,12 @@ class FileDisk:
     def _path(self, name: str) -> Path:
         path = self._root / name
         if not name or name.startswith("/") or ".." in Path(name).parts:
-            raise ValueError(f"not a name relative to the disk: {name!r}")
+            raise ValueError(f"invalid file name {name!r}: it must be relative to the disk's root")
         return path
 
 
 def write_durably(path: Path, content: bytes) -> None:
-    """A small file, whole or as it was before, whatever happens. Raises OSError."""
+    """Replace a small file atomically and durably. Raises OSError."""
     path.parent.mkdir(parents=True, exist_ok=True)
     draft = path.with_name(path.name + ".new")
     with draft.open("wb") as file:
@@ -346,8 +360,11 @@ def write_durably(path: Path, content: bytes) -> None:
 
 
 def _remove(path: Path) -> None:
-    """Freeing a large file at once holds up the syncs of all others, above all on a file system
-    that discards blocks. So it is freed in steps, once no crash can bring back its name."""
+    """Delete a file durably, then free its space in steps.
+
+    Freeing a large file at once stalls the syncs of all other files, especially on a file system
+    that discards blocks. The file is truncated only once a crash can no longer restore its name.
+    """
     with contextlib.ExitStack() as stack:
         file = None
         with contextlib.suppress(OSError):  # then the unlink frees it
@@ -364,7 +381,10 @@ def _remove(path: Path) -> None:
 
 
 def _locked(path: Path) -> int:
-    """Two processes that append to the same files destroy each other's acknowledged entries."""
+    """Lock the file exclusively, and return its descriptor.
+
+    Two processes that appended to the same files would destroy each other's acknowledged entries.
+    """
     descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -381,5 +401,5 @@ def _translated(what: str, call: Callable[[], T]) -> T:
         raise
     except OSError as error:
         if error.errno in _NO_SPACE:
-            raise DiskFull(f"no room to {what}") from error
+            raise DiskFull(f"cannot {what}: the disk is full") from error
         raise DiskFailure(f"cannot {what}: {error}") from error

@@ -16,13 +16,13 @@ _UNSUPPORTED: Final = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, 
 
 
 def sync_file(descriptor: int) -> None:
-    """Sync the content and all attributes."""
+    """Sync a file's content and all its attributes."""
     if not _sync_fully(descriptor):
         os.fsync(descriptor)
 
 
 def sync_data(descriptor: int) -> None:
-    """Sync the content and the size."""
+    """Sync a file's content and size."""
     if hasattr(os, "fdatasync") and _full_sync_command() is None:
         os.fdatasync(descriptor)
     else:
@@ -30,7 +30,7 @@ def sync_data(descriptor: int) -> None:
 
 
 def sync_folder(path: Path) -> None:
-    """Sync the names in the folder."""
+    """Sync a folder's entries."""
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
         sync_file(descriptor)
@@ -39,7 +39,7 @@ def sync_folder(path: Path) -> None:
 
 
 def flush_drive_cache(folder: Path) -> None:
-    """Make durable what a library has synced in the folder with plain `fsync`."""
+    """Flush the drive's cache on macOS, after a library has used plain `fsync` in the folder."""
     if _full_sync_command() is not None:
         sync_folder(folder)
 
@@ -59,7 +59,7 @@ else:
         return getattr(fcntl, "F_FULLFSYNC", None)
 
     def _sync_fully(descriptor: int) -> bool:
-        """Return False if the system or the file system, such as a network share, cannot."""
+        """Sync with F_FULLFSYNC, or return False if the system or file system lacks it."""
         if (command := _full_sync_command()) is None:
             return False
         try:

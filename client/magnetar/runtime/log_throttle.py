@@ -1,4 +1,4 @@
-"""Peers that came to the wrong port: a line in the log for each, once a minute at most."""
+"""Limits repeated log messages, such as those about peers at the wrong port."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ MAX_KNOWN: Final = 1_000
 
 
 class LogThrottle(Recent):
-    """Hosts that were logged lately."""
+    """Allows one log message per host per minute."""
 
     def __init__(self) -> None:
         super().__init__(SystemClock(), QUIET_S, MAX_KNOWN)
 
     def should_log(self, host: str) -> bool:
-        """Whether to log it now."""
+        """Return whether a message about this host may be logged now, and if so, record it."""
         if host in self:
             return False
         self.add(host)

@@ -1,7 +1,8 @@
-"""Framed links as a seam: TCP in production, a simulated network in the simulator.
+"""The seam for framed connections: TCP in production, a simulated network in the simulator.
 
-A frame is a body of bytes, delivered whole and in order or not at all; a lost link is told
-once, through `on_closed`. On TCP a frame is a big-endian u32 length and the body.
+A frame is a sequence of bytes that is delivered whole and in order, or not at all. A lost
+connection is reported once, through `on_closed`. On TCP, a frame is a big-endian u32 length
+followed by the body.
 """
 
 from __future__ import annotations
@@ -16,57 +17,62 @@ Buffer = bytes | bytearray | memoryview
 
 @dataclass(frozen=True, slots=True)
 class Address:
-    """Where a process listens."""
+    """A host and a port."""
 
     host: str
     port: int
 
     def __str__(self) -> str:
-        """`host:port`, an IPv6 address in brackets: as URLs, options and gRPC take it."""
+        """Return `host:port`, with an IPv6 address in brackets."""
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
     @property
     def for_local_clients(self) -> Address:
-        """Where this machine itself connects to what listens here."""
+        """The address for connecting from this machine, with loopback in place of a wildcard."""
         every_interface = {"0.0.0.0": "127.0.0.1", "::": "::1"}
         return Address(every_interface.get(self.host, self.host), self.port)
 
     @classmethod
     def parse(cls, text: str, default_port: int | None = None) -> Address:
-        """From `host:port`, where an IPv6 address may stand in brackets; raises ValueError. The
-        port may be left out where there is a default."""
+        """Parse `host:port`, where an IPv6 address may be in brackets.
+
+        The port is optional if `default_port` is given. Raises ValueError.
+        """
         host, colon, port = text.strip().rpartition(":")
         if default_port is not None and (not colon or port.endswith("]")):
             host, port = text.strip(), str(default_port)
         if not port.isascii() or not port.isdigit() or not 0 <= int(port) < 65536:
-            raise ValueError(f"not an address of the form host:port: {text!r}")
+            raise ValueError(f"invalid address {text!r}: expected host:port")
         try:
             return cls(bare_host(host), int(port))
         except ValueError:
             is_bare = ":" in host and "/" not in host
             hint = "; write an IPv6 address in brackets: [::1]:6650" if is_bare else ""
-            raise ValueError(f"not an address of the form host:port: {text!r}{hint}") from None
+            raise ValueError(f"invalid address {text!r}: expected host:port{hint}") from None
 
 
 def announced(listening: Address, advertised: Address | None) -> Address:
-    """What others are told: as advertised, where port 0 stands for the one listened on."""
+    """Return the address to publish: `advertised` if it is given, else `listening`.
+
+    An advertised port of 0 means the listening port.
+    """
     if advertised is None:
         return listening
     return Address(advertised.host, advertised.port or listening.port)
 
 
 def bare_host(text: str) -> str:
-    """A host as sockets take it: an IPv6 address without brackets. Raises ValueError."""
+    """Validate a host, and strip the brackets from an IPv6 address. Raises ValueError."""
     host = text[1:-1] if text.startswith("[") and text.endswith("]") else text
     if ":" in host or host is not text:
         ipaddress.IPv6Address(host)
     elif not host or any(mark in host for mark in " []/@,"):
-        raise ValueError(f"{text!r} is no name of a machine and no address")
+        raise ValueError(f"invalid host name or IP address {text!r}")
     return host
 
 
 class FrameLink(Protocol):
-    """One side of a connection. Calls after the link closed do nothing."""
+    """One side of a framed connection. Calls on a closed link do nothing."""
 
     @property
     def peer(self) -> str: ...
@@ -76,47 +82,47 @@ class FrameLink(Protocol):
         """Bytes accepted by `send` and not yet handed to the kernel."""
 
     def send(self, *parts: Buffer) -> None:
-        """Send one frame, the concatenation of `parts`; never blocks."""
+        """Send the concatenation of `parts` as one frame, without blocking."""
 
     async def drain(self) -> None:
-        """Wait until `pending_bytes` is below the low-water mark, or the link closed."""
+        """Wait until `pending_bytes` is below the low-water mark, or the link is closed."""
 
     def close(self) -> None:
-        """Drop the link; the peer sees it closed."""
+        """Close the link. The peer is notified through its `on_closed`."""
 
 
 OnFrame = Callable[[memoryview], None]
-"""Called with each frame's body; the view is valid during the call only: copy what you keep."""
+"""A callback for each frame's body. The view is valid only during the call."""
 
 OnClosed = Callable[[], None]
 
 
 class Listener(Protocol):
-    """An open port."""
+    """A listening port."""
 
     @property
     def address(self) -> Address: ...
 
     async def close(self) -> None:
-        """Stop listening and drop every accepted link."""
+        """Stop listening, and close every accepted link."""
 
 
 Accept = Callable[[FrameLink], tuple[OnFrame, OnClosed]]
-"""Called for each accepted link; answers with who takes its frames and its end."""
+"""A callback for each accepted link. It returns the link's `on_frame` and `on_closed`."""
 
 
 class Network(Protocol):
     async def connect(
         self, address: Address, on_frame: OnFrame, on_closed: OnClosed, timeout_s: float
     ) -> FrameLink:
-        """Open a link; raises ConnectionFailed."""
+        """Open a link. Raises ConnectionFailed."""
 
     async def listen(self, address: Address, accept: Accept) -> Listener:
-        """Listen; port 0 takes a free one. Raises OSError when the port is taken."""
+        """Listen on the address, where port 0 picks a free port. Raises OSError if it is in use."""
 
 
 def is_loopback(host: str) -> bool:
-    """Whether only this machine is reached by the name or address."""
+    """Return whether the host is `localhost` or a loopback address."""
     try:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:

@@ -1,4 +1,4 @@
-"""HTTP requests to an OpenID Connect or OAuth 2.0 provider. They block, so make them in a thread.
+"""Blocking HTTP requests to an OpenID Connect or OAuth 2.0 provider. Run them in a thread.
 
 By default, certificates are checked against the system's authorities, or those in SSL_CERT_FILE.
 """
@@ -44,9 +44,14 @@ class Throttle:
 
     @contextmanager
     def requests(self) -> Iterator[None]:
-        """Wrap calls of `discover` and `fetch`. Raises ConnectionFailed while it is too early."""
+        """Guard calls of `discover` and `fetch`.
+
+        Raises ConnectionFailed until the provider's `Retry-After` time has passed.
+        """
         if (left_s := self._until_s - self._clock.monotonic_s()) > 0:
-            raise ConnectionFailed(f"{self._reason}, and asks to wait {math.ceil(left_s)} s more")
+            raise ConnectionFailed(
+                f"{self._reason}; its Retry-After time ends in {math.ceil(left_s)} s"
+            )
         try:
             yield
         except _Throttled as error:
@@ -63,7 +68,7 @@ class Throttle:
 
 
 def secure_url(url: object, what: str) -> str:
-    """Return the URL if it is safe for secrets and keys. Raises InvalidArgument."""
+    """Return the URL if it uses HTTPS or a loopback host. Raises InvalidArgument otherwise."""
     with suppress(ValueError):
         parts = urlsplit(str(url).strip())
         if parts.hostname and (
@@ -76,7 +81,7 @@ def secure_url(url: object, what: str) -> str:
 def discover(
     issuer: str, timeout_s: float, authorization: str = "", tls: ssl.SSLContext | None = None
 ) -> dict[str, Any]:
-    """The issuer's discovery document. Raises ConnectionFailed and InvalidArgument."""
+    """Fetch the issuer's discovery document. Raises ConnectionFailed and InvalidArgument."""
     url = f"{issuer.rstrip('/')}/.well-known/openid-configuration"
     document = fetch(url, timeout_s, None, authorization, tls)
     if str(document.get("issuer")).rstrip("/") != issuer.rstrip("/"):
@@ -91,8 +96,10 @@ def fetch(
     authorization: str = "",
     tls: ssl.SSLContext | None = None,
 ) -> dict[str, Any]:
-    """GET a JSON object, or POST `form` for one. Raises Unauthorized if the form is refused, and
-    ConnectionFailed."""
+    """Fetch a JSON object with GET, or with POST if `form` is given.
+
+    Raises Unauthorized if the provider refuses the form, and ConnectionFailed for other failures.
+    """
     accepted = "application/json" if form else "application/json, application/jwk-set+json"
     headers = {"Accept": accepted, "User-Agent": f"magnetar/{__version__}"}
     if authorization:
@@ -104,7 +111,7 @@ def fetch(
     except (OSError, HTTPException, ValueError) as error:
         raise ConnectionFailed(f"cannot reach {url}: {error}") from error
     if status in (HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.SERVICE_UNAVAILABLE):
-        throttled = _Throttled(f"{url} answered with status {status}")
+        throttled = _Throttled(f"{url} responded with status {status}")
         throttled.retry_after = response.headers.get("Retry-After", "")
         raise throttled
     try:
@@ -113,7 +120,7 @@ def fetch(
         document = {"error": "status 401"} if status == HTTPStatus.UNAUTHORIZED else None
     if not isinstance(document, dict):
         raise ConnectionFailed(
-            f"{url} answered with status {status} and no JSON object of at most"
+            f"{url} responded with status {status}, but the body is not a JSON object of at most"
             f" {MAX_RESPONSE_BYTES:,} bytes"
         )
     if form and status in (HTTPStatus.BAD_REQUEST, HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
@@ -122,12 +129,12 @@ def fetch(
         refusal = ClientRefused if is_client else Unauthorized
         raise refusal(f"{url} refused to issue a token: {reason}")
     if status != HTTPStatus.OK:
-        raise ConnectionFailed(f"{url} answered with status {status}")
+        raise ConnectionFailed(f"{url} responded with status {status}")
     return document
 
 
 def _opener(url: str, tls: ssl.SSLContext | None) -> request.OpenerDirector:
-    """Follows no redirects, which could take a secret to another host or off TLS."""
+    """Build an opener that ignores redirects, which could leak a secret or drop TLS."""
     opener = request.OpenerDirector()
     opener.add_handler(request.HTTPHandler())
     opener.add_handler(request.HTTPSHandler(context=tls))

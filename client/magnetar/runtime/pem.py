@@ -1,4 +1,4 @@
-"""Reads certificates and private keys. Every function raises InvalidArgument."""
+"""Reads certificates and private keys. Invalid files raise InvalidArgument."""
 
 from __future__ import annotations
 
@@ -27,23 +27,26 @@ _KEY_KINDS: Final = {
     "Ed25519": "06032b65700321",
     "Ed448": "06032b6571033a",
 }
-"""The DER bytes that mark a certificate's public key, and not its signature."""
+"""The DER bytes that identify the type of a certificate's public key (not of its signature)."""
 
 
 def as_ascii(content: bytes) -> bytes:
-    """Return PEM text with LF line ends, also from UTF-16 or UTF-32 with or without a byte-order
-    mark. Other characters than ASCII are garbled; they occur only outside the PEM blocks."""
+    """Convert PEM text to ASCII with LF line endings.
+
+    The input may be UTF-16 or UTF-32, with or without a byte-order mark. Non-ASCII characters are
+    garbled, but they occur only outside the PEM blocks.
+    """
     return re.sub(rb"\r\n?", b"\n", content.replace(b"\0", b""))
 
 
 def key_kind(chain: bytes) -> str:
-    """Return the kind of the first certificate's key, such as `P-256`; empty for a rare kind."""
+    """Return the key type of the first certificate, such as `P-256`, or "" if it is unknown."""
     der = b64decode(chain.split(b"-----")[2])
     return next((name for name, mark in _KEY_KINDS.items() if bytes.fromhex(mark) in der), "")
 
 
 def read_certificates(path: str) -> bytes:
-    """The certificates of a PEM or DER file, as PEM."""
+    """Read the certificates in a PEM or DER file, and return them as PEM."""
     content = _read(path)
     if found := CERTIFICATE.findall(as_ascii(content)):
         return b"\n".join([*found, b""])
@@ -55,7 +58,7 @@ def read_certificates(path: str) -> bytes:
 
 
 def read_private_key(path: str) -> bytes:
-    """The private key of a PEM file."""
+    """Read the private key in a PEM file."""
     found = _PRIVATE_KEY.search(as_ascii(_read(path)))
     if found is None:
         raise InvalidArgument(
@@ -69,7 +72,7 @@ def read_private_key(path: str) -> bytes:
 
 
 def load_pair(context: ssl.SSLContext, certificate_path: str, key_path: str) -> tuple[bytes, bytes]:
-    """Load a certificate and its key into the context. Returns the key and the chain, for gRPC."""
+    """Load a certificate and its key into the context, and return (key, chain) for gRPC."""
     chain, key = read_certificates(certificate_path), read_private_key(key_path)
     try:
         if any(_NOT_FOR_OPENSSL.search(_read(path)) for path in (certificate_path, key_path)):

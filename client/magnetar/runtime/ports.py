@@ -1,4 +1,4 @@
-"""Opens ports, on all interfaces for IPv4 and IPv6 alike, and explains why one cannot be opened."""
+"""Opens listening sockets for IPv4 and IPv6, and explains why a port cannot be opened."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from typing import Final
 from magnetar.runtime.network import Address
 
 EVERY_INTERFACE: Final = "::"
-"""Takes IPv4 as well, as people expect and gRPC does; asyncio by itself takes IPv6 only."""
+"""The wildcard host. It includes IPv4, as in gRPC, although asyncio would bind only IPv6."""
 BACKLOG: Final = 1024
 
 
 def open_every_interface(port: int) -> socket.socket:
-    """A socket that listens at `port` for both families, where the machine has both."""
+    """Return a socket that listens on all interfaces, for IPv6 and, if possible, IPv4."""
     return socket.create_server(
         (EVERY_INTERFACE, port),
         family=socket.AF_INET6,
@@ -24,7 +24,7 @@ def open_every_interface(port: int) -> socket.socket:
 
 
 def open_sockets(address: Address) -> list[socket.socket]:
-    """A listening socket for each address of the host that this machine has, all on one port."""
+    """Return a listening socket for each local address of the host, all on the same port."""
     if address.host == EVERY_INTERFACE:
         return [open_every_interface(address.port)]
     found = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
@@ -46,20 +46,27 @@ def open_sockets(address: Address) -> list[socket.socket]:
 
 
 def cannot_listen(address: Address, option: str, error: OSError | None = None) -> OSError:
-    """The same error in words: why the port cannot be had, which option chose it, who may have it.
-    Without an `error`, as from gRPC, which gives none, the port is tried to find out."""
+    """Return an OSError that explains why the address cannot be bound, and what to do.
+
+    `option` is the flag that sets the port. gRPC reports no cause, so without `error`, the address
+    is bound once more to find it.
+    """
     found = _bind_error(address) if error is None else error
     if found.errno == errno.EADDRINUSE:
         reason = (
-            f"the port is taken; {option} names another, 0 any free one. `ss -ltnp 'sport ="
-            f" :{address.port}'` shows who has it, perhaps another magnetar process"
+            "the port is in use, perhaps by another magnetar process; choose another with"
+            f" {option} (0 picks a free port), or find the process with `ss -ltnp 'sport ="
+            f" :{address.port}'`"
         )
     elif found.errno == errno.EADDRNOTAVAIL or isinstance(found, socket.gaierror):
-        reason = "no interface of this machine has that address; --host names one, 0.0.0.0 all"
+        reason = (
+            "no interface of this machine has that address; choose one with --host (0.0.0.0 means"
+            " all interfaces)"
+        )
     elif found.errno == errno.EACCES:
-        reason = f"ports below 1024 are for root; {option} names another"
+        reason = f"ports below 1024 require root; choose another with {option}"
     else:
-        reason = found.strerror or str(found) or f"{option} names another port"
+        reason = found.strerror or str(found) or f"choose another port with {option}"
     return OSError(f"cannot listen on {address}: {reason}")
 
 
@@ -69,4 +76,4 @@ def _bind_error(address: Address) -> OSError:
         socket.create_server((address.host, address.port), family=family).close()
     except OSError as error:
         return error
-    return OSError(errno.EADDRINUSE, "taken a moment ago")
+    return OSError(errno.EADDRINUSE, "the port was in use a moment ago")

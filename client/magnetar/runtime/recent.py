@@ -1,4 +1,4 @@
-"""Names that are remembered for a while, and no more than so many of them."""
+"""A bounded set of names that expire."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from magnetar.runtime.clock import Clock
 
 
 class Recent:
-    """What was added in the last `lifetime_s`; beyond `most` the oldest is forgotten."""
+    """The names added in the last `lifetime_s` seconds. Above `capacity`, the oldest is evicted."""
 
     def __init__(self, clock: Clock, lifetime_s: float, capacity: int) -> None:
         self._clock = clock
@@ -15,7 +15,7 @@ class Recent:
         self._until_s: dict[str, float] = {}
 
     def add(self, name: str) -> None:
-        """Remember it from now on."""
+        """Add the name, or restart its lifetime."""
         self._until_s.pop(name, None)
         if len(self._until_s) >= self._capacity:
             del self._until_s[next(iter(self._until_s))]

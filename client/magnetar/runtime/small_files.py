@@ -1,4 +1,4 @@
-"""Small files that people edit: settings, keys and credentials."""
+"""Reads small, hand-edited files: settings, keys and credentials."""
 
 from __future__ import annotations
 
@@ -16,34 +16,34 @@ MARKS: Final = (
     (codecs.BOM_UTF16_LE, "utf-16-le"),
     (codecs.BOM_UTF16_BE, "utf-16-be"),
 )
-"""Byte-order marks and their encodings. The first match counts."""
+"""Byte-order marks and their encodings, in the order in which they must be tried."""
 
 Content = TypeVar("Content")
 
 
 def mark_of(head: bytes) -> tuple[bytes, str]:
-    """The byte-order mark that a file begins with, and its encoding; both empty for none."""
+    """Return the byte-order mark that `head` starts with and its encoding, or empty values."""
     return next(((mark, name) for mark, name in MARKS if head.startswith(mark)), (b"", ""))
 
 
 def decoded(content: bytes) -> str:
-    """UTF-8, or the encoding of the byte-order mark. Raises UnicodeDecodeError."""
+    """Decode by the byte-order mark, or as UTF-8 without one. Raises UnicodeDecodeError."""
     mark, encoding = mark_of(content)
     return content[len(mark) :].decode(encoding or "utf-8")
 
 
 def text_of(path: Path) -> str:
-    """Raises InvalidArgument, which never quotes the content."""
+    """Read a text file. Raises InvalidArgument, whose message never quotes the content."""
     try:
         return decoded(path.read_bytes())
     except OSError as error:
         raise InvalidArgument(f"cannot read {path}: {error.strerror}") from error
     except UnicodeDecodeError:
-        raise InvalidArgument(f"cannot read {path}: save it as UTF-8") from None
+        raise InvalidArgument(f"cannot read {path}: unknown encoding; save it as UTF-8") from None
 
 
 class ReloadedFile(Generic[Content]):
-    """Caches what `parse` makes of a file, until the file changes or is replaced."""
+    """Caches the parsed content of a file until the file changes or is replaced."""
 
     def __init__(self, path: Path, parse: Callable[[Path], Content]) -> None:
         self._path = path
@@ -51,7 +51,7 @@ class ReloadedFile(Generic[Content]):
         self._cached: tuple[tuple[int, int, int], Content] | None = None
 
     def read(self) -> Content:
-        """Raises InvalidArgument."""
+        """Return the parsed content, reloading it if necessary. Raises InvalidArgument."""
         try:
             status = self._path.stat()
         except OSError as error:

@@ -1,11 +1,13 @@
 """Framed links over TCP, for asyncio and uvloop.
 
+Each frame has this layout::
+
     +-----------------+----------------------+
     | u32 length (BE) | body, `length` bytes |
     +-----------------+----------------------+
 
-Sends of one loop tick leave in one write. The length is checked before anything is set aside
-for the body, so a peer that speaks another protocol is dropped and costs nothing.
+Frames sent in one iteration of the event loop are combined into one write. The length is checked
+before the body is buffered, so a peer that speaks another protocol cannot use up memory.
 """
 
 from __future__ import annotations
@@ -27,10 +29,10 @@ from magnetar.runtime.tls import Tls, explain
 from magnetar.runtime.tls_server import TlsServer
 
 MAX_FRAME_BYTES: Final = 64 << 20
-"""Longest frame accepted or sent by default."""
+"""The default size limit for frames in both directions."""
 
 _LENGTH_BYTES: Final = 4
-_FLUSH_BYTES: Final = 512 << 10  # what is collected beyond this leaves before the tick ends
+_FLUSH_BYTES: Final = 512 << 10  # above this, write without waiting for the next iteration
 _JOIN_BYTES: Final = 64 << 10  # below this one copy is cheaper than a vector of small parts
 _HIGH_WATER_BYTES: Final = 1 << 20
 _LOW_WATER_BYTES: Final = 256 << 10
@@ -41,7 +43,7 @@ _PROBES: Final = {
     "TCP_KEEPCNT": 3,
     "TCP_KEEPALIVE": 20,  # the name of TCP_KEEPIDLE on macOS
 }
-"""Seconds of silence before the first probe, and between probes; how many may be lost."""
+"""TCP keep-alive options: idle seconds, seconds between probes, and the number of probes."""
 
 _HTTP_PREFIXES: Final = (b"GET ", b"HEAD", b"POST", b"PUT ", b"DELE", b"OPTI", b"PATC", b"PRI ")
 _HTTP_RESPONSE: Final = b"HTTP"
@@ -50,18 +52,18 @@ _NO_HTTP: Final = (
     b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n"
     b"this port speaks a Magnetar protocol of length-prefixed frames, not HTTP or gRPC\n"
 )
-"""What a browser, curl or a gRPC client can show to whoever took the wrong port."""
+"""The response for a browser, curl or gRPC client that connects to this port by mistake."""
 
 _log = logging.getLogger(__name__)
 _log_throttle = LogThrottle()
 
 
 def _ignore_frame(_: memoryview) -> None:
-    """A link that was refused takes no frames."""
+    """Discard a frame of a link that has no handler."""
 
 
 def _ignore_close() -> None:
-    """Nobody is left to be told."""
+    """Ignore the close of a link that has no handler."""
 
 
 class TcpLink(asyncio.Protocol):
@@ -88,7 +90,7 @@ class TcpLink(asyncio.Protocol):
 
     @property
     def peer(self) -> str:
-        """Address of the other side, for logs."""
+        """The peer's address, for logs."""
         return self._peer
 
     @property
@@ -99,12 +101,14 @@ class TcpLink(asyncio.Protocol):
         return self._parts_bytes + self._transport.get_write_buffer_size()
 
     def send(self, *parts: Buffer) -> None:
-        """Send one frame; the parts must not change afterwards. Never blocks."""
+        """Send one frame without blocking. The caller must not modify the parts afterwards."""
         if self._closed:
             return
         length = sum(map(len, parts))
         if length > self._max_frame_bytes:
-            raise ValueError(f"a frame of {length} bytes is above {self._max_frame_bytes}")
+            raise ValueError(
+                f"frame too large: {length} bytes exceed the limit of {self._max_frame_bytes}"
+            )
         self._parts.append(length.to_bytes(_LENGTH_BYTES, "big"))
         self._parts += parts
         self._parts_bytes += _LENGTH_BYTES + length
@@ -115,7 +119,7 @@ class TcpLink(asyncio.Protocol):
             self._loop.call_soon(self._flush_tick)
 
     async def drain(self) -> None:
-        """Wait while more is buffered than the high-water mark, or until the link closed."""
+        """Flush, then wait while the transport's buffer is too full and the link is open."""
         self._flush()
         while self._paused and not self._closed:
             waiter: asyncio.Future[None] = self._loop.create_future()
@@ -123,7 +127,7 @@ class TcpLink(asyncio.Protocol):
             await waiter
 
     def close(self) -> None:
-        """Send what was accepted, then drop the link; frames that still arrive are ignored."""
+        """Send the buffered frames, then close the link. Incoming frames are ignored."""
         if self._closed:
             return
         self._flush()
@@ -132,11 +136,11 @@ class TcpLink(asyncio.Protocol):
         transport = self._transport
         if transport is not None:
             transport.close()
-            # A peer that never reads must not keep the socket open for ever.
+            # A peer that never reads must not keep the socket open forever.
             self._loop.call_later(_CLOSE_TIMEOUT_S, transport.abort)
 
     def abort(self) -> None:
-        """Drop the link at once, with what it has not sent."""
+        """Close the link immediately, discarding unsent data."""
         self._closed = True
         self._release_drained()
         if self._transport is not None:
@@ -145,7 +149,7 @@ class TcpLink(asyncio.Protocol):
     # asyncio.Protocol
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        # uvloop's transports are no subclasses of asyncio.Transport.
+        # uvloop's transports are not subclasses of asyncio.Transport.
         self._transport = cast(asyncio.Transport, transport)
         self._transport.set_write_buffer_limits(high=_HIGH_WATER_BYTES, low=_LOW_WATER_BYTES)
         name = transport.get_extra_info("peername")
@@ -159,7 +163,7 @@ class TcpLink(asyncio.Protocol):
         if received:
             received += data
             if len(received) >= self._wanted_bytes:
-                # A new buffer rather than a shrunk one: somebody may hold a view into the old.
+                # Use a new buffer, because a handler may still hold a view of the old one.
                 self._received = bytearray()
                 self._deliver_frames(memoryview(received))
         else:
@@ -185,7 +189,7 @@ class TcpLink(asyncio.Protocol):
     # internals
 
     def _deliver_frames(self, view: memoryview) -> None:
-        """Deliver the whole frames in `view` and keep the rest."""
+        """Deliver the complete frames in `view`, and buffer the remaining bytes."""
         at, end = 0, len(view)
         self._wanted_bytes = _LENGTH_BYTES
         while end - at >= _LENGTH_BYTES:
@@ -201,7 +205,7 @@ class TcpLink(asyncio.Protocol):
             try:
                 self.on_frame(view[body:at])
             except Exception:
-                _log.exception("a frame from %s failed; dropping the link", self._peer)
+                _log.exception("cannot handle a frame from %s; closing the connection", self._peer)
                 self.abort()
                 return
             if self._closed:
@@ -212,20 +216,22 @@ class TcpLink(asyncio.Protocol):
     def _reject(self, length: int, prefix: bytes) -> None:
         if prefix in _HTTP_PREFIXES and self._transport is not None:
             self._warn_throttled(
-                "%s speaks HTTP or gRPC to a port that does not: clients connect to a broker's own"
-                " port, browsers and probes to the --http-port"
+                "%s speaks HTTP or gRPC to a port that does not; clients must use a broker's"
+                " --port, and browsers and probes the --http-port"
             )
             self._transport.write(_NO_HTTP)
             self.close()
             return
         if prefix == _HTTP_RESPONSE:
             self._warn_throttled(
-                "%s speaks HTTP: it is a server's --http-port, or another program's"
+                "%s speaks HTTP, so it is a server's --http-port or another program"
             )
         elif prefix.startswith(_TLS_HELLO):
             self._warn_throttled("%s asks for TLS, but this process has no --tls-certificate")
         else:
-            self._warn_throttled(f"%s is no peer of ours: a frame of {length} bytes")
+            self._warn_throttled(
+                f"%s does not speak this protocol: it announced a frame of {length} bytes"
+            )
         self.abort()
 
     def _warn_throttled(self, what: str) -> None:
@@ -254,18 +260,18 @@ class TcpLink(asyncio.Protocol):
 
 
 def _keep_alive(endpoint: socket.socket | None) -> None:
-    """Let the kernel probe a silent link, so that no firewall on its way forgets it."""
+    """Enable TCP keep-alive, so that firewalls do not drop an idle connection."""
     if endpoint is None or endpoint.family not in (socket.AF_INET, socket.AF_INET6):
         return
     with contextlib.suppress(OSError):  # macOS refuses options once the peer has reset the link
         endpoint.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         for option, value in _PROBES.items():
-            if (number := getattr(socket, option, None)) is not None:  # not every system has all
+            if (number := getattr(socket, option, None)) is not None:  # options vary by platform
                 endpoint.setsockopt(socket.IPPROTO_TCP, number, value)
 
 
 class TcpListener:
-    """An open TCP port."""
+    """A listening TCP port."""
 
     def __init__(
         self, server: asyncio.Server | TlsServer, links: dict[TcpLink, None], host: str
@@ -276,11 +282,11 @@ class TcpListener:
 
     @property
     def address(self) -> Address:
-        """Where it listens, with the port really taken."""
+        """The listening address, with the port that was actually bound."""
         return self._address
 
     async def close(self) -> None:
-        """Stop listening and drop every accepted link."""
+        """Stop listening, and close every accepted link."""
         self._server.close()
         for link in list(self._links):
             link.abort()
@@ -288,8 +294,11 @@ class TcpListener:
 
 
 class TcpNetwork:
-    """`Network` over TCP, or over TLS. In permissive mode it accepts both, and connects without
-    TLS to a server that hangs up on the handshake, but never to one with a wrong certificate."""
+    """A `Network` over TCP or TLS.
+
+    In permissive mode it accepts both. It then also falls back to plain TCP if a server drops the
+    TLS handshake, but never if the server's certificate is wrong.
+    """
 
     def __init__(self, *, max_frame_bytes: int = MAX_FRAME_BYTES, tls: Tls | None = None) -> None:
         self._max_frame_bytes = max_frame_bytes
@@ -298,7 +307,7 @@ class TcpNetwork:
     async def connect(
         self, address: Address, on_frame: OnFrame, on_closed: OnClosed, timeout_s: float
     ) -> FrameLink:
-        """Open a link; raises ConnectionFailed."""
+        """Open a link. Raises ConnectionFailed."""
 
         def make() -> TcpLink:
             return _OpenedLink(self._max_frame_bytes, on_frame, on_closed)
@@ -307,7 +316,7 @@ class TcpNetwork:
             async with asyncio.timeout(timeout_s):
                 return await self._open(address, make)
         except TimeoutError as error:
-            raise ConnectionFailed(f"no answer from {address} in {timeout_s} s") from error
+            raise ConnectionFailed(f"no response from {address} in {timeout_s} s") from error
         except OSError as error:
             raise ConnectionFailed(f"{address} cannot be reached: {error}") from error
 
@@ -325,7 +334,7 @@ class TcpNetwork:
         return (await loop.create_connection(make, host, port))[1]
 
     async def listen(self, address: Address, accept: Accept) -> TcpListener:
-        """Listen; port 0 takes a free one. Raises OSError when the port is taken."""
+        """Listen on the address, where port 0 picks a free port. Raises OSError if it is in use."""
         links: dict[TcpLink, None] = {}
 
         def make() -> _AcceptedLink:
@@ -346,7 +355,11 @@ class TcpNetwork:
 
 
 class _OpenedLink(TcpLink):
-    """A link that reports nothing until it is up: a failed handshake is not a closed link."""
+    """An outgoing link.
+
+    Its callbacks are installed only once it is connected, so a failed handshake does not call
+    `on_closed`.
+    """
 
     def __init__(self, max_frame_bytes: int, on_frame: OnFrame, on_closed: OnClosed) -> None:
         super().__init__(max_frame_bytes, lambda _: None)
@@ -358,7 +371,7 @@ class _OpenedLink(TcpLink):
 
 
 class _AcceptedLink(TcpLink):
-    """A link that asks `accept` who takes its frames once it is up."""
+    """An incoming link, which gets its callbacks from `accept` once it is connected."""
 
     def __init__(self, max_frame_bytes: int, links: dict[TcpLink, None], accept: Accept) -> None:
         super().__init__(max_frame_bytes, lambda link: links.pop(link, None))
@@ -371,5 +384,5 @@ class _AcceptedLink(TcpLink):
         try:
             self.on_frame, self.on_closed = self._accept(self)
         except Exception:
-            _log.exception("a link from %s was not accepted", self.peer)
+            _log.exception("cannot accept the connection from %s", self.peer)
             self.abort()

@@ -30,8 +30,11 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class TlsSettings:
-    """Paths of PEM files. `trust_certs` has the authorities of servers; empty means the system's.
-    With `client_ca`, clients need a certificate from one of its authorities."""
+    """The TLS mode and the paths of the PEM files.
+
+    `trust_certs` holds the authorities for server certificates, and empty means the system's. With
+    `client_ca`, clients need a certificate from one of the authorities in that file.
+    """
 
     certificate: str = ""
     key: str = ""
@@ -51,12 +54,12 @@ class TlsSettings:
 
 @dataclass(frozen=True, slots=True)
 class Loaded:
-    """One version of the files: contexts for asyncio, and PEM for gRPC."""
+    """One loaded version of the TLS files, as contexts for asyncio and as PEM for gRPC."""
 
     client: ssl.SSLContext
     server: ssl.SSLContext
     http_server: ssl.SSLContext
-    """Also admits clients without a certificate, because health checks have none."""
+    """The context for HTTP. It makes client certificates optional, for health checks."""
     key_and_chain: tuple[bytes, bytes] = field(repr=False)
     client_key_and_chain: tuple[bytes, bytes] = field(repr=False)
     trust_certs: bytes | None
@@ -64,9 +67,12 @@ class Loaded:
 
 
 class Tls:
-    """`host` is the name that others connect to, if it is known. A process that `calls_peers` must
-    accept its own client certificate, and one that `uses_grpc` needs keys that gRPC supports.
-    Raises InvalidArgument. Safe to use from threads."""
+    """The thread-safe TLS configuration of a process, which reloads changed files.
+
+    `host` is the name that clients connect to, if it is known. With `calls_peers`, the process must
+    accept its own client certificate. With `uses_grpc`, the keys must be of a type that gRPC
+    supports. Raises InvalidArgument if the files fail these checks.
+    """
 
     def __init__(
         self,
@@ -88,7 +94,7 @@ class Tls:
         self._loaded = self._load()
 
     def current(self) -> Loaded:
-        """The newest version of the files that worked."""
+        """Return the newest valid version of the files."""
         with self._lock:
             contents = self._contents()
             try:
@@ -101,7 +107,7 @@ class Tls:
             return self._loaded
 
     def admit_plain(self, peer: str) -> bool:
-        """Whether to go on with a peer that does not use TLS. Logs each once a minute."""
+        """Return whether to allow a peer without TLS. Each peer is logged once a minute."""
         if self._unencrypted.should_log(peer):
             outcome = "refused" if self.required else "would be refused with --tls-mode required"
             _log.warning("%s does not use TLS: %s", peer, outcome)
@@ -138,7 +144,7 @@ class Tls:
         )
 
     def _test_handshake(self, context: ssl.SSLContext) -> str:
-        """Connect to `context` in memory as another process would, and return the expiry date."""
+        """Run an in-memory handshake against `context`, and return the certificate's expiry."""
         files = self.settings
         calling = client_context(
             files if self._calls_peers else TlsSettings(trust_certs=files.trust_certs)
@@ -159,14 +165,17 @@ class Tls:
                 raise InvalidArgument(
                     f"cannot use {files.client_pair[0]}: servers present it to each other as"
                     " clients, so it must allow client authentication and come from an authority"
-                    " in --tls-client-ca; name one that does with --tls-client-certificate"
-                    f" ({error})"
+                    " in --tls-client-ca; specify a suitable certificate with"
+                    f" --tls-client-certificate ({error})"
                 ) from error
         return str((client.getpeercert() or {})["notAfter"])
 
 
 def client_context(settings: TlsSettings) -> ssl.SSLContext:
-    """A context that checks the server's authority and host name. Raises InvalidArgument."""
+    """Return a context that verifies the server's certificate and host name.
+
+    Raises InvalidArgument.
+    """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     if settings.trust_certs:
         _trust(context, settings.trust_certs)
@@ -178,13 +187,13 @@ def client_context(settings: TlsSettings) -> ssl.SSLContext:
 
 
 def explain(error: OSError, host: str) -> str:
-    """Why the handshake with the server at `host` failed, and what to do."""
+    """Explain why the TLS handshake with `host` failed, and how to fix it."""
     if not isinstance(error, ssl.SSLCertVerificationError):
         return f"the TLS handshake failed; check that TLS is on at this port ({error!r})"
     if error.verify_code in _OTHER_HOST:
         return (
             f"the certificate is not for the host {host}; add {host} to its subject alternative"
-            " names, or use a name that it has in --advertised or --metadata"
+            " names, or use one of those names in --advertised or --metadata"
         )
     if error.verify_code in _OUT_OF_DATE:
         return f"the {error.verify_message}; renew it, or correct the clock"
@@ -195,7 +204,7 @@ def explain(error: OSError, host: str) -> str:
 
 
 def _check_for_grpc(path: str, chain: bytes) -> None:
-    """gRPC has its own TLS library, which supports fewer keys than OpenSSL."""
+    """Raise InvalidArgument unless gRPC's own TLS library supports the certificate's key."""
     if (kind := key_kind(chain)) not in _GRPC_KEY_KINDS:
         raise InvalidArgument(
             f"cannot use {path}: gRPC does not support its {kind or 'kind of'} key; get a"

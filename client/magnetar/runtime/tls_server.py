@@ -1,7 +1,7 @@
-"""A port that tells TLS from plain connections by their first byte.
+"""A port that distinguishes TLS from plain connections by their first byte.
 
-asyncio's own server can do neither this nor change its context, so this one accepts the sockets
-and then hands them to the event loop.
+asyncio's server can neither do that nor change its TLS context, so this server accepts the sockets
+itself and then hands them to the event loop.
 """
 
 from __future__ import annotations
@@ -19,7 +19,10 @@ from magnetar.runtime.ports import open_sockets
 
 HANDSHAKE_TIMEOUT_S: Final = 10.0
 MAX_HANDSHAKES: Final = 1_024
-"""Beyond this the oldest is dropped, so that silent connections cannot lock others out."""
+"""The limit on pending handshakes.
+
+Above it the oldest is dropped, so that idle connections cannot lock others out.
+"""
 
 _ACCEPT_RETRY_S: Final = 0.5
 _TLS_RECORD: Final = b"\x16"
@@ -28,8 +31,11 @@ _log = logging.getLogger(__name__)
 
 
 class TlsServer:
-    """Listens until `close`. `admit_plain(host)` decides about a connection without TLS. Raises
-    OSError if the port cannot be opened."""
+    """A TLS server that listens until `close`.
+
+    `admit_plain(host)` decides whether to accept a connection without TLS. Raises OSError if the
+    port cannot be opened.
+    """
 
     def __init__(
         self,

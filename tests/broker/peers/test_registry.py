@@ -67,7 +67,7 @@ async def test_mistakes_are_refused_and_change_nothing():
             (clusters.create("west", west.url), ResourceExists, "already registered"),
             (clusters.create("a,b", west.url), InvalidArgument, "invalid cluster name"),
             (clusters.update("west", "pulsar://b"), InvalidArgument, "write magnetar://b"),
-            (clusters.update("west", token="file:/etc/x"), InvalidArgument, "no token"),
+            (clusters.update("west", token="file:/etc/x"), InvalidArgument, "empty or malformed"),
             (clusters.update("west", admin_url="http://u:p@h"), InvalidArgument, "password"),
             (clusters.update("west", tls_trust_certs="ca"), InvalidArgument, "magnetar.tls"),
             (clusters.delete("wset"), ResourceNotFound, r"no peer wset \(it has west\)"),
@@ -123,7 +123,7 @@ async def test_only_registered_addresses_are_contacted():
         owner = await connections.owner_of(other.broker.registry.all()[0].name)
 
         assert (owner.address, owner.relay) == (str(west.node.address), True)
-        with pytest.raises(LinkLost, match="not contacted"):
+        with pytest.raises(LinkLost, match="not in the service URL"):
             await connections.reach(str(other.address))
 
 

@@ -47,7 +47,7 @@ def test_a_file_is_read_again_when_it_changes(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("text", ["", "two words", "päss", "a\nb"])
 def test_what_is_no_token_is_refused_without_showing_it(text: str) -> None:
-    with pytest.raises(InvalidArgument, match="empty or no token") as refused:
+    with pytest.raises(InvalidArgument, match="empty or malformed") as refused:
         AuthenticationToken(text)
     assert not text or text not in str(refused.value)
 
@@ -73,7 +73,7 @@ async def test_a_password_is_sent_as_in_http() -> None:
     as_json = json.dumps({"username": "Aladdin", "password": "open sesame"})
     assert await AuthenticationBasic("Aladdin", "open sesame").header() == ALADDIN
     assert await AuthenticationBasic(auth_params_string=as_json).header() == ALADDIN
-    with pytest.raises(InvalidArgument, match="not empty"):
+    with pytest.raises(InvalidArgument, match="non-empty"):
         AuthenticationBasic("Aladdin")
     with pytest.raises(InvalidArgument, match="colon"):
         AuthenticationBasic("a:b", "c")

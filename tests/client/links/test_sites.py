@@ -48,7 +48,7 @@ def test_urls_joined_by_a_comma_are_refused_with_the_right_form():
 
 @pytest.mark.parametrize("text", ["magnetar://a;", "magnetar://a;magnetar+tls://b"])
 def test_a_site_that_is_empty_or_has_another_scheme_is_refused(text):
-    with pytest.raises(InvalidArgument, match="in the service URL"):
+    with pytest.raises(InvalidArgument, match="invalid service URL"):
         ServiceUrl.parse(text)
 
 

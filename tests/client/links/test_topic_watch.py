@@ -179,4 +179,4 @@ async def test_a_broker_that_cannot_tell_is_asked_once_a_need(
         await until(lambda: len(failed) == 1 and bool(caplog.records))
 
         assert isinstance(failed[0], NotSupported)
-        assert "are not watched" in caplog.text
+        assert "cannot watch the topics" in caplog.text

@@ -35,7 +35,7 @@ async def test_a_client_at_an_admin_port_is_told_and_costs_a_line(
 ) -> None:
     for _ in range(3):
         async with Client(f"magnetar://{admin_port}") as client:
-            with pytest.raises(NotSupported, match=r"--http-port.*a broker's own port.* 6650"):
+            with pytest.raises(NotSupported, match=r"--http-port.*a broker's --port.* 6650"):
                 await client.create_producer("t")
     assert [record.getMessage() for record in caplog.records] == [
         "127.0.0.1 does not use HTTP/1 on this HTTP port; clients must connect to a broker's"
@@ -72,11 +72,11 @@ async def test_a_client_at_a_bookies_port_is_told_and_costs_a_line(
     listener = await TcpNetwork().listen(Address("127.0.0.1", 0), Peer().accept)
     for _ in range(3):
         async with Client(f"magnetar://{listener.address}") as client:
-            with pytest.raises(NotSupported, match="a broker's own port"):
+            with pytest.raises(NotSupported, match="a broker's --port"):
                 await client.create_producer("t")
     await listener.close()
     assert len(caplog.records) == 1
-    assert "clients connect to a broker's own port" in caplog.text
+    assert "clients must use a broker's --port" in caplog.text
 
 
 async def test_a_wrong_port_beside_a_right_one_does_no_harm(admin_port: Address) -> None:

@@ -45,17 +45,20 @@ async def test_all_interfaces_are_those_of_both_families() -> None:
 async def test_a_taken_port_is_named_with_its_option_and_how_to_find_who_has_it(
     taken: Address,
 ) -> None:
-    with pytest.raises(OSError, match=f"{taken}: the port is taken; --port .*ss -ltnp"):
+    with pytest.raises(OSError, match=f"{taken}: the port is in use.* with --port .*ss -ltnp"):
         await TcpNetwork().listen(taken, Peer().accept)
     runner = web.AppRunner(web.Application())
-    with pytest.raises(OSError, match=f"{taken}: the port is taken; --http-port .*ss -ltnp"):
+    with pytest.raises(OSError, match=f"{taken}: the port is in use.* with --http-port .*ss -ltnp"):
         await open_admin_port(runner, taken)
     await runner.cleanup()
     await asyncio.sleep(0)
 
 
 def test_why_grpc_could_not_listen_is_found_out(taken: Address) -> None:
-    assert "the port is taken; --port" in str(cannot_listen(taken, "--port"))
-    assert "no interface of this machine has that address; --host" in str(
+    assert (
+        "the port is in use, perhaps by another magnetar process; choose another with --port"
+        in str(cannot_listen(taken, "--port"))
+    )
+    assert "no interface of this machine has that address; choose one with --host" in str(
         cannot_listen(Address("192.0.2.77", 0), "--port")
     )
