@@ -110,6 +110,6 @@ def test_what_cannot_go_back_is_told(url: str) -> None:
     )
 
     assert done.returncode == 0
-    assert "2 stay: have no original topic; name a topic with --to" in done.stderr
+    assert "2 remain: have no original topic; name a topic with --to" in done.stderr
     run(*MAGNETAR, "dlq", "redrive", "cli-lost", "--to", "cli-found", url=url)
     assert run(*MAGNETAR, "consume", "cli-found", "-s", "s", "-n", "2", url=url) == "one\ntwo\n"

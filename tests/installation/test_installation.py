@@ -144,7 +144,7 @@ def test_the_client_alone_is_light_and_says_what_servers_need(
     refusal = environment.run("magnetar", "standalone", "--data", "data", fails=True)
     assert not re.search(r"^(kazoo|rocksdict|aiohttp|uvloop)=", listed, re.M)
 
-    environment.run(*shlex.split(refusal.rpartition("to add them: ")[2]))
+    environment.run(*shlex.split(refusal.rpartition("to add them, run: ")[2]))
     with environment.standalone() as url:
         environment.run("magnetar", "produce", "greetings", "-m", "hello")
         use(environment, url)

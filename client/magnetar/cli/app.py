@@ -1,4 +1,4 @@
-"""The command tree, its global options and how an error reaches a person."""
+"""The command tree, the global options, and error reporting."""
 
 from __future__ import annotations
 
@@ -30,8 +30,8 @@ from magnetar.errors import ConnectionFailed, MagnetarError, NotSupported
 from magnetar.links.trust import TRUST_VARIABLE
 
 UNREACHABLE_HINT: Final = (
-    "; is it running there, and is the address right? `magnetar standalone --data DIR` "
-    "starts a server; --url, MAGNETAR_SERVICE_URL or --metadata name another"
+    "; is it running there, and is the address right? `magnetar standalone --data DIR` starts a"
+    " server, and --url, MAGNETAR_SERVICE_URL or --metadata selects another address"
 )
 _KUBERNETES_VARIABLE: Final = re.compile(
     r"MAGNETAR_(\w+_)?(SERVICE_(HOST|PORT)|PORT_\d+_(TCP|UDP|SCTP))"
@@ -39,14 +39,14 @@ _KUBERNETES_VARIABLE: Final = re.compile(
 
 
 class Commands(TyperGroup):
-    """Says where the commands for administration are, which in other systems come first."""
+    """The root command group, which suggests `admin X` for a misplaced admin command."""
 
     def main(self, *args: Any, **options: Any) -> Any:
-        """Take arguments as typed: on Windows, typer would expand `*`, `~` and `$` in them."""
+        """Run without Typer's expansion of `*`, `~` and `$` in arguments on Windows."""
         return super().main(*args, **(options | {"windows_expand_args": False}))
 
     def invoke(self, ctx: Any) -> Any:
-        """Keep usage errors from repeating an oversized value whole."""
+        """Run the command, abridging oversized values in usage errors."""
         try:
             return super().invoke(ctx)
         except typer.BadParameter as error:
@@ -54,11 +54,11 @@ class Commands(TyperGroup):
             raise
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
-        """As any group does, also for a name of two words."""
+        """Find the subcommand, whose name may have two words, such as `bookie scan`."""
         if (joined := " ".join(map(canonical_spelling, args[:2]))) in self.commands:
             args = [joined, *args[2:]]
         name = canonical_spelling(args[0])
-        if ctx.resilient_parsing:  # completion, which does not run `settings` by itself
+        if ctx.resilient_parsing:  # completion does not run the `settings` callback
             try:
                 ctx.invoke(self.callback, **ctx.params)
             except (MagnetarError, typer.BadParameter):
@@ -79,7 +79,7 @@ app = typer.Typer(
         "token_normalize_func": canonical_spelling,
     },
     pretty_exceptions_enable=False,
-    rich_markup_mode=None,  # a third of the time that --help would take
+    rich_markup_mode=None,  # saves the time that Rich adds to --help
 )
 
 
@@ -105,7 +105,7 @@ def settings(
             metavar="NAME",
             envvar="MAGNETAR_CONTEXT",
             autocompletion=completion.contexts,
-            help="Saved context instead of the current one.",
+            help="Saved context to use instead of the current one.",
         ),
     ] = "",
     tls_trust_certs: Annotated[
@@ -133,7 +133,10 @@ def settings(
         ),
     ] = False,
 ) -> None:
-    """Options come from the command line, then MAGNETAR_<COMMAND>_<OPTION>, then the file."""
+    """Apply the global options.
+
+    A command's options come from the command line, then MAGNETAR_<COMMAND>_<OPTION>, then the file.
+    """
     if tls_trust_certs:
         os.environ[TRUST_VARIABLE] = tls_trust_certs
     credentials.export(context)
@@ -160,8 +163,10 @@ add_plugins(app)
 
 
 def _log_retries() -> None:
-    """On stderr, so that nobody waits without knowing for what. Servers configure their own log,
-    which takes the place of this."""
+    """Log retries to stderr, so that the user sees what a command is waiting for.
+
+    A server's own logging configuration replaces this.
+    """
     logging.getLogger("magnetar.links.attempts").setLevel(logging.INFO)
     if logging.lastResort is not None:
         logging.lastResort.setLevel(logging.INFO)
@@ -169,8 +174,10 @@ def _log_retries() -> None:
 
 
 def _forget_service_links() -> None:
-    """For a service called magnetar-broker, Kubernetes sets variables such as
-    MAGNETAR_BROKER_PORT=tcp://…, an address of that service and not a port to listen on."""
+    """Remove the variables that Kubernetes sets for services named `magnetar-*`.
+
+    A value such as MAGNETAR_BROKER_PORT=tcp://… is a service's address, not a port to listen on.
+    """
     for name, value in list(os.environ.items()):
         if _KUBERNETES_VARIABLE.match(name) or (
             name.startswith("MAGNETAR_") and name.endswith("_PORT") and value.startswith("tcp://")
@@ -179,7 +186,7 @@ def _forget_service_links() -> None:
 
 
 def _error_text(error: MagnetarError) -> str:
-    """By the name of its class in `magnetar.errors`, with a hint when no server was reached."""
+    """Format an error with its public class name, and a hint if no server was reached."""
     name = next(one.__name__ for one in type(error).__mro__ if one.__module__ == errors.__name__)
     reached = (
         error.from_broker
@@ -199,10 +206,10 @@ def _run() -> None:
 
 
 def main() -> None:
-    """Run the command; an error is one line on stderr and exit status 1."""
+    """Run the command line. An error prints one line on stderr, and the exit status is 1."""
     _log_retries()
     _forget_service_links()
-    os.environ.setdefault("GRPC_VERBOSITY", "ERROR")  # else a line for each handshake that fails
+    os.environ.setdefault("GRPC_VERBOSITY", "ERROR")  # or gRPC logs every failed handshake
     try:
         with guarded_output():
             _run()

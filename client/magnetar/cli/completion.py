@@ -1,6 +1,6 @@
-"""Shell completion of names, from the cluster that the command would connect to.
+"""Shell completion of names from the cluster that the command would connect to.
 
-Whatever goes wrong, a completion prints no error: it offers fewer names.
+Completion never prints an error. After a failure it just offers fewer names.
 """
 
 from __future__ import annotations
@@ -23,13 +23,16 @@ if TYPE_CHECKING:
 TIMEOUT_S: Final = 2.0
 TOPICS_MAX: Final = 1_000
 _PLAIN: Final = re.compile(r"[\w./:=@+-]*")
-"""Shells insert completions unquoted, and other people choose the names."""
+"""Matches names that are safe to offer, since shells insert completions without quoting."""
 
 
 def _from_cluster(
     find: Callable[[Admin, str, typer.Context], Iterable[str]],
 ) -> Callable[[typer.Context, str], list[str]]:
-    """`find` gets what is typed of the word, and the command so far."""
+    """Turn `find` into a completion callback that connects to the cluster.
+
+    `find` receives the administration API, the incomplete word and the command's context.
+    """
 
     def complete(context: typer.Context, incomplete: str) -> list[str]:
         from magnetar.sync import Client
@@ -45,7 +48,7 @@ def _from_cluster(
 
 
 def _children(admin: Admin, typed: str, persistent: bool) -> list[str]:
-    """Completes the last part of tenant/namespace/topic; what has children ends with a slash."""
+    """Complete the last part of tenant/namespace/topic. Tenants and namespaces end with "/"."""
     parent, _, start = typed.rpartition("/")
     names: list[str] = []
     with suppress(Unauthorized, ResourceNotFound):
@@ -60,7 +63,10 @@ def _children(admin: Admin, typed: str, persistent: bool) -> list[str]:
 
 
 def _descend(admin: Admin, typed: str, parts: int, persistent: bool = True) -> list[str]:
-    """A shell ends the word at a single match, so go on to names with all `parts`."""
+    """Complete a name, and continue into a single match until it has `parts` parts.
+
+    Otherwise the shell would end the word after a tenant or namespace.
+    """
     found = _children(admin, typed, persistent)
     if len(found) == 1 and typed.count("/") + 1 < parts:
         return _descend(admin, found[0], parts, persistent) or found
@@ -96,7 +102,7 @@ def subscriptions(admin: Admin, _typed: str, command: typer.Context) -> Iterable
 
 
 def contexts() -> list[str]:
-    """The saved ones."""
+    """Return the names of the saved contexts."""
     with suppress(MagnetarError):
         return sorted(SavedContexts.read().contexts)
     return []

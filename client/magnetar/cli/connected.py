@@ -1,4 +1,4 @@
-"""The client of one command, which helps with misspelt topics."""
+"""The client of one command, with hints for misspelt topic names."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ if TYPE_CHECKING:
     from magnetar.sync import Client
 
 TOPICS_COMPARED: Final = 1_000
-"""With a name that is not there."""
+"""The maximum number of topics to compare with a misspelt name."""
 MIN_SIMILARITY: Final = 0.8
-"""From 0, nothing in common, to 1; one letter left out of five gives 0.89."""
+"""The similarity, from 0 to 1, needed for a hint. One missing letter in five gives 0.89."""
 
 _TOPIC: Final = re.compile(r"(?:non-)?persistent://[^\s/]+/[^\s/]+/[^\s/]+")
 _DIGITS: Final = re.compile(r"\d+")
@@ -30,7 +30,7 @@ _DIGITS: Final = re.compile(r"\d+")
 
 @contextmanager
 def connected(url: str) -> Iterator[Client]:
-    """A client; where a topic is not found, the error names one that is nearly called so."""
+    """Yield a client, and add a "did you mean" hint to any TopicNotFound error."""
     from magnetar.sync import Client
 
     with Client(url, operation_timeout_seconds=TIMEOUT_S) as client:
@@ -45,13 +45,15 @@ def connected(url: str) -> Iterator[Client]:
 def warn_of_new_topics(
     client: Client, topics: Iterable[str], since_ms: int, *, may_be_patterns: bool = False
 ) -> None:
-    """Tell a person, not a script, of a topic that this command has just made, if there is one of
-    nearly that name, or if a pattern was meant."""
+    """Warn if this command created a topic whose name looks like a typo or a pattern.
+
+    The warning is printed only if stderr is a terminal.
+    """
     if not sys.stderr.isatty():
         return
     for topic in topics:
         name = TopicName.parse(topic).base
-        with suppress(MagnetarError):  # what was asked for goes on
+        with suppress(MagnetarError):  # a failed check must not stop the command
             if client.admin.topics.get(name.full).created_ms >= since_ms:
                 is_pattern = may_be_patterns and "*" in name.local
                 hint = _as_pattern(name) if is_pattern else similar_topic_hint(client.admin, name)
@@ -68,13 +70,15 @@ def _as_pattern(name: TopicName) -> str:
 
 
 def now_ms() -> int:
-    """Since 1970."""
+    """Return the milliseconds since the epoch."""
     return time.time_ns() // 1_000_000
 
 
 def similar_topic_hint(admin: Admin, name: TopicName) -> str:
-    """`; there is orders` for `ordres`; nothing when no topic of the namespace is called nearly so.
-    Names that differ in case alone count, those that differ in numbers alone do not."""
+    """Return a "did you mean" hint for a misspelt topic, or "" if no name is similar.
+
+    Names that differ only in case are suggested. Names that differ only in digits are not.
+    """
     from difflib import get_close_matches
 
     existing: dict[str, str] = {}
@@ -86,4 +90,4 @@ def similar_topic_hint(admin: Admin, name: TopicName) -> str:
             if local != name.local and _DIGITS.sub("", local) != _DIGITS.sub("", name.local)
         }
     found = get_close_matches(name.local.lower(), existing, 1, MIN_SIMILARITY)
-    return "".join(f"; there is {existing[one]}" for one in found)
+    return "".join(f"; did you mean {existing[one]}?" for one in found)

@@ -1,4 +1,4 @@
-"""`magnetar context`: saves how to reach a cluster under a name."""
+"""`magnetar context`, which saves a cluster's URL and credentials under a name."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ _TYPED: Final = f"{__name__}.typed"
 
 
 def _connection_options(command: Any) -> list[Any]:
-    """The global options that reach clients through a variable."""
+    """Return the global options that are passed to clients as environment variables."""
     return [
         option
         for option in command.find_root().command.params
@@ -44,7 +44,10 @@ def _connection_options(command: Any) -> list[Any]:
 
 
 class _WithConnectionOptions(TyperCommand):
-    """Also takes the connection options, and puts the typed ones into `meta`, by variable."""
+    """A command that also accepts the global connection options.
+
+    It stores those given on the command line in `ctx.meta`, keyed by environment variable.
+    """
 
     def get_params(self, ctx: Any) -> list[Any]:
         return [*super().get_params(ctx), *_connection_options(ctx)]
@@ -61,7 +64,7 @@ class _WithConnectionOptions(TyperCommand):
 
 
 def _file(text: str) -> str:
-    """Absolute, since a context is used from any folder."""
+    """Return the absolute path of an existing file, so that a context works from any folder."""
     path = Path(os.path.expanduser(text)).absolute()
     if not os.path.isfile(path):
         raise InvalidArgument(f"there is no file {path}")
@@ -84,7 +87,7 @@ def _secret(what: str) -> str:
 def add(
     context: typer.Context,
     name: Annotated[str, _NAME],
-    url: Annotated[str, typer.Option(help="magnetar://host:port[,host:port…]")],
+    url: Annotated[str, typer.Option(help="Service URL: magnetar://host:port[,host:port…].")],
     token_stdin: Annotated[
         bool,
         typer.Option("--token-stdin", help="Read a token from stdin or a prompt, and save it."),
@@ -96,10 +99,12 @@ def add(
         ),
     ] = False,
     replace: Annotated[
-        bool, typer.Option("--replace", help="Replace a context of this name.")
+        bool, typer.Option("--replace", help="Replace an existing context with this name.")
     ] = False,
 ) -> None:
-    """Save a context. Only typed options are saved, and of a file only its path.
+    """Save a context.
+
+    Only options given on the command line are saved. For a file, only its path is saved.
 
     \b
     magnetar context add prod --url magnetar+tls://broker:6651 --token-file ops.jwt
@@ -107,7 +112,7 @@ def add(
     from magnetar.links.service_url import ServiceUrl
 
     if not re.fullmatch(r"\w[\w.@-]*", name):
-        raise InvalidArgument(f"{name!r} cannot name a context; use letters, digits and _.@-")
+        raise InvalidArgument(f"invalid context name {name!r}; use letters, digits and _.@-")
     ServiceUrl.parse(url)
     variables = {URL_VARIABLE: url.strip(), **context.meta[_TYPED]}
     if token_stdin:
@@ -117,10 +122,10 @@ def add(
     if len(variables.keys() & VARIABLES) > 1:
         raise InvalidArgument("give only one of a token, --oauth2-file and --username")
     if len(variables.keys() & PASSWORDS) > (USERNAME_VARIABLE in variables):
-        raise InvalidArgument("give one password, together with --username")
+        raise InvalidArgument("give at most one password, and only together with --username")
     saved = SavedContexts.read()
     if name in saved.contexts and not replace:
-        raise InvalidArgument(f"the context {name!r} exists; add --replace to replace it")
+        raise InvalidArgument(f"the context {name!r} already exists; add --replace to replace it")
     saved.contexts[name] = variables
     saved.write()
     if saved.current != name:
@@ -132,7 +137,7 @@ def use(
     name: Annotated[str, _NAME] = "",
     none: Annotated[bool, typer.Option("--none", help="Use no context.")] = False,
 ) -> None:
-    """Choose the context of commands that are given no URL."""
+    """Choose the context for commands that have no URL."""
     if bool(name) == none:
         raise InvalidArgument("give the name of a context, or --none")
     saved = SavedContexts.read()
@@ -174,7 +179,7 @@ def list_contexts(context: typer.Context, output: OutputFormat = Format.TABLE) -
 
 @app.command()
 def remove(name: Annotated[str, _NAME]) -> None:
-    """Remove a context with its secrets."""
+    """Remove a context and its secrets."""
     saved = SavedContexts.read()
     saved.named(name)
     del saved.contexts[name]

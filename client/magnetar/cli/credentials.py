@@ -1,4 +1,4 @@
-"""The global options that say who runs a command. Clients read them from the environment."""
+"""The global authentication options, which reach clients through environment variables."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ TokenFile = Annotated[
     typer.Option(
         metavar="FILE",
         envvar=TOKEN_FILE_VARIABLE,
-        help="Your token; MAGNETAR_TOKEN can hold the token itself.",
+        help="File with your token. Alternatively, set MAGNETAR_TOKEN to the token itself.",
     ),
 ]
 Oauth2File = Annotated[
@@ -32,7 +32,7 @@ Oauth2File = Annotated[
     typer.Option(
         metavar="FILE",
         envvar=OAUTH2_FILE_VARIABLE,
-        help="JSON with issuer_url, client_id, client_secret and audience.",
+        help="JSON file with the OAuth2 issuer_url, client_id, client_secret and audience.",
     ),
 ]
 Username = Annotated[
@@ -40,7 +40,7 @@ Username = Annotated[
     typer.Option(
         metavar="NAME",
         envvar=USERNAME_VARIABLE,
-        help="Your name in the brokers' password file or LDAP directory.",
+        help="Your user name in the brokers' password file or LDAP directory.",
     ),
 ]
 PasswordFile = Annotated[
@@ -48,20 +48,28 @@ PasswordFile = Annotated[
     typer.Option(
         metavar="FILE",
         envvar=PASSWORD_FILE_VARIABLE,
-        help="Your password; MAGNETAR_PASSWORD can hold the password itself.",
+        help="File with your password. Alternatively, set MAGNETAR_PASSWORD to the password"
+        " itself.",
     ),
 ]
 Certificate = Annotated[
     str,
     typer.Option(
-        metavar="FILE", envvar=CERTIFICATE_VARIABLE, help="Your certificate, for mutual TLS."
+        metavar="FILE", envvar=CERTIFICATE_VARIABLE, help="Your client certificate, for mutual TLS."
     ),
 ]
-Key = Annotated[str, typer.Option(metavar="FILE", envvar=KEY_VARIABLE, help="Its private key.")]
+Key = Annotated[
+    str,
+    typer.Option(metavar="FILE", envvar=KEY_VARIABLE, help="Private key for --tls-certificate."),
+]
 
 
 def export(context: typer.Context) -> None:
-    """A typed option overrides whichever identity the environment has. Raises InvalidArgument."""
+    """Copy the authentication options from the command line into the environment.
+
+    They replace any identity that the environment has. Raises InvalidArgument if they name several
+    identities.
+    """
     ours = (*VARIABLES, PASSWORD_FILE_VARIABLE, CERTIFICATE_VARIABLE, KEY_VARIABLE)
     typed = {
         str(option.envvar): context.params[option.name]

@@ -16,7 +16,7 @@ from magnetar.cli.parsing.option_sources import source_of
 
 
 class Format(StrEnum):
-    """How a command prints its result."""
+    """The output format of a command."""
 
     TABLE = "table"
     JSON = "json"
@@ -24,11 +24,11 @@ class Format(StrEnum):
 
     @property
     def structured(self) -> bool:
-        """Whether programs can parse it."""
+        """Whether the format is meant for programs."""
         return self is not Format.TABLE
 
     def document(self, value: object) -> str:
-        """A value made of JSON's types as one document, without the last newline."""
+        """Serialize a JSON-compatible value as one document, without a trailing newline."""
         if self is not Format.YAML:
             return json.dumps(value, indent=2)
         import yaml
@@ -39,14 +39,14 @@ class Format(StrEnum):
 
 OutputFormat = Annotated[
     Format,
-    typer.Option("-o", "--output", case_sensitive=False, help="Text for people, or JSON or YAML."),
+    typer.Option("-o", "--output", case_sensitive=False, help="Output format."),
 ]
 _JSON_SWITCH = option("json", bool, False, help="Same as -o json.")
 _CONTEXT = inspect.Parameter("context", inspect.Parameter.KEYWORD_ONLY, annotation=typer.Context)
 
 
 def with_json_switch(command: Callable[..., None]) -> Callable[..., None]:
-    """Add `--json` to a command with the parameter `output`. A typed `-o` overrides it."""
+    """Add `--json` to a command that has an `output` parameter. An explicit `-o` overrides it."""
     own = inspect.signature(command, eval_str=True).parameters
 
     @wraps(command)

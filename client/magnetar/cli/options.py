@@ -1,4 +1,4 @@
-"""Options several commands share."""
+"""Options that several commands share."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ ServiceUrl = Annotated[
         "--url",
         envvar=URL_VARIABLE,
         callback=apply_context,
-        help="magnetar://host:port[,host:port…]; without it, that of the current context.",
+        help="Service URL: magnetar://host:port[,host:port…]. It overrides the current context.",
     ),
 ]
-TOPIC_HELP = "Name, or persistent://tenant/namespace/topic."
+TOPIC_HELP = "Topic name, either short or as persistent://tenant/namespace/topic."
 Topic = Annotated[
     str, typer.Argument(metavar="TOPIC", help=TOPIC_HELP, autocompletion=completion.topics)
 ]
 Properties = Annotated[
     list[str] | None,
-    typer.Option("-p", "--property", metavar="KEY=VALUE", help="Property; can be repeated."),
+    typer.Option("-p", "--property", metavar="KEY=VALUE", help="Property to set; can be repeated."),
 ]
 Filter = Annotated[
     str,
@@ -52,18 +52,18 @@ Count = Annotated[
 ]
 DEFAULT_URL = "magnetar://127.0.0.1:6650"
 TIMEOUT_S = 10.0
-"""How long a command waits for a server; a person waits, so less than a program would."""
+"""The operation timeout of commands. It is shorter than the SDK's, because a user is waiting."""
 
 
 class LogFormat(StrEnum):
-    """How a server writes its log."""
+    """The format of a server's log."""
 
     TEXT = "text"
     JSON = "json"
 
 
 class LogLevel(StrEnum):
-    """From which importance on records are written."""
+    """The minimum severity of the records in a server's log."""
 
     DEBUG = "debug"
     INFO = "info"
@@ -72,11 +72,11 @@ class LogLevel(StrEnum):
 
 
 def pairs(given: Sequence[str] | None) -> dict[str, str]:
-    """KEY=VALUE texts; raises InvalidArgument."""
+    """Parse KEY=VALUE strings into a dict. Raises InvalidArgument."""
     found = {}
     for text in given or ():
         key, separator, value = text.partition("=")
         if not key or not separator:
-            raise InvalidArgument(f"write KEY=VALUE, not {text!r}")
+            raise InvalidArgument(f"invalid property {text!r}; write KEY=VALUE")
         found[key] = value
     return found

@@ -1,4 +1,4 @@
-"""Commands that other distributions add: their entry points in the group `magnetar.commands`."""
+"""Loads the commands that other distributions add in the entry point group `magnetar.commands`."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ import typer
 
 GROUP: Final = "magnetar.commands"
 FORMER_SERVERS: Final = "magnetar-server"
-"""The distribution that the servers had of their own before 0.2; it can be left over."""
+"""The servers' separate distribution before 0.2, which may still be installed."""
 
 
 def add_plugins(app: typer.Typer) -> None:
-    """Let each plug-in add its commands; one that cannot is named, and the others work."""
+    """Let each plug-in register its commands. A plug-in that fails is reported and skipped."""
     for entry_point in entry_points(group=GROUP):
         if _distribution(entry_point) == FORMER_SERVERS:
             continue
@@ -21,8 +21,8 @@ def add_plugins(app: typer.Typer) -> None:
             entry_point.load()(app)
         except Exception as error:
             typer.echo(
-                f"magnetar: without the commands of {_distribution(entry_point)} "
-                f"({entry_point.value}): {type(error).__name__}: {error}",
+                f"magnetar: cannot load the commands of {_distribution(entry_point)}"
+                f" ({entry_point.value}): {type(error).__name__}: {error}",
                 err=True,
             )
 

@@ -1,4 +1,4 @@
-"""Prints what commands found: aligned text for people, JSON or YAML for programs."""
+"""Prints the results of commands as aligned text, JSON or YAML."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ GAP = "  "
 
 
 def plain(value: Any) -> Any:
-    """As JSON has it; bytes as `readable` has them."""
+    """Convert a result to JSON-compatible types. Bytes fields are converted by `readable`."""
     from magnetar.message_id import MessageId
     from magnetar.scheduled_id import ScheduledId
 
@@ -43,7 +43,7 @@ def plain(value: Any) -> Any:
 
 
 def readable(name: str, value: bytes) -> dict[str, str]:
-    """Bytes under their name where they are UTF-8, else in Base64 under NAME_base64."""
+    """Return `{name: text}` for UTF-8 bytes, or else their Base64 under `NAME_base64`."""
     try:
         return {name: value.decode()}
     except UnicodeDecodeError:
@@ -58,8 +58,11 @@ def dump(output: Format, value: Any) -> None:
 
 
 def table(rows: Iterable[Mapping[str, Any]], none: str) -> None:
-    """Print rows under the first one's keys; numbers to the right. `none` tells of no rows, on
-    stderr, so that a pipe gets nothing."""
+    """Print the rows as a table, with the first row's keys as headings.
+
+    Numbers are right-aligned. Without rows, `none` is printed on stderr, so that a pipe gets
+    nothing.
+    """
     found = [{key: cell(value) for key, value in row.items()} for row in rows]
     if not found:
         typer.echo(none, err=True)
@@ -78,7 +81,7 @@ def table(rows: Iterable[Mapping[str, Any]], none: str) -> None:
 
 
 def record(values: Mapping[str, Any]) -> None:
-    """Print names and values, one a line; what is empty is left out."""
+    """Print one name and value per line, omitting empty values."""
     shown = {cell(key).replace("_", " "): cell(value) for key, value in values.items()}
     width = max(map(len, shown), default=0)
     for key, text in shown.items():
@@ -87,23 +90,23 @@ def record(values: Mapping[str, Any]) -> None:
 
 
 def line(text: str) -> None:
-    """Print one line that contains names or reasons."""
+    """Print one line, with control characters escaped."""
     typer.echo(escaped(text))
 
 
 def indented(content: str, indent: str) -> None:
-    """Print the content of a message, so that none of its lines looks like one of the command's."""
+    """Print a payload indented, so that its lines cannot be mistaken for the command's output."""
     for one in content.splitlines():
         typer.echo(indent + escaped_text(one))
 
 
 def counted(count: int, noun: str) -> str:
-    """`1 message`, `3 messages`."""
+    """Format a count with its noun, as in `1 message` or `3 messages`."""
     return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
 
 
 def cell(value: Any) -> str:
-    """One value as people read it, on one line."""
+    """Format a value as one line of text."""
     if isinstance(value, bool):
         return "yes" if value else "no"
     if isinstance(value, float):
@@ -120,12 +123,12 @@ def _is_number(text: str) -> bool:
 
 
 def when(time_ms: int) -> str:
-    """A point in time, as people read it; empty for none."""
+    """Format a timestamp for display, or return "" if it is not set."""
     return iso_time(time_ms).replace("T", " ").replace("+00:00", " UTC") if time_ms > 0 else ""
 
 
 def iso_time(time_ms: int) -> str:
-    """A point in time, in UTC; what no calendar has, in milliseconds."""
+    """Format a timestamp as ISO 8601 in UTC, or as milliseconds if it is out of range."""
     try:
         found = datetime.fromtimestamp(time_ms / 1000, UTC)
     except (OverflowError, ValueError, OSError):
@@ -134,7 +137,7 @@ def iso_time(time_ms: int) -> str:
 
 
 def size(size_bytes: int) -> str:
-    """Bytes in a unit that fits; empty while unknown."""
+    """Format a size in a suitable unit, or return "" if it is negative (unknown)."""
     if size_bytes < 0:
         return ""
     number, units = float(size_bytes), ["B", "KiB", "MiB", "GiB", "TiB", "PiB"]
@@ -145,12 +148,12 @@ def size(size_bytes: int) -> str:
 
 
 def rate(messages: float, size_bytes: float) -> str:
-    """A second's worth."""
+    """Format a rate in messages and bytes per second."""
     return f"{messages:,.1f}/s, {size(int(size_bytes))}/s"
 
 
 def names(found: Sequence[str], output: Format, none: str) -> None:
-    """Print a list of names, one a line."""
+    """Print a list of names, one per line."""
     if output.structured:
         dump(output, found)
     elif not found:
@@ -160,7 +163,7 @@ def names(found: Sequence[str], output: Format, none: str) -> None:
 
 
 def warn_if_stopped_early(found: PeekedMessages) -> None:
-    """On stderr: looking for messages ended early."""
+    """Warn on stderr if a peek reached a limit before the end of the backlog."""
     if found.stopped_at:
         places = ", ".join(map(str, found.stopped_at))
-        typer.echo(f"looked no further than {places}: there may be more after it", err=True)
+        typer.echo(f"stopped reading at {places}; more messages may follow", err=True)

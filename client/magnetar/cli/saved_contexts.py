@@ -1,6 +1,7 @@
-"""The file of contexts, and which context a command connects with.
+"""The contexts file, and the choice of context for a command.
 
-A context is a named set of the environment variables that clients read: URL, credentials, trust.
+A context is a named set of the environment variables that clients read: the URL, the credentials
+and the trusted certificates.
 """
 
 from __future__ import annotations
@@ -26,21 +27,24 @@ VERSION: Final = 1
 
 
 def contexts_path() -> Path:
-    """In the user's folder for settings, unless the environment names another file."""
+    """Return the path in MAGNETAR_CONTEXTS_FILE, or else one in the user's settings folder."""
     named = os.environ.get(FILE_VARIABLE)
     return Path(named) if named else Path(typer.get_app_dir("magnetar"), "contexts.json")
 
 
 @dataclass(slots=True)
 class SavedContexts:
-    """The content of the file. Its methods raise InvalidArgument, which never quotes a secret."""
+    """The content of the contexts file.
+
+    Its methods raise InvalidArgument, whose message never quotes a secret.
+    """
 
     current: str = ""
     contexts: dict[str, dict[str, str]] = field(default_factory=dict, repr=False)
 
     @classmethod
     def read(cls) -> Self:
-        """Empty if there is no file."""
+        """Read the file. A missing file has no contexts."""
         path = contexts_path()
         if not os.path.exists(path):
             return cls()
@@ -54,11 +58,11 @@ class SavedContexts:
             ):
                 return cls(current, contexts)
         raise InvalidArgument(
-            f"{path} is not a file of contexts of version {VERSION}; correct or delete it"
+            f"{path} is not a valid contexts file of version {VERSION}; correct or delete it"
         )
 
     def write(self) -> None:
-        """Replace the file atomically by one that only its owner can read."""
+        """Replace the file atomically with one that only its owner can read."""
         path = contexts_path().resolve()
         try:
             path.parent.mkdir(0o700, parents=True, exist_ok=True)
@@ -71,11 +75,11 @@ class SavedContexts:
             raise InvalidArgument(f"cannot write {path}: {error.strerror}") from error
 
     def named(self, name: str) -> dict[str, str]:
-        """The variables of a context."""
+        """Return the variables of the context with this name."""
         if name not in self.contexts:
             raise InvalidArgument(
-                f"there is no context {name!r}; saved are: {', '.join(self.contexts) or 'none'}."
-                " `magnetar context add` saves one"
+                f"there is no context {name!r} (saved: {', '.join(self.contexts) or 'none'});"
+                " create it with `magnetar context add`"
             )
         return self.contexts[name]
 
@@ -91,9 +95,11 @@ def _is_context(value: object) -> bool:
 
 
 def apply_context(command: typer.Context, url: str) -> str:
-    """The callback of `--url`: returns the URL to use, and exports the context's other variables.
+    """Return the URL to use, and export the other variables of the selected context.
 
-    A context's credentials go to another URL only if both were typed."""
+    This is the callback of `--url`. A context's credentials are sent to another URL only if both
+    `--context` and `--url` are on the command line.
+    """
     root, source = command.find_root(), source_of(command, "url")
     name = root.params.get("context_name")
     if source == "COMMANDLINE":
@@ -110,7 +116,10 @@ def apply_context(command: typer.Context, url: str) -> str:
 
 
 def _export(variables: dict[str, str]) -> None:
-    """Options and the environment come first; another identity replaces the whole saved one."""
+    """Export the context's variables, except those that are already set.
+
+    If the environment has any identity, none of the context's identity is exported.
+    """
     overridden = {name for name, value in os.environ.items() if value}
     if overridden.intersection(VARIABLES):
         overridden.update(VARIABLES, PASSWORDS)

@@ -1,8 +1,8 @@
-"""Makes the packages of the servers importable, in the processes of servers only.
+"""Makes the server packages importable, in server processes only.
 
-These packages, the rooms, have everyday names (`broker`, `metadata`, `server`) that programs use
-for modules of their own. So they are installed in a folder inside `magnetar`, and only a server's
-process puts that folder on its import path. In a checkout they are at the root.
+These packages have generic names (`broker`, `metadata`, `server`) that applications also use for
+their own modules. They are therefore installed in a folder inside `magnetar`, which only a server
+process puts on its import path. In a checkout, they are at the root.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ SERVER_PACKAGES: Final = (
     "server",
 )
 INSTALLED: Final = "_server"
-"""The folder inside `magnetar` into which `setup.py` puts the rooms."""
+"""The folder inside `magnetar` into which `setup.py` puts the server packages."""
 
 _PACKAGE: Final = Path(__file__).resolve().parents[1]
 FOLDER: Final = _PACKAGE / INSTALLED if (_PACKAGE / INSTALLED).is_dir() else _PACKAGE.parents[1]
@@ -38,10 +38,11 @@ _FOR_SERVERS: Final = re.compile(r"""extra == ["']server["']""")
 def load_server_packages() -> None:
     """Make `SERVER_PACKAGES` importable in this process and its children.
 
-    Raises `NotSupported` where only the client's libraries are installed."""
+    Raises `NotSupported` if only the client's libraries are installed.
+    """
     require_libraries()
     for name, module in list(sys.modules.items()):
-        # A plug-in's: it keeps what it imported, and its commands are not the one that runs.
+        # Evict a plug-in's module of the same name. The plug-in keeps its own reference to it.
         if name.partition(".")[0] in SERVER_PACKAGES and not _is_ours(module):
             del sys.modules[name]
     sys.path.insert(0, str(FOLDER))
@@ -50,20 +51,18 @@ def load_server_packages() -> None:
 
 
 def require_libraries(*names: str) -> None:
-    """Raises `NotSupported` unless these server libraries, by default all, are installed."""
+    """Raise `NotSupported` unless these server libraries, by default all, are installed."""
     missing = [text for text in missing_libraries() if not names or _name_in(text) in names]
     if missing:
         command = shlex.join([sys.executable, "-m", "pip", "install", *missing])
-        raise NotSupported(
-            f"the client is installed, the libraries of the servers are not; to add them: {command}"
-        )
+        raise NotSupported(f"the server libraries are not installed; to add them, run: {command}")
 
 
 def missing_libraries() -> list[str]:
-    """The requirements of the extra `server` that nothing installed meets, as pip takes them."""
+    """Return the requirements of the `server` extra that are not installed, in pip's syntax."""
     try:
         requirements = requires("magnetar") or []
-    except PackageNotFoundError:  # run from its sources: whoever does that brings the libraries
+    except PackageNotFoundError:  # run from a source tree, so assume that they are there
         return []
     wanted = [text.partition(";")[0].strip() for text in requirements if _FOR_SERVERS.search(text)]
     return [text for text in wanted if not _is_installed(_name_in(text))]

@@ -1,4 +1,4 @@
-"""Guards stdout and stderr: text from applications must not control an operator's terminal."""
+"""Guards stdout and stderr, so that text from applications cannot control a terminal."""
 
 from __future__ import annotations
 
@@ -11,19 +11,19 @@ from contextlib import contextmanager
 from typing import Any, Final, TextIO, cast
 
 _CONTROLS: Final = r"\x00-\x08\x0b-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069"
-"""Control characters but tab and newline, line separators, and overrides of the text direction."""
+"""Control characters except tab and newline, line separators, and text direction overrides."""
 _IN_TEXT: Final = re.compile(f"[{_CONTROLS}]")
 _IN_VALUE: Final = re.compile(rf"[\t\n{_CONTROLS}]")
 _NO_SPACE: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 
 def escaped(value: str) -> str:
-    """Return a name or value as one line, with control characters written as in Python."""
+    """Return a name or value as one line, with control characters as Python escapes."""
     return _IN_VALUE.sub(_escape, value)
 
 
 def escaped_text(text: str) -> str:
-    """Like `escaped`, but keep newlines and tabs."""
+    """Escape control characters like `escaped`, but keep newlines and tabs."""
     return _IN_TEXT.sub(_escape, text)
 
 
@@ -47,8 +47,10 @@ class _EscapingStream:
 
 @contextmanager
 def guarded_output() -> Iterator[None]:
-    """Escape all text that is printed or logged to a terminal, and turn a full disk into one line
-    and exit status 1."""
+    """Escape all text that is written to a terminal inside this block.
+
+    A full disk ends the program with a one-line error and exit status 1.
+    """
     streams = sys.stdout, sys.stderr
     sys.stdout, sys.stderr = map(_guarded, streams)
     try:
@@ -78,7 +80,7 @@ def _guarded(stream: TextIO) -> TextIO:
 def write_exactly(content: bytes) -> None:
     """Write all of these bytes to stdout, unchanged, or raise OSError."""
     left = memoryview(content)
-    while left:  # with PYTHONUNBUFFERED, a write may take only a part
+    while left:  # with PYTHONUNBUFFERED, a write may be partial
         left = left[sys.stdout.buffer.write(left) :]
     sys.stdout.buffer.flush()
 

@@ -158,15 +158,15 @@ def test_a_peek_tells_where_it_stopped_looking(
     with Client(url) as client:
         client.subscribe("orders", "red", tags="red").close()
     ids = publish(url, "orders", b"one", b"two", tag="blue")
-    told = f"looked no further than {ids[0]}: there may be more after it\n"
+    warning = f"stopped reading at {ids[0]}; more messages may follow\n"
 
     some = shell.run("subscriptions peek orders s -n 2")
     as_json = shell.run("subscriptions peek orders s -n 2 --json")
     none = shell.run("subscriptions peek orders red -n 2")
 
-    assert "    one" in some.stdout and some.stderr == told
-    assert len(json.loads(as_json.stdout)) == 1 and as_json.stderr == told
-    assert (none.stdout, none.stderr) == ("", told)
+    assert "    one" in some.stdout and some.stderr == warning
+    assert len(json.loads(as_json.stdout)) == 1 and as_json.stderr == warning
+    assert (none.stdout, none.stderr) == ("", warning)
 
 
 def test_subscriptions_and_messages(shell: Shell, url: str) -> None:
@@ -347,19 +347,19 @@ def test_policies_say_whom_they_concern(shell: Shell, url: str) -> None:
 
 
 @pytest.mark.parametrize("verb", ["set retention_minutes=1h", "get", "effective"])
-def test_a_topic_that_is_not_there_yet_is_told(shell: Shell, url: str, verb: str) -> None:
+def test_a_topic_that_is_not_there_yet_is_reported(shell: Shell, url: str, verb: str) -> None:
     publish(url, "orders", b"x")
 
     done = shell.run(f"policies {verb} --topic ordres")
 
     assert done.exit_code == 0
-    assert "there is no topic persistent://public/default/ordres yet; there is orders" in (
+    assert "there is no topic persistent://public/default/ordres yet; did you mean orders?" in (
         done.stderr
     )
     assert "there is" not in shell.run(f"policies {verb} --topic orders").stderr
 
 
-def test_a_size_beside_no_time_at_all_is_told(shell: Shell) -> None:
+def test_a_size_beside_no_time_at_all_is_reported(shell: Shell) -> None:
     done = shell.run("policies set retention_minutes=0 retention_bytes=1MB --cluster")
 
     assert "retention_bytes keeps nothing while retention_minutes is 0" in done.stderr

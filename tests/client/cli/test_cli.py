@@ -54,7 +54,7 @@ def test_an_option_that_may_be_repeated_takes_a_single_setting(tmp_path: Path) -
 
     done = run("--config", str(file), "produce", "t")
 
-    assert "write KEY=VALUE, not 'c'" in done.stderr
+    assert "invalid property 'c'; write KEY=VALUE" in done.stderr
 
 
 def test_a_setting_nobody_knows_is_refused_with_the_known_ones(tmp_path: Path) -> None:
@@ -97,8 +97,8 @@ def test_what_a_command_does_is_told_whole_in_the_list_of_commands() -> None:
     def cut(group: Any, path: str) -> Iterator[str]:
         parts = getattr(group, "commands", {})
         for name, command in parts.items():
-            room = 80 - 2 - 6 - max(map(len, parts))
-            if command.get_short_help_str(room).endswith("..."):
+            width = 80 - 2 - 6 - max(map(len, parts))
+            if command.get_short_help_str(width).endswith("..."):
                 yield f"{path} {name}"
             yield from cut(command, f"{path} {name}")
 

@@ -199,7 +199,7 @@ def test_a_line_that_is_nearly_right_is_corrected(line: str, hint: str) -> None:
 
 
 def test_a_delivery_time_that_is_past_is_told(url: str) -> None:
-    for when, told in (("2001-01-31", "2001-01-31 is past"), ("1h", "1 message is durable")):
+    for when, told in (("2001-01-31", "2001-01-31 is in the past"), ("1h", "1 message is durable")):
         done = CliRunner().invoke(app, ["produce", "t", "-m", "x", "--deliver", when, "--url", url])
 
         assert done.exit_code == 0

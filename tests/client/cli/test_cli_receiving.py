@@ -245,7 +245,7 @@ def test_messages_that_should_be_there_and_do_not_come_are_an_error(
 def test_a_place_that_cannot_be_read_is_refused_in_words(shell: Shell) -> None:
     error = shell.error("read", "orders", "--at", "yesterday")
 
-    assert "write earliest, latest, a message id" in str(error)
+    assert "expected earliest, latest, a message id" in str(error)
 
 
 # Pulling.

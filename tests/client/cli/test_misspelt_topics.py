@@ -36,7 +36,7 @@ def test_an_error_names_the_topic_that_was_meant(orders: str, line: str) -> None
     done = CliRunner().invoke(app, [*line.split(), "--url", orders])
 
     assert isinstance(done.exception, TopicNotFound), done.output
-    assert str(done.exception).endswith("does not exist; there is orders")
+    assert str(done.exception).endswith("does not exist; did you mean orders?")
 
 
 @pytest.mark.parametrize("topic", ["invoices", "events-2"])
@@ -49,7 +49,7 @@ def test_an_error_names_no_topic_that_is_called_otherwise(orders: str, topic: st
 @pytest.mark.parametrize(
     ("terminal", "topic", "told"),
     [
-        (True, "ordres", "ordres is a new topic; there is orders\n"),
+        (True, "ordres", "ordres is a new topic; did you mean orders?\n"),
         (True, "events-2", ""),
         (True, "orders", ""),
         (False, "ordres", ""),

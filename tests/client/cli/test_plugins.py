@@ -50,7 +50,7 @@ def test_a_plug_in_that_cannot_be_loaded_is_named_and_stops_no_other(tmp_path: P
     done = magnetar(tmp_path, "greet")
 
     assert done.stdout == "good day\n"
-    assert "without the commands of broken-thing (broken_thing:register)" in done.stderr
+    assert "cannot load the commands of broken-thing (broken_thing:register)" in done.stderr
     assert "nothing_of_that_name" in done.stderr
     assert "Traceback" not in done.stderr
 

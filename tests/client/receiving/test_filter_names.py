@@ -56,8 +56,8 @@ def test_warnings_say_how_text_and_several_tags_are_written(
     assert checked_tags("order || refund") == "order || refund"
 
     assert capsys.readouterr().err.splitlines() == [
-        "--filter: \"eu\" is the property eu; text is written 'eu'",
-        "--tags: a comma is part of a tag; for any of several write 'order || refund'",
+        "--filter: \"eu\" means the property eu; for a string, write 'eu'",
+        "--tags: a comma does not separate tags; to match any of several, write 'order || refund'",
     ]
 
 
@@ -66,7 +66,7 @@ def test_a_warning_says_what_there_is_and_changes_nothing(
 ) -> None:
     assert checked_filter("Tag = 'a'") == "Tag = 'a'"
 
-    assert "Tag is taken for a property" in capsys.readouterr().err
+    assert "Tag is treated as a property" in capsys.readouterr().err
 
 
 def test_the_names_are_those_of_the_broker() -> None:

@@ -1,5 +1,15 @@
-"""`magnetar admin`: tenants, policies, topics, subscriptions and messages by hand.
+"""The `magnetar admin` commands.
 
-Start reading at `group`, which loads the rest only when it is asked for. Each noun has a module;
-each command reads its arguments, makes one call of `client.admin` and prints the answer.
+Each command parses its arguments, calls `client.admin` and prints the result.
+
+- `group`: the command group, which imports the other modules on first use.
+- `commands`: registers the subcommands.
+- `arguments`: shared options and the confirmation prompt.
+- `tenants`, `namespaces`, `policies`: tenants, namespaces and their policies.
+- `permissions`, `access`: access control.
+- `topics`, `subscriptions`, `messages`, `schedule`: topics and their content.
+- `topic_report`: prints statistics as text.
+- `cluster`: the brokers and bookies of this cluster.
+- `clusters`: peer clusters and failover.
+- `ledgers`: unclaimed ledgers.
 """

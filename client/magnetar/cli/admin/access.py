@@ -17,17 +17,17 @@ from magnetar.errors import InvalidArgument
 from magnetar.identity import token_id
 
 app = typer.Typer(
-    help="Revoked tokens and refused clients.", no_args_is_help=True, rich_markup_mode=None
+    help="Revoke tokens and list refused clients.", no_args_is_help=True, rich_markup_mode=None
 )
-File = Annotated[str, typer.Argument(metavar="[FILE]", help="Has the token; - is standard input.")]
+File = Annotated[str, typer.Argument(metavar="[FILE]", help="File with the token, or - for stdin.")]
 Id = Annotated[
-    str, typer.Option("--id", help="The token's id, from `magnetar token show` or the audit log.")
+    str, typer.Option("--id", help="Token id, from `magnetar token show` or the audit log.")
 ]
 
 
 @app.command()
 def revoke(file: File = "", id: Id = "", url: ServiceUrl = DEFAULT_URL) -> None:
-    """Refuse one token from now on. Its clients are cut off within 2 s."""
+    """Revoke a token. Its clients are disconnected within 2 s."""
     id, expires_ms = _id_and_expiry(file, id)
     with administration(url) as admin:
         admin.access.revoke_token(id, expires_ms)
@@ -36,7 +36,7 @@ def revoke(file: File = "", id: Id = "", url: ServiceUrl = DEFAULT_URL) -> None:
 
 @app.command()
 def restore(file: File = "", id: Id = "", url: ServiceUrl = DEFAULT_URL) -> None:
-    """Remove a token from the list of revoked ones."""
+    """Undo the revocation of a token."""
     id, _ = _id_and_expiry(file, id)
     with administration(url) as admin:
         admin.access.restore_token(id)
@@ -53,13 +53,16 @@ def revoked(output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL) 
         dump(output, found)
     else:
         rows = [{"id": one.token_id, "expires": when(one.expires_ms)} for one in found]
-        table(rows, "no token is revoked")
+        table(rows, "no revoked tokens")
 
 
 @app.command()
 @with_json_switch
 def refused(output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL) -> None:
-    """List refused clients. With --access-control log, those that would be refused."""
+    """List refused clients.
+
+    With --access-control log, this lists the clients that would have been refused.
+    """
     with administration(url) as admin:
         found = admin.access.refusals()
     if output.structured:
@@ -78,14 +81,17 @@ def refused(output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL) 
                 }
                 for one in found
             ],
-            "the running brokers have refused nobody",
+            "the running brokers have refused no requests",
         )
 
 
 def _id_and_expiry(file: str, id: str) -> tuple[str, int]:
-    """Reads the token here, so that it is not sent, and without the libraries of the servers."""
+    """Return the id and the expiry in ms of the token in `file`, or `id` and 0.
+
+    The token is parsed locally, so that it is never sent, and without the server's JWT library.
+    """
     if bool(file) == bool(id):
-        raise InvalidArgument("give either the file that has the token, or --id")
+        raise InvalidArgument("give either a token file or --id")
     if id:
         return id, 0
     token = token_in(file)

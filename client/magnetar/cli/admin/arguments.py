@@ -1,4 +1,4 @@
-"""What the commands take: options that several share, and how their texts are read."""
+"""Options and helpers that the `magnetar admin` commands share."""
 
 from __future__ import annotations
 
@@ -31,11 +31,16 @@ Member = Annotated[
 Namespace = Annotated[
     str,
     typer.Argument(
-        metavar="NAMESPACE", help="tenant/namespace.", autocompletion=completion.namespaces
+        metavar="NAMESPACE",
+        help="Namespace, as tenant/namespace.",
+        autocompletion=completion.namespaces,
     ),
 ]
 NamespaceOption = Annotated[
-    str, typer.Option("--namespace", help="tenant/namespace.", autocompletion=completion.namespaces)
+    str,
+    typer.Option(
+        "--namespace", help="Namespace, as tenant/namespace.", autocompletion=completion.namespaces
+    ),
 ]
 TopicOption = Annotated[
     str,
@@ -47,26 +52,26 @@ TopicOption = Annotated[
 
 @contextmanager
 def administration(url: str) -> Iterator[Admin]:
-    """A client's administration, for one command."""
+    """Yield the administration API of a client that lasts for one command."""
     with connected(url) as client:
         yield client.admin
 
 
 def confirm(yes: bool, what: str, name: str) -> None:
-    """Go on only with --yes, or when a person types the name. Raises InvalidArgument."""
+    """Require --yes, or ask the user to type `name`. Raises InvalidArgument otherwise."""
     if yes:
         return
     import sys
 
     if not sys.stdin.isatty():
-        raise InvalidArgument(f"this {what}; say --yes if that is meant")
+        raise InvalidArgument(f"this {what}; add --yes to confirm")
     typer.echo(f"This {what}.", err=True)
-    if typer.prompt(f"Type {name} to go on", default="", show_default=False, err=True) != name:
+    if typer.prompt(f"Type {name} to confirm", default="", show_default=False, err=True) != name:
         raise InvalidArgument("not confirmed; nothing was done")
 
 
 def scheduled_id(text: str) -> ScheduledId:
-    """As a scheduled id prints; raises InvalidArgument."""
+    """Parse a scheduled message id. Raises InvalidArgument."""
     from magnetar.scheduled_id import ScheduledId
 
     return ScheduledId.parse(text)

@@ -13,23 +13,23 @@ from magnetar.cli.parsing.units import in_unit
 from magnetar.cli.printing import dump, plain, table
 
 brokers = typer.Typer(
-    help="The brokers of the cluster.", no_args_is_help=True, rich_markup_mode=None
+    help="List, drain and resume brokers.", no_args_is_help=True, rich_markup_mode=None
 )
 bookies = typer.Typer(
-    help="The bookies of the cluster.", no_args_is_help=True, rich_markup_mode=None
+    help="List the bookies of the cluster.", no_args_is_help=True, rich_markup_mode=None
 )
 
-Broker = Annotated[str, typer.Argument(help="Id of the broker, as `brokers list` shows it.")]
+Broker = Annotated[str, typer.Argument(help="Broker id, from `brokers list`.")]
 
 
 @brokers.callback()
 def _brokers() -> None:
-    """The brokers of the cluster."""
+    """List, drain and resume brokers."""
 
 
 @bookies.callback()
 def _bookies() -> None:
-    """The bookies of the cluster."""
+    """List the bookies of the cluster."""
 
 
 @brokers.command("list")
@@ -44,7 +44,7 @@ def list_brokers(output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_
 @brokers.command("load")
 @with_json_switch
 def show_load(output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL) -> None:
-    """Show each broker's load. It is messages plus KiB per second, in and out."""
+    """Show each broker's load. The load is messages per second plus KiB per second, in and out."""
     with administration(url) as admin:
         found = [admin.brokers.load(one.broker_id) for one in admin.brokers.list()]
     rows = [
@@ -61,12 +61,15 @@ def drain(
         typer.Option(
             parser=in_unit("timeout_s", 0, whole=False),
             metavar="SPAN",
-            help="Fail if topics are left after this time; draining goes on.",
+            help="Fail if topics remain after this time. Draining continues.",
         ),
     ] = 300,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Move all topics of a broker to others. It gets none until it is resumed or restarted."""
+    """Move all topics of a broker to other brokers.
+
+    The broker gets no new topics until it is resumed or restarted.
+    """
     with administration(url) as admin:
         admin.brokers.drain(broker, timeout_seconds=timeout_s)
     typer.echo(f"{broker} has no topics and can be stopped")
@@ -74,10 +77,10 @@ def drain(
 
 @brokers.command()
 def resume(broker: Broker, url: ServiceUrl = DEFAULT_URL) -> None:
-    """Let a drained broker take topics again."""
+    """Let a drained broker accept topics again."""
     with administration(url) as admin:
         admin.brokers.resume(broker)
-    typer.echo(f"{broker} takes topics again")
+    typer.echo(f"{broker} accepts topics again")
 
 
 @bookies.command("list")

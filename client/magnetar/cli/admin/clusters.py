@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from typing import Annotated, Final
+from typing import Annotated, Any, Final
 
 import typer
 
@@ -19,26 +19,35 @@ from magnetar.errors import OperationTimeout
 STEP_S: Final = 0.2
 
 app = typer.Typer(
-    help="This cluster and its peers at other sites.", no_args_is_help=True, rich_markup_mode=None
+    help="Manage peer clusters and failover.", no_args_is_help=True, rich_markup_mode=None
 )
 Name = Annotated[str, typer.Argument(metavar="CLUSTER", help="Name of the cluster.")]
 _PEER_URL = typer.Argument(
-    metavar="PEER_URL", help="magnetar://host:port,...; no other address is contacted."
+    metavar="PEER_URL",
+    help="Service URL of the peer. Brokers contact only these addresses.",
 )
-AdminUrl = Annotated[str | None, typer.Option(help="The peer's REST API, for people and tools.")]
+AdminUrl = Annotated[
+    str | None, typer.Option(help="URL of the peer's REST API, for operators and tools.")
+]
 TokenFile = Annotated[
     str | None,
     typer.Option(
         metavar="FILE",
-        help="Has the token of a replication role or superuser of the peer; - is standard input.",
+        help="File with the token of a replication role or superuser of the peer, or - for stdin.",
     ),
 ]
-TlsFile = Annotated[
-    str | None,
-    typer.Option(
-        metavar="FILE", help="A file on each broker of this cluster. Default: the broker's own."
-    ),
-]
+
+
+def _tls_file(meaning: str) -> Any:
+    return typer.Option(
+        metavar="FILE",
+        help=f"{meaning}, as a path on each broker of this cluster. Default: the broker's own.",
+    )
+
+
+TrustCerts = Annotated[str | None, _tls_file("Certificate authorities for the peer")]
+Certificate = Annotated[str | None, _tls_file("Certificate to present to the peer")]
+Key = Annotated[str | None, _tls_file("Private key for --peer-certificate")]
 
 
 @app.command("list")
@@ -52,10 +61,10 @@ def list_clusters(output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT
 
 @app.command()
 def rename(name: Name, url: ServiceUrl = DEFAULT_URL) -> None:
-    """Name this cluster, before it gets its first peer."""
+    """Set this cluster's name. The name is permanent once the cluster has had a peer."""
     with administration(url) as admin:
         admin.clusters.rename(name)
-    typer.echo(f"this cluster is called {name}")
+    typer.echo(f"this cluster is now called {name}")
 
 
 @app.command()
@@ -64,13 +73,13 @@ def create(
     peer_url: Annotated[str, _PEER_URL],
     admin_url: AdminUrl = None,
     peer_token_file: TokenFile = None,
-    peer_trust_certs: TlsFile = None,
-    peer_certificate: TlsFile = None,
-    peer_key: TlsFile = None,
+    peer_trust_certs: TrustCerts = None,
+    peer_certificate: Certificate = None,
+    peer_key: Key = None,
     yes: Yes = False,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Register a peer, under the name that it has given itself."""
+    """Register a peer cluster. Use the name that the peer uses for itself."""
     with administration(url) as admin:
         if [one.name for one in admin.clusters.list()] == [DEFAULT_CLUSTER]:
             confirm(
@@ -97,12 +106,12 @@ def update(
     peer_url: Annotated[str | None, _PEER_URL] = None,
     admin_url: AdminUrl = None,
     peer_token_file: TokenFile = None,
-    peer_trust_certs: TlsFile = None,
-    peer_certificate: TlsFile = None,
-    peer_key: TlsFile = None,
+    peer_trust_certs: TrustCerts = None,
+    peer_certificate: Certificate = None,
+    peer_key: Key = None,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Change how a peer is reached. An empty value removes an option."""
+    """Change how brokers connect to a peer. An empty value removes an option."""
     with administration(url) as admin:
         admin.clusters.update(
             name,
@@ -118,7 +127,7 @@ def update(
 
 @app.command()
 def delete(name: Name, url: ServiceUrl = DEFAULT_URL) -> None:
-    """Remove a peer from the registry."""
+    """Remove a peer cluster."""
     with administration(url) as admin:
         admin.clusters.delete(name)
     typer.echo(f"deleted cluster {name}")
@@ -128,16 +137,24 @@ def delete(name: Name, url: ServiceUrl = DEFAULT_URL) -> None:
 @with_json_switch
 def failover(
     namespace: Namespace,
-    to: Annotated[str, typer.Option(metavar="CLUSTER", help="The cluster that becomes active.")],
+    to: Annotated[str, typer.Option(metavar="CLUSTER", help="Cluster to make active.")],
     force: Annotated[
-        bool, typer.Option("--force", help="Go on without the other clusters, when one is lost.")
+        bool,
+        typer.Option(
+            "--force", help="Switch at once, without the other clusters. Use it if one is lost."
+        ),
     ] = False,
-    wait_s: Annotated[float, typer.Option(help="Seconds to wait for backlogs.")] = 300,
+    wait_s: Annotated[
+        float, typer.Option(help="Seconds to wait for replication to catch up.")
+    ] = 300,
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Make one cluster active for a namespace. It first gets all messages. The exit status is 1
-    if a subscription lacks a part of its backlog there."""
+    """Make one cluster active for a namespace.
+
+    Without --force, the cluster first receives all messages from the others. The exit status is 1
+    if a subscription lacks part of its backlog there.
+    """
     deadline_s, shown = time.monotonic() + wait_s, ""
     with administration(url) as admin:
         while (status := admin.clusters.failover(namespace, to, force=force)).waiting:

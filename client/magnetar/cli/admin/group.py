@@ -1,4 +1,4 @@
-"""The command group, loaded when it is used, so that other commands do not pay for it."""
+"""The `magnetar admin` group, which is loaded lazily so that other commands start faster."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from magnetar.cli.parsing.words import noun_forms
 
 
 class LazyGroup(TyperGroup):
-    """A group whose commands come from `magnetar.cli.admin.commands`, on first use."""
+    """A command group that imports `magnetar.cli.admin.commands` on first use."""
 
     _own: MutableMapping[str, Any] | None = None
 
     @property
     def commands(self) -> MutableMapping[str, Any]:
-        """By name."""
+        """The subcommands, by name."""
         if self._own is None:
             from magnetar.cli.admin.commands import app
 
@@ -27,10 +27,10 @@ class LazyGroup(TyperGroup):
 
     @commands.setter
     def commands(self, given: MutableMapping[str, Any]) -> None:
-        """Click gives a group its commands when it is made: here there are none yet."""
+        """Ignore the empty mapping that Click assigns when it creates the group."""
 
     def get_command(self, ctx: Any, cmd_name: str) -> Any:
-        """Also `topic` for `topics`."""
+        """Return a subcommand by its singular or plural name, such as `topic` for `topics`."""
         return next(filter(None, map(self.commands.get, noun_forms(cmd_name))), None)
 
 
@@ -41,6 +41,6 @@ app = typer.Typer(cls=LazyGroup, no_args_is_help=True, rich_markup_mode=None)
 def _admin() -> None:
     """Administer topics, subscriptions, policies and clusters.
 
-    Any broker takes any command. Each prints a table for people, or JSON or YAML with -o.
-    Commands that delete or skip messages ask for confirmation, unless --yes is given.
+    Any broker can serve any command. Results are printed as text, or as JSON or YAML with -o.
+    Commands that delete or skip messages ask for confirmation unless --yes is given.
     """

@@ -1,4 +1,4 @@
-"""`magnetar admin ledgers`: what metadata restored from a backup lack."""
+"""`magnetar admin ledgers`."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from magnetar.cli.options import DEFAULT_URL, ServiceUrl
 from magnetar.cli.printing import dump, plain, table, when
 
 app = typer.Typer(
-    help="Ledgers that are missing in restored metadata.",
+    help="Recover ledgers that restored metadata does not list.",
     no_args_is_help=True,
     rich_markup_mode=None,
 )
@@ -22,7 +22,7 @@ LedgerIds = Annotated[list[int], typer.Argument(metavar="LEDGER...", min=0, help
 @app.command()
 @with_json_switch
 def unclaimed(output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL) -> None:
-    """List ledgers that are kept until somebody adopts or drops them."""
+    """List the ledgers that no topic claims. Bookies keep them until you adopt or drop them."""
     with administration(url) as admin:
         found = admin.ledgers.unclaimed()
     if output.structured:
@@ -37,7 +37,7 @@ def unclaimed(output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL
 @app.command()
 def adopt(
     ledgers: LedgerIds,
-    topic: Annotated[str, typer.Option("--topic", help="New topic for their messages.")],
+    topic: Annotated[str, typer.Option("--topic", help="Name of the topic to create.")],
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Create a topic from ledgers that belonged to one topic.
@@ -52,12 +52,12 @@ def adopt(
 
 @app.command()
 def drop(ledgers: LedgerIds, yes: Yes = False, url: ServiceUrl = DEFAULT_URL) -> None:
-    """Let bookies delete ledgers that nobody needs.
+    """Delete unclaimed ledgers permanently.
 
     \b
     magnetar admin ledgers drop 18 --yes
     """
     named = " ".join(map(str, ledgers))
-    confirm(yes, f"deletes all that is in ledger {named}", named)
+    confirm(yes, f"deletes all data in ledger {named}", named)
     with administration(url) as admin:
         admin.ledgers.drop(ledgers)

@@ -1,4 +1,4 @@
-"""`magnetar admin messages`, and how a message looks."""
+"""`magnetar admin messages`, and the text format of a message."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ if TYPE_CHECKING:
     from magnetar.sync import Client
 
 app = typer.Typer(
-    help="Look at single messages without consuming them.",
+    help="Inspect messages without consuming them.",
     no_args_is_help=True,
     rich_markup_mode=None,
 )
 
 
 def show(message: StoredMessage) -> None:
-    """Print what the message carries, then its content, indented."""
+    """Print a message's metadata, followed by its indented payload."""
     record(
         {
             "id": message.message_id,
@@ -63,13 +63,13 @@ def get(
     id: Annotated[
         str, typer.Argument(metavar="ID", help="Message id: LEDGER:ENTRY:PARTITION:INDEX.")
     ],
-    raw: Annotated[bool, typer.Option(help="Print only the content, unchanged.")] = False,
+    raw: Annotated[bool, typer.Option(help="Print only the payload, unchanged.")] = False,
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Show a message by its id.
 
-    Long contents are cut; --raw and --json print all of them.
+    A payload above 1 MiB is truncated, except with --raw, --json or -o yaml.
 
     \b
     magnetar admin messages get orders 17:0:-1:0
@@ -89,7 +89,7 @@ def get(
 
 
 def _whole(client: Client, found: StoredMessage) -> StoredMessage:
-    """With all of its content: what administration cuts is read as any message is."""
+    """Return the message with its full payload, using a reader if it was truncated."""
     if len(found.data) == found.data_bytes:
         return found
     with client.create_reader(
@@ -98,7 +98,7 @@ def _whole(client: Client, found: StoredMessage) -> StoredMessage:
         message = reader.read_next(int(TIMEOUT_S * 1000))
     if message.message_id != found.message_id:
         raise MessageNotFound(
-            f"{found.message_id} of {found.topic_name} was deleted while it was read"
+            f"{found.message_id} of {found.topic_name} was deleted while it was being read"
         )
     return replace(found, data=message.data)
 
@@ -108,7 +108,7 @@ def _whole(client: Client, found: StoredMessage) -> StoredMessage:
 def last_id(
     topic: Topic, output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL
 ) -> None:
-    """Show the id of the newest message, for each partition."""
+    """Show the id of each partition's newest message."""
     with administration(url) as admin:
         found = admin.messages.last_ids(topic)
     names([str(one) for one in found], output, "no messages")

@@ -14,7 +14,7 @@ from magnetar.cli.options import DEFAULT_URL, ServiceUrl
 from magnetar.cli.printing import dump, names, plain, record
 
 app = typer.Typer(
-    help="Namespaces: groups of topics with common policies.",
+    help="Manage namespaces, which group topics and policies.",
     no_args_is_help=True,
     rich_markup_mode=None,
 )
@@ -26,7 +26,7 @@ def create(
     namespace: Namespace,
     policy: Annotated[
         list[str] | None,
-        typer.Option(metavar="NAME=VALUE", help="Policy of the namespace; can be repeated."),
+        typer.Option(metavar="NAME=VALUE", help="Policy to set on the namespace; can be repeated."),
     ] = None,
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
@@ -48,7 +48,10 @@ def create(
 @with_json_switch
 def list_namespaces(
     tenant: Annotated[
-        str, typer.Argument(metavar="TENANT", help="Tenant.", autocompletion=completion.tenants)
+        str,
+        typer.Argument(
+            metavar="TENANT", help="Name of the tenant.", autocompletion=completion.tenants
+        ),
     ],
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,

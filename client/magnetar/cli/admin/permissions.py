@@ -16,11 +16,13 @@ from magnetar.cli.printing import dump, plain, table
 from magnetar.topic import TopicName
 
 app = typer.Typer(
-    help="Permissions: who may produce, consume and administer.",
+    help="Grant, revoke and list permissions.",
     no_args_is_help=True,
     rich_markup_mode=None,
 )
-Role = Annotated[str, typer.Argument(metavar="ROLE", help="Whom a token names.")]
+Role = Annotated[
+    str, typer.Argument(metavar="ROLE", help="Role, such as the subject of a token or a user name.")
+]
 TenantOption = Annotated[
     str, typer.Option("--tenant", help="Name of a tenant.", autocompletion=completion.tenants)
 ]
@@ -33,19 +35,22 @@ def grant(
     actions: Annotated[
         str,
         typer.Argument(
-            metavar="ACTIONS", help="produce, consume or produce,consume; admin for a tenant."
+            metavar="ACTIONS",
+            help="Comma-separated actions: produce and consume, or admin for a tenant.",
         ),
     ],
     tenant: TenantOption = "",
     namespace: NamespaceOption = "",
     topic: TopicOption = "",
     subscription_prefix: Annotated[
-        str, typer.Option(help="Consume by subscriptions whose names begin so.")
+        str, typer.Option(help="Allow consuming only through subscriptions with this name prefix.")
     ] = "",
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Replace what a role may do there, and say what that takes away.
+    """Replace a role's permissions on one resource.
+
+    Give one of --tenant, --namespace and --topic. Permissions that the role loses are reported.
 
     \b
     magnetar admin permissions grant billing produce,consume --namespace shop/orders
@@ -64,7 +69,7 @@ def grant(
     _print(found, output)
     after = _grant_of(found, role, topic)
     if before and after and (lost := _lost_permissions(before, after)):
-        typer.echo(f"this replaced the earlier grant: role {role!r} lost {lost} there", err=True)
+        typer.echo(f"this replaced the earlier grant: role {role!r} lost {lost}", err=True)
 
 
 @app.command()
@@ -77,14 +82,18 @@ def revoke(
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Take back what a role was granted right there. Its clients are cut off within 2 s."""
+    """Remove a role's permissions on one resource.
+
+    Give one of --tenant, --namespace and --topic. Clients that depend on the grant are disconnected
+    within 2 s.
+    """
     with administration(url) as admin:
         listed = _listing(tenant, namespace, topic)
         before = _grant_of(admin.permissions.list(**listed), role, topic) if listed else None
         found = admin.permissions.revoke(role, tenant=tenant, namespace=namespace, topic=topic)
     _print(found, output)
     if before is None:
-        typer.echo(f"role {role!r} had no grant there, so nothing changed", err=True)
+        typer.echo(f"role {role!r} had no grant on that resource, so nothing changed", err=True)
     if topic and _grant_of(found, role, ""):
         typer.echo(f"role {role!r} keeps its grant on the whole namespace", err=True)
 
@@ -97,13 +106,13 @@ def list_permissions(
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """List who may do what with a namespace, or administer a tenant."""
+    """List the permissions of a tenant or a namespace."""
     with administration(url) as admin:
         _print(admin.permissions.list(tenant=tenant, namespace=namespace), output)
 
 
 def _listing(tenant: str, namespace: str, topic: str) -> dict[str, str]:
-    """Return the arguments that list the grants of a place; none unless one place is named."""
+    """Return the `permissions.list` arguments for a resource, or {} unless exactly one is given."""
     if sum(map(bool, (tenant, namespace, topic))) != 1:
         return {}
     if topic:
@@ -133,5 +142,5 @@ def _print(found: object, output: Format) -> None:
     else:
         table(
             [{**row, "actions": ",".join(row["actions"])} for row in rows],
-            "nobody has permissions there",
+            "no permissions",
         )

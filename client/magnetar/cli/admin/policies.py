@@ -21,7 +21,8 @@ if TYPE_CHECKING:
     from magnetar.admin.sync import Admin
 
 app = typer.Typer(
-    help="Policies of the cluster, a namespace or a topic. The narrower level applies.",
+    help="Set and show policies. A topic's policies override its namespace's, which override the"
+    " cluster's.",
     no_args_is_help=True,
     rich_markup_mode=None,
 )
@@ -37,12 +38,14 @@ def set_policies(
     namespace: NamespaceOption = "",
     topic: TopicOption = "",
     cluster: Annotated[
-        bool, typer.Option("--cluster", help="The whole cluster, which is the default.")
+        bool, typer.Option("--cluster", help="Change the whole cluster, which is also the default.")
     ] = False,
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Change policies, and print those set at that level.
+    """Set policies on the cluster, a namespace or a topic.
+
+    Prints all policies that are then set at that level.
 
     \b
     magnetar admin policies set retention_minutes=60 --namespace shop/orders
@@ -57,8 +60,8 @@ def set_policies(
         _warn_if_missing(admin, topic)
     if not (cluster or namespace or topic):
         typer.echo(
-            "changed for the whole cluster; use --topic or --namespace to change less, or --cluster"
-            " to avoid this warning",
+            "changed for the whole cluster; use --topic or --namespace to limit the change, or"
+            " --cluster to avoid this warning",
             err=True,
         )
     if found.get("retention_minutes") == 0 and int(found.get("retention_bytes", 0)) > 0:
@@ -67,11 +70,11 @@ def set_policies(
 
 
 def _warn_if_missing(admin: Admin, topic: str) -> None:
-    """On stderr: policies may be set before their topic is made, and names be mistyped."""
+    """Warn on stderr if the topic does not exist, which is allowed but may be a typo."""
     if not topic:
         return
     name = TopicName.parse(topic).base
-    with suppress(MagnetarError):  # what was asked for is done
+    with suppress(MagnetarError):  # the command itself has succeeded
         try:
             admin.topics.get(name.full)
         except TopicNotFound:
@@ -94,7 +97,7 @@ def get(
 
 
 def _show(found: Mapping[str, object], output: Format) -> None:
-    """Under the names that `set` takes."""
+    """Print policies under the names that `set` accepts."""
     if output.structured:
         dump(output, found)
         return
@@ -112,7 +115,7 @@ def effective(
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Show every effective policy, and the level it comes from.
+    """Show every effective policy and its source.
 
     \b
     magnetar admin policies effective --topic shop/orders/created

@@ -15,7 +15,11 @@ from magnetar.cli.printing import dump, plain, size, table, when
 if TYPE_CHECKING:
     from magnetar.admin.schedule_values import ScheduledMessage, ScheduleOutcome
 
-app = typer.Typer(help="Delayed messages.", no_args_is_help=True, rich_markup_mode=None)
+app = typer.Typer(
+    help="List, cancel and reschedule delayed messages.",
+    no_args_is_help=True,
+    rich_markup_mode=None,
+)
 Id = Annotated[
     str,
     typer.Argument(
@@ -28,13 +32,15 @@ Id = Annotated[
 @with_json_switch
 def list_scheduled(
     topic: Topic,
-    after: Annotated[str, typer.Option(help=f"Only messages due from then on: {WHEN}.")] = "",
-    before: Annotated[str, typer.Option(help="Only messages due before then.")] = "",
-    limit: Annotated[int, typer.Option(min=1, help="Maximum number.")] = 100,
+    after: Annotated[str, typer.Option(help=f"Only messages due at or after {WHEN}.")] = "",
+    before: Annotated[
+        str, typer.Option(help="Only messages due before this, in the same formats as --after.")
+    ] = "",
+    limit: Annotated[int, typer.Option(min=1, help="Maximum number of messages.")] = 100,
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """List waiting messages by time, for each partition.
+    """List delayed messages by partition and time.
 
     \b
     magnetar admin schedule list orders --before 1h
@@ -76,7 +82,7 @@ def list_scheduled(
 @app.command()
 @with_json_switch
 def count(topic: Topic, output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL) -> None:
-    """Count waiting messages."""
+    """Count the delayed messages that are not yet delivered."""
     with administration(url) as admin:
         found = admin.schedule.count(topic)
     dump(output, {"messages": found}) if output.structured else typer.echo(str(found))
@@ -91,7 +97,7 @@ def cancel(
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Cancel a message. The exit status is 1 if it was already delivered, or is unknown.
+    """Cancel a delayed message. The exit status is 1 if it is already delivered or unknown.
 
     \b
     magnetar admin schedule cancel orders scheduled:9:0:-1:0 --yes
@@ -107,11 +113,11 @@ def cancel(
 def move(
     topic: Topic,
     id: Id,
-    to: Annotated[str, typer.Argument(metavar="TIME", help=f"{WHEN}.")],
+    to: Annotated[str, typer.Argument(metavar="TIME", help=f"New delivery time: {WHEN}.")],
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Deliver a message at another time. The exit status is 1 if it no longer waits.
+    """Reschedule a delayed message. The exit status is 1 if it is no longer scheduled.
 
     \b
     magnetar admin schedule move orders scheduled:9:0:-1:0 2h

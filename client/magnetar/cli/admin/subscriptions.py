@@ -17,9 +17,9 @@ from magnetar.cli.printing import counted, dump, names, warn_if_stopped_early
 from magnetar.quantity import SPAN_EXAMPLES
 
 app = typer.Typer(
-    help="Subscriptions: their positions and backlogs.", no_args_is_help=True, rich_markup_mode=None
+    help="Manage subscriptions and their backlogs.", no_args_is_help=True, rich_markup_mode=None
 )
-Force = Annotated[bool, typer.Option(help="Also if consumers are connected.")]
+Force = Annotated[bool, typer.Option(help="Disconnect its consumers instead of failing.")]
 
 
 def _print_skipped(messages: int, output: Format) -> None:
@@ -36,7 +36,7 @@ def _named(topic: str, subscription: str, member: str) -> str:
 def create(
     topic: Topic,
     subscription: Subscription,
-    at: Annotated[str, typer.Option(metavar="WHERE", help=f"Where it starts: {WHERE}.")] = "latest",
+    at: Annotated[str, typer.Option(metavar="WHERE", help=f"Start position: {WHERE}.")] = "latest",
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Create a subscription before its first consumer connects.
@@ -69,7 +69,10 @@ def stats(
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Show the backlog, the consumers, and what is blocked."""
+    """Show the statistics of a subscription.
+
+    They include its backlog, its consumers, and the reasons why delivery is blocked.
+    """
     with administration(url) as admin:
         found = admin.subscriptions.stats(topic, subscription, member=member)
     dump(output, found) if output.structured else report_subscription(found)
@@ -77,7 +80,7 @@ def stats(
 
 @app.command()
 def replicate(topic: Topic, subscription: Subscription, url: ServiceUrl = DEFAULT_URL) -> None:
-    """Share its acknowledgements with the other clusters."""
+    """Replicate acknowledgements to the other clusters."""
     with administration(url) as admin:
         admin.subscriptions.replicate(topic, subscription)
 
@@ -106,7 +109,9 @@ def delete(
 def skip(
     topic: Topic,
     subscription: Subscription,
-    messages: Annotated[int, typer.Argument(min=1, help="Number of messages in each partition.")],
+    messages: Annotated[
+        int, typer.Argument(min=1, help="Number of messages to skip in each partition.")
+    ],
     member: Member = "",
     yes: Yes = False,
     output: OutputFormat = Format.TABLE,
@@ -150,13 +155,15 @@ def clear_backlog(
 def expire(
     topic: Topic,
     subscription: Subscription,
-    older_than: Annotated[str, typer.Argument(metavar="AGE", help=f"{SPAN_EXAMPLES}.")],
+    older_than: Annotated[
+        str, typer.Argument(metavar="AGE", help=f"Age, such as {SPAN_EXAMPLES}.")
+    ],
     member: Member = "",
     yes: Yes = False,
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Skip messages that were stored longer ago than this.
+    """Skip messages older than AGE.
 
     \b
     magnetar admin subscriptions expire orders billing 7d --yes
@@ -175,14 +182,14 @@ def expire(
 def seek(
     topic: Topic,
     subscription: Subscription,
-    position: Annotated[str, typer.Argument(metavar="WHERE", help=f"{WHERE}.")],
+    position: Annotated[str, typer.Argument(metavar="WHERE", help=f"New position: {WHERE}.")],
     member: Member = "",
     yes: Yes = False,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Move a subscription to another position.
 
-    Connected consumers continue there.
+    Its consumers stay connected and continue from there.
 
     \b
     magnetar admin subscriptions seek orders billing earliest --yes
@@ -200,14 +207,16 @@ def seek(
 def peek(
     topic: Topic,
     subscription: Subscription,
-    count: Annotated[int, typer.Option("-n", "--count", min=1, help="Maximum number.")] = 1,
+    count: Annotated[
+        int, typer.Option("-n", "--count", min=1, help="Maximum number of messages.")
+    ] = 1,
     member: Member = "",
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Show the next messages without consuming them.
 
-    It looks at 10,000 entries or 4 MiB of messages at most, and says on stderr where it stopped.
+    Reads at most 10,000 entries or 4 MiB per partition, and reports on stderr if it stops early.
 
     \b
     magnetar admin subscriptions peek orders billing -n 5

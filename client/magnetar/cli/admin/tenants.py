@@ -13,7 +13,7 @@ from magnetar.cli.options import DEFAULT_URL, Properties, ServiceUrl, pairs
 from magnetar.cli.printing import dump, names, plain, record
 
 app = typer.Typer(
-    help="Tenants: teams or customers that share the cluster.",
+    help="Manage tenants, the teams that share a cluster.",
     no_args_is_help=True,
     rich_markup_mode=None,
 )

@@ -1,4 +1,4 @@
-"""A topic's stats as people read them."""
+"""Prints the statistics of topics and subscriptions as text."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 def report(stats: TopicStats) -> None:
-    """Print all of it."""
+    """Print a topic's statistics."""
     record(
         {
             "topic": stats.topic,
@@ -28,7 +28,7 @@ def report(stats: TopicStats) -> None:
             "terminated": stats.terminated,
             "in": _traffic(stats.incoming),
             "out": _traffic(stats.outgoing),
-            "kept messages": "not known now" if stats.messages < 0 else stats.messages,
+            "kept messages": "unknown" if stats.messages < 0 else stats.messages,
             "storage": f"{size(stats.storage_bytes)} in {counted(len(stats.ledgers), 'ledger')}",
             "waiting producers": stats.waiting_producers or "",
             "scheduled": _scheduled(stats),
@@ -108,7 +108,7 @@ def _report_replication(stats: TopicStats) -> None:
             (
                 {
                     "from": origin.cluster,
-                    "complete until": when(origin.complete_until_ms) or "not known",
+                    "complete until": when(origin.complete_until_ms) or "unknown",
                 }
                 for origin in stats.origins
             ),
@@ -117,7 +117,7 @@ def _report_replication(stats: TopicStats) -> None:
 
 
 def report_subscription(stats: SubscriptionStats) -> None:
-    """Print one subscription."""
+    """Print a subscription's statistics."""
     record(
         {
             "subscription": stats.name,
@@ -137,7 +137,7 @@ def report_subscription(stats: SubscriptionStats) -> None:
             "expired": stats.expired_messages or "",
             "dead letters": stats.dead_lettered_messages or "",
             "dropped": stats.dropped_messages or "",
-            "most deliveries": stats.max_deliveries or "",
+            "max deliveries": stats.max_deliveries or "",
             "replicated": stats.replicated or "",
             "dead letters to": stats.dead_letter_topic if stats.max_deliveries else "",
         }
@@ -151,7 +151,7 @@ def report_subscription(stats: SubscriptionStats) -> None:
                 {
                     "name": one.name,
                     "id": one.consumer_id,
-                    "room": one.permits,
+                    "permits": one.permits,
                     "delivered": one.delivered_messages,
                     "unacknowledged": one.unacknowledged_messages,
                     "active": one.active,
@@ -183,7 +183,7 @@ def _quota(stats: TopicStats) -> str:
 
 
 def report_space(report: SpaceReport) -> None:
-    """Print what keeps each ledger."""
+    """Print a topic's ledgers, and why each is kept."""
     for part in report.partitions or (report,):
         record({"topic": part.topic, "storage": size(part.storage_bytes)})
         table(

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from magnetar.admin.topic_values import TopicInfo
 
 app = typer.Typer(
-    help="Topics: create, inspect and delete them.", no_args_is_help=True, rich_markup_mode=None
+    help="Create, inspect and delete topics.", no_args_is_help=True, rich_markup_mode=None
 )
 TOPICS_PER_CALL = 10_000
 Partitions = Annotated[
@@ -85,11 +85,15 @@ def list_topics(
     namespace: Annotated[
         str,
         typer.Argument(
-            metavar="[NAMESPACE]", help="tenant/namespace.", autocompletion=completion.namespaces
+            metavar="[NAMESPACE]",
+            help="Namespace, as tenant/namespace.",
+            autocompletion=completion.namespaces,
         ),
     ] = "public/default",
-    pattern: Annotated[str, typer.Option(help="Only matching names, for example 'orders-*'.")] = "",
-    limit: Annotated[int, typer.Option(min=0, help="Maximum number; 0 means all.")] = 0,
+    pattern: Annotated[
+        str, typer.Option(help="Only names that match this glob, such as 'orders-*'.")
+    ] = "",
+    limit: Annotated[int, typer.Option(min=0, help="Maximum number of topics; 0 means all.")] = 0,
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
@@ -113,7 +117,8 @@ def list_topics(
     dump(output, found) if output.structured else table(found, "no topics")
     if unreachable:
         typer.echo(
-            f"not asked, and what they have in memory is missing: {', '.join(sorted(unreachable))}",
+            "the list lacks the non-persistent topics of these unreachable brokers:"
+            f" {', '.join(sorted(unreachable))}",
             err=True,
         )
 
@@ -129,9 +134,9 @@ def get(topic: Topic, output: OutputFormat = Format.TABLE, url: ServiceUrl = DEF
 @app.command()
 @with_json_switch
 def stats(topic: Topic, output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL) -> None:
-    """Show the activity of a topic.
+    """Show the statistics of a topic.
 
-    Rates, storage, producers, subscriptions, and what is blocked.
+    They include rates, storage, producers, subscriptions, and the reasons why any are blocked.
     """
     with administration(url) as admin:
         found = admin.topics.stats(topic)
@@ -157,12 +162,14 @@ def terminate(
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Take no more messages, permanently; consumers read to the end. Prints the last message
-    ids."""
-    confirm(yes, f"ends publishing to {topic}, for ever", topic)
+    """Stop a topic from accepting messages, permanently.
+
+    Consumers can still read to the end. Prints the id of each partition's last message.
+    """
+    confirm(yes, f"permanently ends publishing to {topic}", topic)
     with administration(url) as admin:
         last = admin.topics.terminate(topic)
-    names([str(one) for one in last], output, "it had no messages")
+    names([str(one) for one in last], output, "the topic has no messages")
 
 
 @app.command()
@@ -185,7 +192,7 @@ def truncate(
 
 @app.command()
 def unload(topic: Topic, url: ServiceUrl = DEFAULT_URL) -> None:
-    """Close a topic and load it again. Clients reconnect by themselves."""
+    """Close a topic on its broker. Clients reconnect automatically, which loads it again."""
     with administration(url) as admin:
         admin.topics.unload(topic)
 
@@ -194,7 +201,7 @@ def unload(topic: Topic, url: ServiceUrl = DEFAULT_URL) -> None:
 def delete(
     topic: Topic, force: Force = False, yes: Yes = False, url: ServiceUrl = DEFAULT_URL
 ) -> None:
-    """Delete a topic with its messages, policies and grants. All partitions go together.
+    """Delete a topic with its messages, policies and grants. All partitions are deleted.
 
     \b
     magnetar admin topics delete orders --force --yes

@@ -1,4 +1,4 @@
-"""`magnetar consume`: one message a line on stdout, and nothing else there."""
+"""`magnetar consume`, which prints one message per line on stdout."""
 
 from __future__ import annotations
 
@@ -39,7 +39,8 @@ def consume(
     pattern: Annotated[
         str,
         typer.Option(
-            help="All topics of a namespace that match, such as tenant/namespace/orders-.*"
+            help="Consume all topics that match this regular expression, such as"
+            " 'tenant/namespace/orders-.*'."
         ),
     ] = "",
     count: Count = 0,
@@ -48,11 +49,11 @@ def consume(
         typer.Option(
             parser=in_unit("wait_ms", 0),
             metavar="SPAN",
-            help="Stop when no message arrives for this time; 0 waits for ever.",
+            help="Stop when no message arrives for this time; 0 means no limit.",
         ),
     ] = 0,
     type: Annotated[
-        SubscriptionType | None, typer.Option(help="How consumers share the subscription.")
+        SubscriptionType | None, typer.Option(help="Subscription type. Default: exclusive.")
     ] = None,
     shared: Annotated[bool, typer.Option(help="Same as --type shared.")] = False,
     name: Name = "",
@@ -66,8 +67,11 @@ def consume(
     details: Details = None,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Print messages, and acknowledge each once it is printed. A new subscription starts at the
-    beginning of the topic."""
+    """Print and acknowledge a subscription's messages.
+
+    Each message is acknowledged once it is printed. A new subscription starts at the beginning of
+    the topic.
+    """
     from magnetar import InitialPosition
 
     began_ms = now_ms()
@@ -113,5 +117,7 @@ def _consumer_type(given: SubscriptionType | None, shared: bool) -> ConsumerType
     if given is None:
         given = SubscriptionType.SHARED if shared else SubscriptionType.EXCLUSIVE
     if shared and given is not SubscriptionType.SHARED:
-        raise typer.BadParameter(f"--shared is not --type {given.value}; give one of them")
+        raise typer.BadParameter(
+            f"--shared conflicts with --type {given.value}; give only one of them"
+        )
     return given.consumer_type()

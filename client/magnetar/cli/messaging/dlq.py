@@ -1,4 +1,4 @@
-"""`magnetar dlq`: look at dead letters, and send them back to where they came from."""
+"""`magnetar dlq`, which inspects dead letters and moves them back to their original topics."""
 
 from __future__ import annotations
 
@@ -25,7 +25,8 @@ if TYPE_CHECKING:
     from magnetar.redrive import RedriveReport
 
 app = typer.Typer(
-    help="Dead letters: messages that consumers could not process.", no_args_is_help=True
+    help="Inspect and redrive dead letters. These are messages that consumers could not process.",
+    no_args_is_help=True,
 )
 
 NONE = "no dead letters"
@@ -33,7 +34,7 @@ NONE = "no dead letters"
 Topic = Annotated[
     str,
     typer.Argument(
-        help="The dead-letter topic: TOPIC-SUBSCRIPTION-dead.", autocompletion=completion.topics
+        help="Dead-letter topic, usually TOPIC-SUBSCRIPTION-dead.", autocompletion=completion.topics
     ),
 ]
 Subscription = Annotated[
@@ -45,10 +46,12 @@ Subscription = Annotated[
         autocompletion=completion.subscriptions,
     ),
 ]
-Count = Annotated[int, typer.Option("-n", "--count", min=1, help="Maximum number.")]
+Count = Annotated[int, typer.Option("-n", "--count", min=1, help="Maximum number of messages.")]
 After = Annotated[
     list[str] | None,
-    typer.Option(metavar="ID", help="Start after this message; repeat it for each partition."),
+    typer.Option(
+        metavar="ID", help="Start after this message id; can be repeated for each partition."
+    ),
 ]
 
 
@@ -62,7 +65,7 @@ def list_(
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """List dead letters that are not redriven yet. Consumes nothing."""
+    """List the dead letters that are not yet redriven. They are not consumed."""
     rows = []
     for message in _waiting(url, topic, subscription, count, after):
         letter = DeadLetter.of(message.properties)
@@ -87,7 +90,10 @@ def peek(
     after: After = None,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Show whole dead letters that are not redriven yet. Consumes nothing."""
+    """Show dead letters with their payloads.
+
+    Only those that are not yet redriven are shown, and they are not consumed.
+    """
     message = None
     for message in _waiting(url, topic, subscription, count, after):
         line(
@@ -112,18 +118,18 @@ def redrive(
     to: Annotated[
         str,
         typer.Option(
-            help="Topic to move them to, instead of their original topics.",
+            help="Move the messages to this topic instead of their original topics.",
             autocompletion=completion.topics,
         ),
     ] = "",
     count: Annotated[
-        int, typer.Option("-n", "--count", min=0, help="Maximum number; 0 means all.")
+        int, typer.Option("-n", "--count", min=0, help="Maximum number of messages; 0 means all.")
     ] = 0,
     filter: Annotated[
         str,
         typer.Option(
             callback=checked_filter,
-            help="Only matching ones, for example dead_letter.reason LIKE '%timeout%'.",
+            help="Only matching messages, for example dead_letter.reason LIKE '%timeout%'.",
         ),
     ] = "",
     tags: Tags = "*",
@@ -133,14 +139,16 @@ def redrive(
         typer.Option(
             parser=in_unit("patience_s", 1),
             metavar="SPAN",
-            help="Fail when no message moves for this time.",
+            help="Idle timeout: fail if no message moves for this time.",
         ),
     ] = 30,
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Move dead letters back to their topics, each once. The exit status is 1 if some could not be
-    moved."""
+    """Move dead letters back to their original topics.
+
+    Each is moved once. The exit status is 1 if some could not be moved.
+    """
     with connected(url) as client:
         report = client.redrive(
             topic,
@@ -160,10 +168,10 @@ def redrive(
     for number, text in (
         (report.unwanted, "do not match --filter or --tags"),
         (report.without_target, "have no original topic; name a topic with --to"),
-        (report.refused, f"cannot go there: {report.problem}"),
+        (report.refused, f"cannot be moved: {report.problem}"),
     ):
         if number:
-            typer.echo(f"{number} stay: {escaped(text)}", err=True)
+            typer.echo(f"{number} remain: {escaped(text)}", err=True)
     typer.echo(f"{report.moved} moved", err=True)
     if report.refused:
         raise typer.Exit(1)
@@ -182,5 +190,6 @@ def _waiting(
             yield from peeked(client.admin, topic, subscription, count, start)
         except SubscriptionNotFound as error:
             raise SubscriptionNotFound(
-                f"{error}: it has had no dead letters, or they are kept by another (-s)"
+                f"{error}; the topic has had no dead letters, or another subscription keeps them"
+                " (choose it with -s)"
             ) from error

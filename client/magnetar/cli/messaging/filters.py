@@ -1,4 +1,4 @@
-"""Warns of names in a filter that were probably meant for something else."""
+"""Warns about likely mistakes in `--filter` and `--tags`."""
 
 from __future__ import annotations
 
@@ -8,17 +8,16 @@ from typing import Final
 import typer
 
 MESSAGE_FIELDS: Final = ("tag", "key", "producer", "sequence_id", "publish_time", "event_time")
-"""The fields of a message that filters know beside its properties."""
+"""The built-in message fields that filters can use in addition to properties."""
 
 _QUOTED: Final = re.compile(r"'[^']*'|\"[^\"]*\"")
 _NAME: Final = re.compile(r"[A-Za-z_$][\w$.]*")
 _FIELD_ALIASES: Final = ("TAGS", "KEYS")
-"""These mean a message's own tag and key where it has no such property."""
+"""Names for a message's tag and key, unless it has a property with that name."""
 
 
 def misspelt_fields(text: str) -> list[str]:
-    """Names that a filter takes for properties, though they look like a field of the message in
-    another spelling, or like a header of JMS."""
+    """Return the property names in a filter that look like built-in fields or JMS headers."""
     own = {_folded(name) for name in MESSAGE_FIELDS}
     names = dict.fromkeys(_NAME.findall(_QUOTED.sub(" ", text)))
     return [
@@ -30,30 +29,32 @@ def misspelt_fields(text: str) -> list[str]:
 
 
 def needlessly_quoted_names(text: str) -> list[str]:
-    """Names in double quotes that need none: whoever wrote `region = "eu"` meant the text."""
+    """Return the double-quoted names that were probably meant as strings (`region = "eu"`)."""
     quoted = dict.fromkeys(one[1:-1] for one in _QUOTED.findall(text) if one[0] == '"')
     return [name for name in quoted if _NAME.fullmatch(name) and name not in MESSAGE_FIELDS]
 
 
 def checked_tags(text: str) -> str:
-    """The tags, after a warning on stderr where a comma was meant to part them."""
+    """Return the tags unchanged, and warn on stderr if they contain a comma."""
     if "," in text:
         meant = " || ".join(filter(None, map(str.strip, text.split(","))))
         typer.echo(
-            f"--tags: a comma is part of a tag; for any of several write '{meant}'", err=True
+            f"--tags: a comma does not separate tags; to match any of several, write '{meant}'",
+            err=True,
         )
     return text
 
 
 def checked_filter(text: str) -> str:
-    """The filter, after a warning on stderr where it is likely to match nothing."""
+    """Return the filter unchanged, and warn on stderr about likely mistakes."""
     for name in needlessly_quoted_names(text):
         typer.echo(
-            f"--filter: \"{name}\" is the property {name}; text is written '{name}'", err=True
+            f"--filter: \"{name}\" means the property {name}; for a string, write '{name}'",
+            err=True,
         )
     for name in misspelt_fields(text):
         typer.echo(
-            f"--filter: {name} is taken for a property; what messages have of their own is called"
+            f"--filter: {name} is treated as a property; the built-in fields are"
             f" {', '.join(MESSAGE_FIELDS)}",
             err=True,
         )

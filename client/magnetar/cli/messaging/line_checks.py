@@ -1,4 +1,4 @@
-"""Warns of files whose lines are probably not the messages that were meant."""
+"""Warns about files whose lines are probably not the intended messages."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from magnetar.cli.printing import counted
 
 
 class LineChecks:
-    """Looks at the lines of one file on their way to a producer."""
+    """Checks the lines of one file before they are sent."""
 
     def __init__(self, source: str, *, raw: bool, skip_blank: bool) -> None:
         self._source = source
@@ -18,7 +18,7 @@ class LineChecks:
         self._blank_lines = 0
 
     def messages(self, lines: list[bytes]) -> list[bytes]:
-        """Return the lines to send."""
+        """Check the next lines, and return those that should be sent."""
         if lines and not self._began:
             self._began = True
             self._check_first(lines[0])
@@ -28,7 +28,7 @@ class LineChecks:
         return lines
 
     def finish(self) -> None:
-        """Report the blank lines that became messages."""
+        """Warn if blank lines became messages."""
         if self._blank_lines:
             self._warn(
                 f"{counted(self._blank_lines, 'message')} from blank lines; to leave them out,"

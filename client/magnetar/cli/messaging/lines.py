@@ -1,8 +1,8 @@
-"""Lines of text from files and pipes, as messages.
+"""Reads the lines of files and pipes as messages.
 
-Windows ends lines with `\\r\\n`, begins files with a byte-order mark and may write UTF-16: messages
-are what was typed, in UTF-8. Other bytes go as they are, unless their encoding is named: nobody can
-tell what they mean.
+Files from Windows may have CRLF line endings, a byte-order mark, or UTF-16 encoding. Their lines
+become plain UTF-8 messages. Other bytes are sent unchanged unless the user names an encoding,
+because it cannot be guessed reliably.
 """
 
 from __future__ import annotations
@@ -28,37 +28,40 @@ _UNMARKED: Final = (
     (re.compile(rb"(?:[\t\r\n -~\xa0-\xff]\0){2,}"), "utf-16-le"),
     (re.compile(rb"(?:\0[\t\r\n -~\xa0-\xff]){2,}"), "utf-16-be"),
 )
-"""How text in Latin letters looks in them; other bytes are taken for themselves."""
+"""Patterns that recognize Latin text in UTF-16 without a byte-order mark."""
 
 
 def read_text(file: Path) -> str:
-    """A whole small file such as settings, in UTF-8 or as its mark says. Raises OSError and
-    ValueError."""
+    """Read a small text file, in UTF-8 or the encoding of its byte-order mark.
+
+    Raises OSError and ValueError.
+    """
     with file.open("rb") as source:
         content = source.read(MAX_TEXT_FILE_BYTES + 1)
     if len(content) > MAX_TEXT_FILE_BYTES:
         raise ValueError(
-            f"it is larger than the limit of {MAX_TEXT_FILE_BYTES >> 20} MiB; is it the right file?"
+            f"the file is larger than the limit of {MAX_TEXT_FILE_BYTES >> 20} MiB; is it the"
+            " right file?"
         )
     return decoded(content)
 
 
 def check_encoding(name: str) -> None:
-    """Raises InvalidArgument for what Python does not know as an encoding of text."""
+    """Raise InvalidArgument unless Python knows a text encoding with this name."""
     try:
         "text".encode(name)
     except (LookupError, ValueError):
         raise InvalidArgument(
-            f"{name!r} is no encoding known here; some are utf-8, utf-16, cp1252, latin-1, gb18030"
+            f"unknown encoding {name!r}; examples are utf-8, utf-16, cp1252, latin-1 and gb18030"
         ) from None
 
 
 def lines_of(file: str, encoding: str, raw: bool, limit_bytes: int) -> Iterator[list[bytes]]:
-    """The lines of a file, `-` is stdin, as they come: those that are there, at once.
+    """Yield the lines of a file, or of stdin for `-`, in lists as they become available.
 
-    `encoding` is for files without a mark; empty: they are UTF-8, or whatever they are. `raw`
-    changes nothing, and only splits at newlines. Of a line above `limit_bytes` comes the beginning,
-    which is longer than that, too. An empty list says that the next read may wait. Raises
+    `encoding` applies to files without a byte-order mark. If it is empty, their bytes are not
+    converted. `raw` only splits at newlines. A line above `limit_bytes` may be cut, but its first
+    part still exceeds the limit. An empty list signals that the next read may block. Raises
     InvalidArgument.
     """
     try:
@@ -82,8 +85,10 @@ def lines_of(file: str, encoding: str, raw: bool, limit_bytes: int) -> Iterator[
 
 
 def whole_of(file: str, encoding: str, limit_bytes: int) -> Iterator[list[bytes]]:
-    """Like `lines_of`, but yield the file as one message, unchanged unless an `encoding` is given.
-    An empty stdin yields nothing."""
+    """Yield a whole file as one message, unchanged unless `encoding` is given.
+
+    An empty stdin yields nothing.
+    """
     content = bytearray()
     try:
         with _opened(file) as source:
@@ -99,7 +104,7 @@ def whole_of(file: str, encoding: str, limit_bytes: int) -> Iterator[list[bytes]
 
 
 def shown(file: str) -> str:
-    """The file's name as errors have it."""
+    """Return the file's name for error messages."""
     return "stdin" if file == "-" else file
 
 
@@ -112,7 +117,7 @@ def _may_wait(source: BufferedReader) -> bool:
         return not source.seekable() and not select.select([source], [], [], 0)[0]
     except UnsupportedOperation:  # a stream in memory
         return False
-    except OSError:  # Windows cannot ask a pipe
+    except OSError:  # Windows cannot poll a pipe
         return True
 
 
@@ -121,7 +126,7 @@ def _typed(line: bytearray, raw: bool) -> bytes:
 
 
 def _blocks(source: BufferedReader) -> Iterator[bytes]:
-    """What is there, at once; the first is long enough to hold a mark, if it begins with one."""
+    """Yield blocks as they become available. The first holds any byte-order mark in full."""
     block = source.read1(BLOCK_BYTES)
     while (
         block
@@ -153,8 +158,8 @@ def _in_utf8(blocks: Iterator[bytes], file: str, encoding: str) -> Iterator[byte
         except UnicodeDecodeError as error:
             lines += error.object[: error.start].decode(encoding, "replace").count("\n")
             raise InvalidArgument(
-                f"{file}, line {lines + 1}: not {encoding} ({error.reason}); name its encoding with"
-                " --encoding, or send its bytes as they are with --raw"
+                f"{file}, line {lines + 1}: not valid {encoding} ({error.reason}); set the file's"
+                " encoding with --encoding, or send its bytes unchanged with --raw"
             ) from None
         lines += text.count("\n")
         yield text.encode()
@@ -164,6 +169,6 @@ def _refuse_unmarked(head: bytes, file: str) -> None:
     for looks, encoding in _UNMARKED:
         if looks.fullmatch(head[:64]):
             raise InvalidArgument(
-                f"{file} looks like {encoding}, and does not begin with a byte-order mark:"
-                f" say --encoding {encoding}, or --raw to send its bytes as they are"
+                f"{file} looks like {encoding} but has no byte-order mark; add --encoding"
+                f" {encoding}, or --raw to send its bytes unchanged"
             )

@@ -1,7 +1,7 @@
-"""The load behind `magnetar perf`: open loop, one process, one producer and one consumer.
+"""The open-loop load generator of `magnetar perf`, with one producer and one consumer.
 
-Each message carries the time at which it was due in its first bytes, so both latencies run from
-then, whatever kept the sender from sending.
+Each message starts with its intended send time. Both latencies are measured from that time, so they
+include any delay in the sender.
 """
 
 from __future__ import annotations
@@ -25,15 +25,15 @@ SUBSCRIPTION = "magnetar-perf"
 STAMP_BYTES = 8
 CHUNK_MESSAGES = 512
 SAMPLED = 64
-"""Without a rate, one latency in so many is recorded."""
+"""Without a fixed rate, the consumer records the latency of one in this many messages."""
 MAX_LATENCY_US = 600_000_000
 EXACT_BITS = 11
-"""The leading bits of a latency that are kept, which bounds the size of the histogram."""
+"""The number of leading bits kept of each latency, which bounds the size of the histogram."""
 PERCENTILES = (50, 90, 99, 99.9, 100)
 
 
 class _Latencies:
-    """A histogram in microseconds. Values are rounded up, by less than a thousandth."""
+    """A latency histogram in microseconds. Values are rounded up by less than 0.1%."""
 
     def __init__(self) -> None:
         self._counts: Counter[int] = Counter()
@@ -131,7 +131,7 @@ class _Publisher:
 
 
 class _Receiver:
-    """Counts until `expected` is known and reached, or nothing comes any more."""
+    """Counts received messages and records their latencies."""
 
     def __init__(self, every_latency: bool) -> None:
         self._step = 1 if every_latency else SAMPLED
@@ -227,9 +227,10 @@ async def _run(
 def run_load(
     url: str, topic: str, rate: int, size: int, seconds: float, publish: bool, consume: bool
 ) -> dict[str, object]:
-    """Run the load and report rates and latencies; `rate` 0 is as fast as it goes.
+    """Run the load, and return its rates and latencies.
 
-    Raises MagnetarError, also when not all that was published came back.
+    A `rate` of 0 means as fast as possible. Raises MagnetarError, also if some published messages
+    are not received in time.
     """
     run: Any = asyncio.run
     try:
@@ -241,5 +242,5 @@ def run_load(
     try:
         report: dict[str, object] = run(_run(url, topic, rate, size, seconds, publish, consume))
     except TimeoutError as error:
-        raise MagnetarError("not all that was published came back in time") from error
+        raise MagnetarError("some published messages were not received in time") from error
     return report

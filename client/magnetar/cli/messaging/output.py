@@ -1,8 +1,8 @@
-"""Writes lines to stdout, and knows how many of them the other end of a pipe has read.
+"""Writes lines to stdout, and tracks how many of them the other end of a pipe has read.
 
-Lines that are still in a pipe when its reader exits are lost. So the pipe is made as small as a
-page: it is writable again only when it is empty, which shows that the line before was read. That is
-how `consume … | head -3` acknowledges exactly three messages.
+Lines that are still in a pipe when its reader exits are lost. The pipe is therefore shrunk to one
+page, so that it becomes writable only when it is empty, which shows that the previous line was
+read. This is how `consume … | head -3` acknowledges exactly three messages.
 """
 
 from __future__ import annotations
@@ -20,21 +20,23 @@ from magnetar.cli.terminal import escaped_text, write_exactly
 
 PAGE_BYTES: Final = 4096
 SINGLY_WRITTEN_LINES: Final = 10_000
-"""So many lines are written one by one, which costs two context switches each. Later ones are
-written by the page, of which a reader that exits may leave a part unread."""
+"""The number of initial lines that are written one at a time, at two context switches each.
+
+Later lines are written a page at a time, and a reader that exits may leave part of a page unread.
+"""
 MAX_WRITE_S: Final = 1.0
-"""`write` returns after this time, so that messages that were read are acknowledged."""
+"""The time after which `write` returns early, so that the caller can acknowledge messages."""
 
 
 class Output:
-    """stdout of this process, for one command."""
+    """The standard output of one command."""
 
     def __init__(self) -> None:
         sys.stdout.flush()
         self._pipe = _small_pipe()
         self._is_terminal = sys.stdout.isatty()
         self.lines = 0
-        """How many were written; of a pipe, how many were read."""
+        """The number of lines written or, for a pipe, the number that its reader has read."""
 
     @property
     def piped(self) -> bool:
@@ -49,8 +51,10 @@ class Output:
         )
 
     def write(self, lines: Sequence[bytes]) -> None:
-        """Add newlines, and count in `lines`: all of them, unless it took long or nobody reads any
-        more."""
+        """Write the lines with newlines, and add their number to `self.lines`.
+
+        For a pipe, this may stop early after MAX_WRITE_S, or if the reader has exited.
+        """
         if self._pipe is None:
             text = b"".join([line + b"\n" for line in lines])
             if self._is_terminal:
@@ -77,7 +81,10 @@ class Output:
         return lines[start:stop]
 
     def _write_to_pipe(self, pipe: select.poll, lines: Sequence[bytes]) -> int:
-        """How many of the lines the reader has whole; fewer than all once it has gone."""
+        """Write the lines, wait until they are read, and return how many were read in full.
+
+        The result is less than their number if the reader has exited.
+        """
         text = b"".join([line + b"\n" for line in lines])
         written = 0
         try:
@@ -89,19 +96,19 @@ class Output:
         read = written - _unread_bytes(sys.stdout.fileno())
         if read == len(text):
             return len(lines)
-        # By length, since a message may contain newlines.
+        # Count by length, since a message may contain newlines.
         return sum(end <= read for end in accumulate(len(line) + 1 for line in lines))
 
 
 def _small_pipe() -> select.poll | None:
-    """What waits for stdout, if that is a pipe that can be made as small as a page."""
+    """Shrink stdout to one page and return a poller for it, or None if it is not such a pipe."""
     try:
         import fcntl
 
         if not stat.S_ISFIFO(os.fstat(sys.stdout.fileno()).st_mode):
             return None
         fcntl.fcntl(sys.stdout.fileno(), fcntl.F_SETPIPE_SZ, PAGE_BYTES)
-    except (ImportError, AttributeError, OSError):  # no such system, or no such stdout
+    except (ImportError, AttributeError, OSError):  # unsupported platform or stdout
         return None
     pipe = select.poll()
     pipe.register(sys.stdout.fileno(), select.POLLOUT)

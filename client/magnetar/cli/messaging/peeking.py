@@ -15,13 +15,13 @@ if TYPE_CHECKING:
     from magnetar.message_id import MessageId
 
 PAGE_MESSAGES: Final = 1_000
-"""The most that a broker returns per call."""
+"""The maximum number of messages that a broker returns per call."""
 
 
 def peeked(
     admin: Admin, topic: str, subscription: str, count: int, after: Sequence[MessageId]
 ) -> Iterator[StoredMessage]:
-    """Yield up to `count` messages; if there are more, say on stderr how to continue."""
+    """Yield up to `count` messages. If there are more, explain on stderr how to continue."""
     last = {one.partition: one for one in sorted(after)}
     while True:
         wanted = min(count + 1, PAGE_MESSAGES)
@@ -40,7 +40,7 @@ def peeked(
             typer.echo(f"there are more: raise -n, or continue with {options}", err=True)
             return
         count -= len(page)
-        # A full page may lack messages that come before the places where partitions stopped.
+        # A full page may omit messages before `stopped_at`, so skip ahead only after a short one.
         if len(page) < wanted:
             if not page.stopped_at:
                 return

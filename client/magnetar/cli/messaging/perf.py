@@ -1,7 +1,7 @@
-"""`magnetar perf`: open-loop load, with latencies counted from the intended send time.
+"""`magnetar perf`, which generates open-loop load and measures latencies.
 
-A message's latency runs from when it was due, not from when the call was made, so a stalled
-system cannot hide its stall by slowing the load ("coordinated omission").
+A message's latency is measured from its intended send time, not from the actual call. A stalled
+system therefore cannot hide its stall by slowing the load ("coordinated omission").
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from magnetar.cli import completion
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
 from magnetar.cli.parsing.units import in_unit
 
-app = typer.Typer(help="Measure publishing, consuming, or both.", no_args_is_help=True)
+app = typer.Typer(help="Measure throughput and latency.", no_args_is_help=True)
 
 Topic = Annotated[str, typer.Argument(help="Topic to use.", autocompletion=completion.topics)]
 Rate = Annotated[int, typer.Option(min=0, help="Messages per second; 0 means as fast as possible.")]
@@ -26,7 +26,7 @@ Size = Annotated[
 Seconds = Annotated[
     float,
     typer.Option(
-        parser=in_unit("seconds", 0.1, whole=False), metavar="SPAN", help="Duration of sending."
+        parser=in_unit("seconds", 0.1, whole=False), metavar="SPAN", help="Duration of the run."
     ),
 ]
 

@@ -1,4 +1,4 @@
-"""`magnetar produce`: lines in, durable messages out."""
+"""`magnetar produce`, which publishes lines or files as messages."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from magnetar.sync.ticket import Tickets
 
 MAX_LINE_BYTES: Final = 8 << 20
-"""No topic takes longer messages; of a longer line no more is read."""
+"""The length at which reading a line stops, because no topic accepts larger messages."""
 
 Files = Annotated[
     list[str] | None,
@@ -36,19 +36,23 @@ Files = Annotated[
         "-f",
         "--file",
         metavar="FILE",
-        help="File with one message per line; - is stdin, the default without -m and -f.",
+        help="File with one message per line, or - for stdin; can be repeated. Without -m and -f,"
+        " stdin is read.",
     ),
 ]
 Encoding = Annotated[
     str,
     typer.Option(
-        help="Of the files, as cp1252: messages are then in UTF-8. Not needed for UTF-8, nor where"
-        " a byte-order mark tells; without it other bytes are sent as they are."
+        help="Encoding of the files, such as cp1252, to convert to UTF-8. By default, files with"
+        " a byte-order mark are converted and others are not."
     ),
 ]
 Raw = Annotated[bool, typer.Option("--raw", help="Send the bytes between newlines unchanged.")]
 Name = Annotated[
-    str, typer.Option(help="Producer name; messages stored under it are not stored again.")
+    str,
+    typer.Option(
+        help="Producer name. A repeated run with the same name skips the messages already stored."
+    ),
 ]
 WholeFile = Annotated[
     bool,
@@ -63,18 +67,18 @@ SkipBlankLines = Annotated[
 
 
 class Source(NamedTuple):
-    """Where messages come from."""
+    """A source of messages: the `-m` options, a file or stdin."""
 
     name: str
-    """For errors."""
+    """The source's name in error messages."""
     chunks: Iterator[list[bytes]]
-    """Its lines, as many at once as there are."""
+    """The messages, in lists as they become available."""
     checks: LineChecks | None = None
-    """None if the messages are not lines of a file."""
+    """The checks for the lines of a file, or None for other sources."""
 
 
 class AccessMode(StrEnum):
-    """ProducerAccessMode, as it is typed."""
+    """The command-line spelling of ProducerAccessMode."""
 
     SHARED = "shared"
     EXCLUSIVE = "exclusive"
@@ -83,7 +87,7 @@ class AccessMode(StrEnum):
 
 
 class Compression(StrEnum):
-    """CompressionType, as it is typed."""
+    """The command-line spelling of CompressionType."""
 
     NONE = "none"
     LZ4 = "lz4"
@@ -91,7 +95,7 @@ class Compression(StrEnum):
 
 
 def _delivery(text: str) -> dict[str, Any]:
-    """As `send_many` takes it: so long after each message is sent, or at one time for all."""
+    """Convert `--deliver` to the `deliver_after` or `deliver_at` argument of `send_many`."""
     if not text:
         return {}
     span_ms = span_or_none_ms(text)
@@ -99,7 +103,7 @@ def _delivery(text: str) -> dict[str, Any]:
         return {"deliver_after": span_ms / 1000}
     at_ms = point_ms(text, WHEN)
     if at_ms < now_ms():
-        typer.echo(f"--deliver: {text} is past; delivering at once", err=True)
+        typer.echo(f"--deliver: {text} is in the past; delivering at once", err=True)
     return {"deliver_at": at_ms}
 
 
@@ -108,7 +112,7 @@ def produce(
     topic: Topic,
     message: Annotated[
         list[str] | None,
-        typer.Option("-m", "--message", metavar="TEXT", help="A message; can be repeated."),
+        typer.Option("-m", "--message", metavar="TEXT", help="Message to send; can be repeated."),
     ] = None,
     file: Files = None,
     encoding: Encoding = "",
@@ -116,10 +120,17 @@ def produce(
     whole_file: WholeFile = False,
     skip_blank_lines: SkipBlankLines = False,
     name: Name = "",
-    tag: Annotated[str, typer.Option(help="Tag, which consumers select with --tags.")] = "",
+    tag: Annotated[
+        str, typer.Option(help="Tag of every message, which consumers select with --tags.")
+    ] = "",
     property: Annotated[
         list[str] | None,
-        typer.Option("-p", "--property", metavar="KEY=VALUE", help="Property of every message."),
+        typer.Option(
+            "-p",
+            "--property",
+            metavar="KEY=VALUE",
+            help="Property of every message; can be repeated.",
+        ),
     ] = None,
     key: Annotated[
         str, typer.Option(help="Partition key of every message, which keeps them in order.")
@@ -128,9 +139,11 @@ def produce(
         str, typer.Option(help="Key for key-shared consumers, if it differs from --key.")
     ] = "",
     event_time: Annotated[
-        str, typer.Option(metavar="TIME", help=f"Time of the event: {POINT}.")
+        str, typer.Option(metavar="TIME", help=f"Event time of every message: {POINT}.")
     ] = "",
-    deliver: Annotated[str, typer.Option(metavar="TIME", help=f"Deliver later, at {WHEN}.")] = "",
+    deliver: Annotated[
+        str, typer.Option(metavar="TIME", help=f"Delay delivery until {WHEN}.")
+    ] = "",
     ttl_ms: Annotated[
         int,
         typer.Option(
@@ -141,17 +154,18 @@ def produce(
     ] = 0,
     access_mode: Annotated[
         AccessMode,
-        typer.Option(
-            help="Whether other producers may publish; all modes but shared may wait or fail."
-        ),
+        typer.Option(help="Whether other producers may publish at the same time."),
     ] = AccessMode.SHARED,
     compression: Annotated[
-        Compression, typer.Option(help="Compression of batches, up to the consumer.")
+        Compression, typer.Option(help="Compression of batches. Consumers decompress them.")
     ] = Compression.NONE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Publish messages. Prints the number of durable messages on stderr. The exit status is 0 only
-    if all messages are durable; the command stops at the first that fails."""
+    """Publish messages.
+
+    Prints the number of durable messages on stderr. The command stops at the first message that
+    fails, and the exit status is 0 only if all messages are durable.
+    """
     _refuse_extra_arguments(context, topic)
     from magnetar.enums import CompressionType, ProducerAccessMode
 
@@ -165,7 +179,7 @@ def produce(
         **_delivery(deliver),
     }
     sources = _sources(message or [], file or [], encoding, raw, whole_file, skip_blank_lines)
-    # A named run numbers its lines from 0, so that a repeated one is recognised line by line.
+    # A named producer numbers its lines from 0, so that a repeated run is deduplicated.
     first = -1 if name else None
     began_ms = now_ms()
     with (
@@ -183,7 +197,7 @@ def produce(
 
 
 def _refuse_extra_arguments(context: typer.Context, topic: str) -> None:
-    """A message without its option ends the command with the line that was meant."""
+    """Fail if a message was given without `-m`, and suggest the corrected command."""
     if context.args:
         text = shlex.quote(" ".join(context.args))
         context.fail(f"A message needs -m: magnetar produce {topic} -m {text}")
@@ -192,7 +206,7 @@ def _refuse_extra_arguments(context: typer.Context, topic: str) -> None:
 def _sources(
     messages: list[str], files: list[str], encoding: str, raw: bool, whole: bool, skip_blank: bool
 ) -> list[Source]:
-    """Raises InvalidArgument for an encoding that is unknown, and when there is nothing."""
+    """Return the message sources. Raises InvalidArgument for invalid options or empty stdin."""
     if encoding:
         check_encoding(encoding)
     if whole and skip_blank:
@@ -215,11 +229,13 @@ def _sources(
 
 
 def _piped(lines: Iterator[list[bytes]], whole: bool) -> Iterator[list[bytes]]:
-    """Lines of stdin that nobody named; raises InvalidArgument, before anything is done, when
-    there are none."""
+    """Return the lines of stdin when it is the default source.
+
+    Raises InvalidArgument if stdin is empty, before the command connects.
+    """
     if sys.stdin is not None and sys.stdin.isatty():
-        what = "the message" if whole else "a message a line"
-        typer.echo(f"Type {what}; Ctrl-D ends.", err=True)
+        what = "the message" if whole else "one message per line"
+        typer.echo(f"Type {what}, then press Ctrl-D.", err=True)
         return lines
     first = None if sys.stdin is None else next(lines, None)
     if first is None:
@@ -230,8 +246,11 @@ def _piped(lines: Iterator[list[bytes]], whole: bool) -> Iterator[list[bytes]]:
 
 
 def _send(producer: Producer, sources: Iterable[Source], options: dict[str, Any]) -> None:
-    """Stop reading at the first failure: a program that writes to the pipe takes its lines for
-    delivered."""
+    """Send the messages of all sources, and report how many are durable.
+
+    Reading stops at the first failure, because a program that writes to the pipe assumes that its
+    lines are delivered.
+    """
     pending: deque[Tickets] = deque()
     try:
         for source in sources:
@@ -258,8 +277,8 @@ def _send_source(
                 line += lines.index(max(messages, key=len))
                 place = f", line {line}" if source.checks or source.name == "-m" else ""
                 raise MessageTooLarge(
-                    f"{source.name}{place} is too long: a message of this topic has at most"
-                    f" {producer.max_message_size_bytes} bytes, with its properties"
+                    f"{source.name}{place} is too long: this topic accepts at most"
+                    f" {producer.max_message_size_bytes} bytes per message, including properties"
                 ) from error
             line += len(lines)
     producer.flush()
@@ -268,7 +287,7 @@ def _send_source(
 
 
 def _split_before_oversized(lines: list[bytes], max_bytes: int) -> Iterator[list[bytes]]:
-    """Yield oversized lines alone: `send_many` would refuse the lines before them too."""
+    """Yield each oversized line separately, so that the lines before it are still sent."""
     start = 0
     if max(map(len, lines), default=0) > max_bytes:
         for at, line in enumerate(lines):
@@ -279,7 +298,7 @@ def _split_before_oversized(lines: list[bytes], max_bytes: int) -> Iterator[list
 
 
 def _any_failed(pending: deque[Tickets]) -> bool:
-    """Remove the oldest tickets that are done; return whether one of them failed."""
+    """Remove the oldest completed tickets, and return whether one of them failed."""
     while pending and pending[0].done():
         if pending.popleft().error is not None:
             return True

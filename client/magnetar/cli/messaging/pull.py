@@ -1,4 +1,4 @@
-"""`magnetar pull`: takes what is there, call by call, and is gone again."""
+"""`magnetar pull`, which prints the available messages and exits."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def pull(
         ),
     ] = 0,
     type: Annotated[
-        SubscriptionType, typer.Option(help="How consumers share the subscription.")
+        SubscriptionType, typer.Option(help="Subscription type.")
     ] = SubscriptionType.SHARED,
     name: Name = "",
     hold_failed_keys: HoldFailedKeys = None,
@@ -55,9 +55,10 @@ def pull(
     details: Details = None,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Print the available messages and acknowledge them.
+    """Print and acknowledge the available messages, then exit.
 
-    Each is acknowledged once printed. A new subscription starts at the beginning of the topic.
+    Each message is acknowledged once it is printed. A new subscription starts at the beginning of
+    the topic.
     """
     from magnetar import InitialPosition
 
@@ -82,7 +83,10 @@ def pull(
 
 
 def _print(puller: PullConsumer, count: int, wait_ms: int, printer: Printer) -> int:
-    """How many were printed. A call may bring fewer than there are, such as one partition's."""
+    """Pull and print messages until none are left or `count` is reached, and return their number.
+
+    One pull may return only some of the available messages, such as those of one partition.
+    """
     from magnetar.errors import EndOfTopic
 
     printed = 0

@@ -1,4 +1,4 @@
-"""`magnetar read`: a topic's messages from any place on, without a subscription."""
+"""`magnetar read`, which prints a topic's messages from any position without a subscription."""
 
 from __future__ import annotations
 
@@ -23,21 +23,21 @@ if TYPE_CHECKING:
     from magnetar.sync import Client, Reader
 
 READ_TIMEOUT_MS = int(TIMEOUT_S * 1000)
-"""For messages that should be there."""
+"""The time to wait for messages that are known to exist."""
 
 Ends = dict[int, "MessageId"]
-"""By partition: the message to stop at."""
+"""The id of the last message to read, by partition."""
 
 
 @with_json_switch
 def read(
     topic: Topic,
     at: Annotated[
-        str, typer.Option(metavar="WHERE", help=f"Where to start: {WHERE}.")
+        str, typer.Option(metavar="WHERE", help=f"Start position: {WHERE}.")
     ] = "earliest",
     count: Count = 0,
     follow: Annotated[
-        bool, typer.Option("-f", "--follow", help="Continue with new messages.")
+        bool, typer.Option("-f", "--follow", help="Keep waiting for new messages.")
     ] = False,
     wait_ms: Annotated[
         int,
@@ -53,9 +53,10 @@ def read(
     details: Details = None,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Print the messages of a topic up to its current end. Consumes nothing.
+    """Print a topic's messages without consuming them.
 
-    Reads all partitions. An id belongs to one partition, so name that partition as the topic.
+    Reads all partitions up to their current end. To start at a message id, give that message's
+    partition as the topic.
 
     \b
     magnetar read orders
@@ -65,11 +66,11 @@ def read(
     place = where(at)
     if (filter or tags.strip() != "*") and not follow and not wait_ms:
         raise InvalidArgument(
-            "whether more will match --filter or --tags cannot be known:"
-            " say how long to wait for it with --wait-ms, or --follow"
+            "cannot detect the end of the topic with --filter or --tags; set a time to wait for"
+            " matches with --wait-ms, or use --follow"
         )
     with connected(url) as client:
-        ends = _ends(client, topic, place)  # first: opening a reader would make the topic
+        ends = _ends(client, topic, place)  # first, because a reader would create the topic
         with _reader(client, topic, place, filter, tags) as reader:
             _print(reader, None if follow else ends, count, wait_ms, Printer(output, details))
 
@@ -87,7 +88,10 @@ def _reader(client: Client, topic: str, place: Where, filter: str, tags: str) ->
 
 
 def _ends(client: Client, topic: str, place: Where) -> Ends:
-    """The last message of each partition that has any from `place` on; raises TopicNotFound."""
+    """Return the last message id of each partition that has messages from `place` on.
+
+    Raises TopicNotFound.
+    """
     from magnetar import InitialPosition, MessageId
 
     messages = client.admin.messages
@@ -107,7 +111,7 @@ def _position(message_id: MessageId) -> tuple[int, int, int]:
 
 
 def _print(reader: Reader, ends: Ends | None, count: int, wait_ms: int, printer: Printer) -> None:
-    """Up to the ends; without any for ever."""
+    """Print messages up to `ends`, or indefinitely if `ends` is None."""
     timeout_ms = wait_ms or (None if ends is None else READ_TIMEOUT_MS)
     printed = 0
     while (ends is None or ends) and (limit := messages_wanted(count, printed)):
@@ -120,8 +124,8 @@ def _print(reader: Reader, ends: Ends | None, count: int, wait_ms: int, printer:
                 return
             left = ", ".join(map(str, (ends or {}).values()))
             raise OperationTimeout(
-                f"{error}, though the topic had some up to {left}: try again, unless they were"
-                " deleted meanwhile"
+                f"{error}, although the topic had messages up to {left}; they may have been"
+                " deleted, otherwise try again"
             ) from error
         if ends is not None:
             messages = up_to(ends, messages)
@@ -131,7 +135,7 @@ def _print(reader: Reader, ends: Ends | None, count: int, wait_ms: int, printer:
 
 
 def up_to(ends: Ends, messages: Iterable[Message]) -> list[Message]:
-    """Those that are not behind the ends. Partitions that are through leave `ends`."""
+    """Return the messages up to `ends`, and remove finished partitions from `ends`."""
     kept = []
     for message in messages:
         found = message.message_id

@@ -1,4 +1,4 @@
-"""How received messages are printed: a line of content or of JSON, or a YAML document."""
+"""Prints received messages as lines of text, lines of JSON, or YAML documents."""
 
 from __future__ import annotations
 
@@ -20,19 +20,19 @@ if TYPE_CHECKING:
 
 MESSAGES_PER_CALL = 1000
 PIPE_CHECK_MS = 500
-"""How often to check that the output is still read while no message comes."""
+"""The interval for checking that the output is still being read while no message arrives."""
 
 Details = Annotated[
     bool | None,
     typer.Option(
-        help="Print key, tag and properties before the content. Default: on a terminal only."
+        help="Print the key, tag and properties before the payload. Default: on a terminal only."
     ),
 ]
 Settle = Callable[[Sequence["Message"]], object]
 
 
 class Printer:
-    """Prints messages until nobody reads them any more."""
+    """Prints messages to stdout, and notices when the reader of a pipe exits."""
 
     def __init__(self, output: Format, details: bool | None = None) -> None:
         self._output = Output()
@@ -46,7 +46,7 @@ class Printer:
 
     @property
     def abandoned(self) -> bool:
-        """Whether whoever read the messages has gone."""
+        """Whether the reader of the pipe has exited."""
         return self._output.abandoned
 
     def print(
@@ -55,8 +55,11 @@ class Printer:
         settle: Settle | None = None,
         give_back: Settle | None = None,
     ) -> int:
-        """Return how many were read; fewer than all: nobody reads any more. `settle` gets those,
-        and `give_back` the others, also if writing fails."""
+        """Print the messages, and return how many were read before the pipe's reader exited.
+
+        `settle` is called with the messages that were read and `give_back` with the rest, even if
+        writing fails.
+        """
         before = self._output.lines
         try:
             return self._print(messages, settle)
@@ -71,7 +74,7 @@ class Printer:
             begin = read
             try:
                 self._output.write(lines[begin:])
-            finally:  # what an interrupted command had printed is settled too
+            finally:  # settle the printed messages even after an interrupt
                 read = self._output.lines - before
                 if settle is not None and read > begin:
                     settle(messages[begin:read])
@@ -82,8 +85,10 @@ class Printer:
     def wait(
         self, receive: Callable[[int | None], list[Message]], wait_ms: int | None
     ) -> list[Message]:
-        """What `receive` answers within so long, None: for ever; nothing when nobody would read
-        it. Raises OperationTimeout."""
+        """Return the result of `receive`, or an empty list if the pipe's reader exits first.
+
+        Raises OperationTimeout after `wait_ms`, where None means no limit.
+        """
         if not self._output.piped:
             return receive(wait_ms)
         left_ms = wait_ms
@@ -100,7 +105,7 @@ class Printer:
 
 
 def messages_wanted(count: int, printed: int) -> int:
-    """How many to ask for; `count` 0 is no end. 0: no more."""
+    """Return how many messages to request next, or 0 if done. A `count` of 0 means no limit."""
     return min(MESSAGES_PER_CALL, count - printed) if count else MESSAGES_PER_CALL
 
 
@@ -120,7 +125,7 @@ def _detailed_line(message: Message) -> bytes:
 
 
 def _word(text: str) -> str:
-    """In quotes where its end would not be seen."""
+    """Quote the text if it is empty or contains spaces or unprintable characters."""
     return text if text.isprintable() and text and " " not in text else json.dumps(text)
 
 
@@ -133,7 +138,7 @@ def _yaml_document(message: Message) -> bytes:
 
 
 def _fields(message: Message) -> dict[str, Any]:
-    """Named as in `magnetar admin messages get --json`."""
+    """Return the message's fields under the names that `admin messages get --json` uses."""
     return {
         "message_id": plain(message.message_id),
         **readable("data", message.data),

@@ -1,4 +1,4 @@
-"""`magnetar request`: asks whoever serves a topic, and prints the answer."""
+"""`magnetar request`, which sends a request to a topic and prints the reply."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ from magnetar.cli.parsing.units import in_unit
 @with_json_switch
 def request(
     topic: Topic,
-    text: Annotated[str, typer.Argument(metavar="TEXT", help="Content of the request.")] = "",
+    text: Annotated[str, typer.Argument(metavar="TEXT", help="Payload of the request.")] = "",
     timeout_ms: Annotated[
         int,
         typer.Option(
             parser=in_unit("timeout_ms", 1),
             metavar="SPAN",
-            help="Time to wait for the reply; then the request expires.",
+            help="Time to wait for the reply, after which the request expires.",
         ),
     ] = 10_000,
     property: Properties = None,
@@ -30,8 +30,10 @@ def request(
     details: Details = None,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Send a request and print the reply. The exit status is 1 if it failed or no reply came in
-    time."""
+    """Send a request and print the reply.
+
+    The exit status is 1 if the request fails or times out.
+    """
     from magnetar.sync import Client
 
     with Client(url, operation_timeout_seconds=TIMEOUT_S) as client:

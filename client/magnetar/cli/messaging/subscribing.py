@@ -1,4 +1,4 @@
-"""What `consume` and `pull` are told of the subscription."""
+"""The subscription options of `consume` and `pull`."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class SubscriptionType(StrEnum):
-    """ConsumerType, as it is typed."""
+    """The command-line spelling of ConsumerType."""
 
     EXCLUSIVE = "exclusive"
     FAILOVER = "failover"
@@ -23,7 +23,7 @@ class SubscriptionType(StrEnum):
     BROADCAST = "broadcast"
 
     def consumer_type(self) -> ConsumerType:
-        """As the SDK has it."""
+        """Return the SDK's ConsumerType."""
         from magnetar import ConsumerType
 
         return ConsumerType(self.value.replace("-", "_"))
@@ -34,18 +34,21 @@ Subscription = Annotated[
     typer.Option(
         "-s",
         "--subscription",
-        help="Name of the subscription, which keeps its position.",
+        help="Name of the subscription, which stores the position between runs.",
         autocompletion=completion.subscriptions,
     ),
 ]
 Latest = Annotated[bool, typer.Option(help="Start a new subscription at the end of the topic.")]
 Name = Annotated[
-    str, typer.Option(help="Consumer name; a broadcast consumer keeps its position under it.")
+    str,
+    typer.Option(
+        help="Consumer name. In a broadcast subscription, each name has its own position."
+    ),
 ]
 HoldFailedKeys = Annotated[
     bool | None,
     typer.Option(
-        help="Later messages of a key wait for one that failed. Default: only for key-shared."
+        help="Make later messages of a key wait for one that failed. Default: only for key-shared."
     ),
 ]
 MaxDeliveries = Annotated[
@@ -65,7 +68,7 @@ DeadLetterTopic = Annotated[
 
 
 def dead_letter_policy(max_deliveries: int, topic: str) -> DeadLetterPolicy | None:
-    """Raises BadParameter."""
+    """Build the dead-letter policy from the options, if any. Raises BadParameter."""
     from magnetar import DeadLetterPolicy
 
     if topic and not max_deliveries:

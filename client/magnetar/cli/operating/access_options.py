@@ -1,4 +1,4 @@
-"""The options of access control, which several server commands share."""
+"""The access control options that several server commands share."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from magnetar.enums import AccessControlMode
 
 
 def _whole_group_roles(context: typer.Context, values: list[str] | None) -> list[str] | None:
-    """A variable is split at white space, which names of groups have too."""
+    """Rejoin ROLE=DN values from the environment that were split at spaces inside a DN."""
     if not values or source_of(context, "ldap_group_role") != "ENVIRONMENT":
         return values
     return re.split(r" (?=[^=, ]+=[^=, ]+=)", " ".join(values))
@@ -26,54 +26,67 @@ ACCESS_OPTIONS: Final = (
         AccessControlMode.OFF,
         help="Authenticate clients, and log or refuse those without permission.",
     ),
-    texts("superuser", "ROLE", "May do everything"),
-    texts("metrics-role", "ROLE", "Only this role and superusers may read /metrics"),
+    texts("superuser", "ROLE", "Role that has all permissions"),
+    texts("metrics-role", "ROLE", "Restrict /metrics to this role and superusers"),
     texts(
         "replication-role",
         "ROLE=TENANT",
-        "A peer with this role may replicate the tenant to this cluster, or all with *",
+        "Allow a peer with this role to replicate the tenant (* for all tenants) to this cluster",
     ),
     option(
         "protect-limits",
         bool,
         False,
-        help="Only superusers may change max_* and backlog quotas, or delete a topic or namespace"
-        " that has limits of its own.",
+        help="Allow only superusers to change max_* policies and backlog quotas, or to delete a"
+        " topic or namespace that has its own limits.",
     ),
     text(
         "token-key",
         "FILE",
-        "Checks tokens: a secret, a public key, a folder of these, or env:NAME for a variable.",
+        "Key that verifies tokens: a secret, a public key, a folder of keys, or env:NAME for an"
+        " environment variable.",
     ),
-    text("token-algorithm", "NAME", "The algorithm to accept, if a key is for several."),
-    text("token-audience", "NAME", "Tokens of --token-key must be for this audience."),
-    text("token-issuer", "NAME", "Tokens of --token-key must come from this issuer."),
-    texts("oidc-issuer", "URL", "Accept tokens of this OpenID Connect provider"),
-    text("oidc-audience", "NAME", "Its tokens must be for this audience."),
-    text("oidc-jwks-url", "URL", "Its keys, if it offers no discovery."),
-    text("oidc-role-claim", "CLAIM", "The claim that has the role.", "sub"),
-    text("oidc-groups-claim", "CLAIM", "A claim with more roles, such as realm_access.roles."),
-    text("oidc-token-file", "FILE", "A bearer token for downloading its keys."),
-    text("oidc-trust-certs", "FILE", "Certificate authorities for it instead of the system's."),
+    text("token-algorithm", "NAME", "Token algorithm to accept, if the key supports several."),
+    text("token-audience", "NAME", "Required audience of tokens verified with --token-key."),
+    text("token-issuer", "NAME", "Required issuer of tokens verified with --token-key."),
+    texts("oidc-issuer", "URL", "Accept tokens from this OpenID Connect provider"),
+    text("oidc-audience", "NAME", "Required audience of OpenID Connect tokens."),
+    text("oidc-jwks-url", "URL", "URL of the provider's keys, if it does not support discovery."),
+    text("oidc-role-claim", "CLAIM", "Claim that contains the role.", "sub"),
+    text("oidc-groups-claim", "CLAIM", "Claim with additional roles, such as realm_access.roles."),
+    text(
+        "oidc-token-file", "FILE", "File with a bearer token for downloading the provider's keys."
+    ),
+    text(
+        "oidc-trust-certs",
+        "FILE",
+        "Certificate authorities for the provider instead of the system's.",
+    ),
     text(
         "certificate-role",
         "cn|dns|uri|email",
-        "Accept client certificates; this name in them is the role.",
+        "Authenticate clients by certificate, and use this field as the role.",
     ),
-    text("users-file", "FILE", "Accept the passwords in this file of `magnetar users`."),
-    texts("ldap-url", "URL", "Accept the passwords of this LDAP server"),
-    text("ldap-base", "DN", "Users are searched for below this entry."),
-    text("ldap-user-attribute", "NAME", "The attribute that has the user name.", "uid"),
-    text("ldap-bind-dn", "DN", "The account that searches; without one, searches are anonymous."),
-    text("ldap-bind-password-file", "FILE", "The password of that account."),
+    text(
+        "users-file", "FILE", "Authenticate users against this file, written by `magnetar users`."
+    ),
+    texts("ldap-url", "URL", "Authenticate users against this LDAP server"),
+    text("ldap-base", "DN", "LDAP entry below which to search for users."),
+    text("ldap-user-attribute", "NAME", "LDAP attribute that contains the user name.", "uid"),
+    text("ldap-bind-dn", "DN", "LDAP account for searches. Default: anonymous."),
+    text("ldap-bind-password-file", "FILE", "File with the password for --ldap-bind-dn."),
     option(
         "ldap-group-role",
         list[str] | None,
         None,
         metavar="ROLE=DN",
         callback=_whole_group_roles,
-        help="Members of this group have the role; may be repeated.",
+        help="Give the role to the members of this LDAP group; can be repeated.",
     ),
     text("ldap-trust-certs", "FILE", "Certificate authorities for LDAP instead of the system's."),
-    texts("authentication-provider", "NAME[=ARGUMENT]", "Also ask this installed plug-in"),
+    texts(
+        "authentication-provider",
+        "NAME[=ARGUMENT]",
+        "Also authenticate with this installed plug-in",
+    ),
 )

@@ -1,4 +1,4 @@
-"""`magnetar fsck`, `cluster health` and `cluster decommission`; `server.tools` does the work."""
+"""`magnetar fsck`, `cluster health` and `cluster decommission`, built on `server.tools`."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def run_tool(context: typer.Context, tool: Callable[[Cluster], Awaitable[T]]) ->
 def health(
     context: typer.Context, metadata: MetadataUrl, output: OutputFormat = Format.TABLE
 ) -> None:
-    """Show what is wrong, and what to do. The exit status is 1 if anything is."""
+    """Show the cluster's problems and their remedies. The exit status is 1 if there are any."""
     load_server_packages()
     from server.tools.health import health
 
@@ -69,7 +69,9 @@ def fsck(
     repair: Annotated[
         bool,
         typer.Option(
-            "--repair", help="Replace missing and damaged entries, and delete empty orphans."
+            "--repair",
+            help="Replace missing and damaged entries, and delete empty ledgers that belong to no"
+            " topic.",
         ),
     ] = False,
     discard_orphans: Annotated[
@@ -77,7 +79,7 @@ def fsck(
         typer.Option(
             "--discard-orphans",
             allow_from_autoenv=False,
-            help="Repair, and delete ledgers of no topic even if they have entries.",
+            help="Like --repair, but also delete non-empty ledgers that belong to no topic.",
         ),
     ] = False,
     output: OutputFormat = Format.TABLE,
@@ -96,12 +98,17 @@ def fsck(
 
 def decommission(
     context: typer.Context,
-    bookie: Annotated[str, typer.Argument(help="As `magnetar admin bookies list` names it.")],
+    bookie: Annotated[str, typer.Argument(help="Bookie id, from `magnetar admin bookies list`.")],
     metadata: MetadataUrl,
-    cancel: Annotated[bool, typer.Option("--cancel", help="Keep the bookie after all.")] = False,
+    cancel: Annotated[
+        bool, typer.Option("--cancel", help="Stop decommissioning, and keep the bookie.")
+    ] = False,
     output: OutputFormat = Format.TABLE,
 ) -> None:
-    """Move a bookie's entries away, and remove it. Copying continues if you interrupt this."""
+    """Move a bookie's data to others, and remove it.
+
+    Copying continues if you interrupt this command.
+    """
     load_server_packages()
     from server.tools import decommission as tool
 
@@ -145,6 +152,6 @@ def print_report(report: Report) -> None:
 
 
 def add_cluster_tools(app: typer.Typer) -> None:
-    """Give the command line these commands."""
+    """Register `fsck`, `cluster health` and `cluster decommission`."""
     for group, tool in ((app, fsck), (cluster_commands, health), (cluster_commands, decommission)):
         group.command()(with_credentials(with_json_switch(tool)))

@@ -1,4 +1,4 @@
-"""What servers are set to, and where that comes from."""
+"""`magnetar config`, which shows the settings of servers and their sources."""
 
 from __future__ import annotations
 
@@ -35,28 +35,31 @@ def _config() -> None:
 @with_json_switch
 def show(
     context: typer.Context,
-    process: Annotated[Process, typer.Argument(help="The server command.")] = Process.STANDALONE,
+    process: Annotated[
+        Process, typer.Argument(help="Server whose settings to show.")
+    ] = Process.STANDALONE,
     config: ConfigFile = None,
     changes: Changes = None,
     output: OutputFormat = Format.TABLE,
 ) -> None:
-    """Print each setting, its value, and where that comes from.
+    """Print each setting with its value and source.
 
-    It reads the same files and variables as the server would."""
+    This reads the same files and environment variables as the server would.
+    """
     load_server_packages()
     rows = [*_rows(_as_started(context, process), process, changes)]
     if output.structured:
         from serverlib.setting_aliases import with_aliases
 
         values = {row["key"]: {"value": row["plain"], "from": row["from"]} for row in rows}
-        # Copies, or YAML would print references.
+        # Copy the values, or YAML would print aliases as references.
         dump(output, {key: {**value} for key, value in with_aliases(values).items()})
     else:
         table([{key: row[key] for key in ("key", "value", "from")} for row in rows], "")
 
 
 def _as_started(context: typer.Context, process: str) -> Any:
-    """The context that the process's command would have."""
+    """Build the Click context that the server's own command would have."""
     root: Any = context.find_root()
     command = root.command.commands[process]
     made = type(root)(command, parent=root, info_name=process)

@@ -1,4 +1,4 @@
-"""`magnetar ledger`: one ledger, straight from the metadata and the bookies."""
+"""`magnetar ledger`, which reads one ledger directly from the metadata store and the bookies."""
 
 from __future__ import annotations
 
@@ -17,7 +17,9 @@ from magnetar.ids import LedgerId
 if TYPE_CHECKING:
     from server.tools.connection import Cluster
 
-Ledger = Annotated[int, typer.Argument(min=0, help="Its id: the first number of a message id.")]
+Ledger = Annotated[
+    int, typer.Argument(min=0, help="Ledger id, which is the first number of a message id.")
+]
 
 app = typer.Typer(help="Inspect, verify and read a ledger without a broker.", no_args_is_help=True)
 
@@ -75,12 +77,17 @@ def read(
     context: typer.Context,
     ledger: Ledger,
     metadata: MetadataUrl,
-    first: Annotated[int, typer.Option(min=0, help="First entry.")] = 0,
-    last: Annotated[int | None, typer.Option(min=0, help="Last entry.")] = None,
+    first: Annotated[int, typer.Option(min=0, help="Id of the first entry to read.")] = 0,
+    last: Annotated[
+        int | None,
+        typer.Option(min=0, help="Id of the last entry to read. Default: the end of the ledger."),
+    ] = None,
 ) -> None:
-    """Print each message as a line of JSON. An entry without messages gets one line.
+    """Print each message as a line of JSON.
 
-    An open ledger is read as far as its bookies know it to be confirmed."""
+    An entry without messages is printed as one line. An open ledger is read up to the last entry
+    that its bookies know to be confirmed.
+    """
     if last is not None and last < first:
         raise typer.BadParameter(f"--last {last} is before --first {first}")
     load_server_packages()

@@ -1,4 +1,4 @@
-"""Makes the keys of `magnetar token create-key`."""
+"""Generates the keys for `magnetar token create-key`."""
 
 from __future__ import annotations
 
@@ -13,12 +13,17 @@ from magnetar.tokens import ALGORITHMS, RSA_ALGORITHMS, SECRET_ALGORITHMS
 
 
 def new_key(algorithm: str) -> tuple[bytes, bytes]:
-    """What signs, and what checks in PEM; the second is empty for a secret, which does both.
-    Raises InvalidArgument."""
+    """Generate a signing key and its public key, as PEM.
+
+    For an HMAC algorithm, returns a random secret and empty bytes. Raises InvalidArgument for an
+    unknown algorithm.
+    """
     by_name = {one.lower(): one for one in ALGORITHMS}
     match by_name.get(algorithm.lower()):
         case None:
-            raise InvalidArgument(f"{algorithm!r} is none of {', '.join(ALGORITHMS)}")
+            raise InvalidArgument(
+                f"unknown algorithm {algorithm!r}; use one of {', '.join(ALGORITHMS)}"
+            )
         case name if name in SECRET_ALGORITHMS:
             return f"{secrets.token_hex(32)}\n".encode(), b""
         case name if name in RSA_ALGORITHMS:

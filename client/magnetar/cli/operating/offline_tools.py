@@ -16,7 +16,7 @@ from magnetar.cli.server_packages import load_server_packages
 
 @with_json_switch
 def scan(
-    data: Annotated[Path, typer.Option(help="Folder of a bookie or a standalone server.")],
+    data: Annotated[Path, typer.Option(help="Data folder of a bookie or a standalone server.")],
     ledgers: Annotated[bool, typer.Option("--ledgers", help="List the ledgers too.")] = False,
     output: OutputFormat = Format.TABLE,
 ) -> None:
@@ -45,11 +45,13 @@ def scan(
 @with_credentials
 def export(
     context: typer.Context,
-    file: Annotated[Path, typer.Argument(help="A new file. It will contain the cluster's keys.")],
+    file: Annotated[
+        Path, typer.Argument(help="File to create. It will contain the cluster's secret keys.")
+    ],
     data: Annotated[
         Path | None,
         typer.Option(
-            help="Folder of a stopped standalone or metadata server, instead of --metadata."
+            help="Data folder of a stopped standalone or metadata server, instead of --metadata."
         ),
     ] = None,
     metadata: MetadataUrl = "",
@@ -72,10 +74,14 @@ def export(
 @with_credentials
 def import_(
     context: typer.Context,
-    file: Annotated[Path, typer.Argument(help="Written by `magnetar metadata export`.")],
+    file: Annotated[Path, typer.Argument(help="File written by `magnetar metadata export`.")],
     metadata: MetadataUrl,
     copies: Annotated[
-        int, typer.Option(min=1, help="Have the bookies raise stored messages to this many copies.")
+        int,
+        typer.Option(
+            min=1,
+            help="Have the bookies replicate existing messages until they have this many copies.",
+        ),
     ] = 1,
 ) -> None:
     """Load exported metadata into an empty store. Run it again if it was interrupted."""
@@ -96,7 +102,7 @@ def import_(
 
 
 def add_offline_tools(app: typer.Typer) -> None:
-    """`bookie` and `metadata` alone run servers, so these are commands with names of two words."""
+    """Register the tools as two-word commands, since `bookie` and `metadata` are not groups."""
     tools = {"bookie scan": scan, "metadata export": export, "metadata import": import_}
     for name, tool in tools.items():
         prefix = f"MAGNETAR_{name.upper().replace(' ', '_')}"

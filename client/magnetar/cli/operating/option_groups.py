@@ -1,4 +1,4 @@
-"""Options that several commands share, declared once."""
+"""Declares options that several commands share."""
 
 from __future__ import annotations
 
@@ -28,12 +28,12 @@ def text(name: str, metavar: str, meaning: str, default: str = "") -> inspect.Pa
 
 def texts(name: str, metavar: str, meaning: str) -> inspect.Parameter:
     return option(
-        name, list[str] | None, None, metavar=metavar, help=f"{meaning}; may be repeated."
+        name, list[str] | None, None, metavar=metavar, help=f"{meaning}; can be repeated."
     )
 
 
 def with_options(*options: inspect.Parameter) -> Callable[[Command], Command]:
-    """Add options to a command, which finds their values in `context.params`."""
+    """Add options to a command. The command reads their values from `context.params`."""
 
     def add(command: Command) -> Command:
         own = inspect.signature(command, eval_str=True)

@@ -1,7 +1,7 @@
-"""The server commands of `magnetar`: what each takes; what each does is in `server.parts`.
+"""The options of the server commands. `server.parts` implements the servers.
 
-No room is imported before a command runs and has opened them: `magnetar --help` answers at once,
-and a client's process keeps the rooms' names free for others.
+The server packages are imported only when a command runs. That keeps `magnetar --help` fast, and
+leaves their generic names free in client processes.
 """
 
 from __future__ import annotations
@@ -36,16 +36,19 @@ MetadataUrl = Annotated[
     typer.Option(
         "--metadata",
         envvar="MAGNETAR_METADATA",
-        help="zk://host:2181[,host:2181…][/chroot], zk+tls://… or served://host:port",
+        help="URL of the metadata store: zk://host:2181[,host:2181…][/chroot], zk+tls://… or"
+        " served://host:port.",
     ),
 ]
-DataFolder = Annotated[Path, typer.Option("--data", help="Folder; made if missing.")]
+DataFolder = Annotated[Path, typer.Option("--data", help="Data folder, created if it is missing.")]
 Host = Annotated[str, typer.Option("--host", help="Interface to listen on.")]
-Port = Annotated[int, typer.Option("--port", min=0, max=65535, help="0 takes a free one.")]
+Port = Annotated[
+    int, typer.Option("--port", min=0, max=65535, help="Port to listen on; 0 picks a free port.")
+]
 
 
 def _http_port(process: str) -> Any:
-    """Released versions called it `--admin-port`; `magnetar.cli.parsing.words` takes that, too."""
+    """Declare `--http-port`. `magnetar.cli.parsing.words` maps the former `--admin-port` to it."""
     variable = f"MAGNETAR_{process}_HTTP_PORT"
     return typer.Option(
         "--http-port",
@@ -53,8 +56,8 @@ def _http_port(process: str) -> Any:
         max=65535,
         envvar=[variable, f"MAGNETAR_{process}_ADMIN_PORT"],
         show_envvar=False,
-        help="Health, metrics and administration over HTTP; 0 takes a free port."
-        f"  [env var: {variable}]",
+        help="Port for health checks, metrics and administration over HTTP; 0 picks a free port. "
+        f" [env var: {variable}]",
     )
 
 
@@ -63,7 +66,8 @@ Advertised = Annotated[
     typer.Option(
         "--advertised",
         metavar="HOST[:PORT]",
-        help="Where others reach this one, if not where it listens.",
+        help="Address at which clients and other servers reach this one. Default: the listening"
+        " address.",
     ),
 ]
 Listeners = Annotated[
@@ -71,7 +75,7 @@ Listeners = Annotated[
     typer.Option(
         "--listener",
         metavar="NAME=HOST:PORT",
-        help="This broker's address for clients with that listener name; may be repeated.",
+        help="This broker's address for clients with that listener name; can be repeated.",
     ),
 ]
 SessionTimeout = Annotated[
@@ -83,7 +87,7 @@ SessionTimeout = Annotated[
         help="Metadata session timeout.",
     ),
 ]
-NodeId = Annotated[str, typer.Option("--id", help="Stable name of this node.")]
+NodeId = Annotated[str, typer.Option("--id", help="Stable id of this server.")]
 Level = Annotated[
     LogLevel,
     typer.Option(
@@ -109,7 +113,7 @@ ConfigFile = Annotated[
         is_eager=True,
         callback=use_file,
         allow_from_autoenv=False,
-        help="A TOML file with a table for each process, as for `magnetar --config`.",
+        help="TOML file with a table for each server, as for `magnetar --config`.",
     ),
 ]
 Changes = Annotated[
@@ -118,20 +122,23 @@ Changes = Annotated[
         "--set",
         metavar="KEY=VALUE",
         allow_from_autoenv=False,
-        help="A limit or time; may be repeated. `magnetar config show` lists them.",
+        help="Override a setting; can be repeated. `magnetar config show` lists the settings.",
     ),
 ]
 Policies = Annotated[
     list[str] | None,
     typer.Option(
-        "--policy", metavar="NAME=VALUE", help="A default of the cluster; may be repeated."
+        "--policy",
+        metavar="NAME=VALUE",
+        help="Policy to set for the whole cluster; can be repeated.",
     ),
 ]
 AcceptLoss = Annotated[
     bool,
     typer.Option(
         "--accept-loss",
-        help="End limbo: what this node lost counts as never stored here. Logged for audit.",
+        help="End limbo by treating the entries that this server lost as never stored on it. The"
+        " decision is logged for audit.",
     ),
 ]
 
@@ -139,8 +146,11 @@ cluster_commands = typer.Typer(help="Prepare, check and change a cluster.", no_a
 
 
 def _prepare_process(log_level: LogLevel, log_format: LogFormat) -> None:
-    """Open the rooms, log from `log_level` on, and collect no garbage: what loading the rooms makes
-    lives as long as the process. `server.process` collects again once it serves."""
+    """Load the server packages, configure logging and disable garbage collection.
+
+    Objects created at start-up live as long as the process. `server.process` enables collection
+    again once the server is running.
+    """
     load_server_packages()
     from server.logs import configure_logging
 
@@ -149,8 +159,10 @@ def _prepare_process(log_level: LogLevel, log_format: LogFormat) -> None:
 
 
 def settings_of(context: typer.Context, process: str, changes: list[str] | None) -> dict[str, Any]:
-    """The settings of a process as `server.configuration` holds them, with where each comes from.
-    The context is the process's command. Raises InvalidArgument."""
+    """Return a server's settings with their sources, as `server.configuration` resolves them.
+
+    `context` belongs to the server's command. Raises InvalidArgument.
+    """
     from server.configuration import configured, from_environment, from_flags
 
     file = context.obj
@@ -191,7 +203,7 @@ def standalone(
     log_level: Level = LogLevel.INFO,
     log_format: LogStyle = LogFormat.TEXT,
 ) -> None:
-    """Run a whole cluster in one process. Every message is durable on this disk."""
+    """Run a whole cluster in one process. Messages are stored durably on the local disk."""
     _prepare_process(log_level, log_format)
     from magnetar.runtime.network import Address
     from server.advertised import advertised_address, listening_host
@@ -223,7 +235,10 @@ def serve_metadata_command(
     log_level: Level = LogLevel.INFO,
     log_format: LogStyle = LogFormat.TEXT,
 ) -> None:
-    """Serve metadata to one machine's processes. It takes the place of ZooKeeper."""
+    """Run a metadata store for one machine.
+
+    It replaces ZooKeeper for a cluster whose processes all run there.
+    """
     _prepare_process(log_level, log_format)
     from magnetar.runtime.network import Address
     from server.advertised import listening_host
@@ -248,7 +263,9 @@ def bookie(
     port: Port = 3181,
     http_port: Annotated[int, _http_port("BOOKIE")] = 8000,
     id: NodeId = "",
-    rack: Annotated[str, typer.Option(help="RACK or /REGION/RACK; copies are kept apart.")] = "",
+    rack: Annotated[
+        str, typer.Option(help="Location as RACK or /REGION/RACK, to spread copies across racks.")
+    ] = "",
     advertised: Advertised = "",
     session_timeout_s: SessionTimeout = 6.0,
     accept_loss: AcceptLoss = False,
@@ -257,7 +274,7 @@ def bookie(
     log_level: Level = LogLevel.INFO,
     log_format: LogStyle = LogFormat.TEXT,
 ) -> None:
-    """Run a storage node."""
+    """Run a bookie, which stores messages."""
     _prepare_process(log_level, log_format)
     from magnetar.runtime.network import Address
     from server.advertised import advertised_address, listening_host
@@ -297,7 +314,10 @@ def broker(
     log_level: Level = LogLevel.INFO,
     log_format: LogStyle = LogFormat.TEXT,
 ) -> None:
-    """Run a broker. It keeps nothing on disk: start and stop as many as you need."""
+    """Run a broker, which serves clients.
+
+    Brokers store nothing on disk, so you can start and stop as many as you need.
+    """
     _prepare_process(log_level, log_format)
     from magnetar.runtime.network import Address
     from server.advertised import advertised_address, listening_host, named_listeners
@@ -328,7 +348,7 @@ def initialize(
     policy: Policies = None,
     output: OutputFormat = Format.TABLE,
 ) -> None:
-    """Make the cluster's records. Run again, it changes nothing but the policies named."""
+    """Create a new cluster's metadata. Running it again changes only the given policies."""
     load_server_packages()
     import asyncio
 
@@ -372,13 +392,19 @@ def protect(
     context: typer.Context,
     metadata: MetadataUrl,
     dedicated: Annotated[
-        bool, typer.Option("--dedicated", help="Without a chroot: nothing else uses ZooKeeper.")
+        bool,
+        typer.Option(
+            "--dedicated",
+            help="Confirm that nothing else uses this ZooKeeper. Required without a chroot.",
+        ),
     ] = False,
-    undo: Annotated[bool, typer.Option("--undo", help="Give everybody access again.")] = False,
+    undo: Annotated[bool, typer.Option("--undo", help="Remove the restriction.")] = False,
 ) -> None:
-    """Restrict the cluster's nodes in ZooKeeper to its own users.
+    """Restrict access to the metadata in ZooKeeper.
 
-    All brokers and bookies must already run with --metadata-credentials."""
+    Only the cluster's own ZooKeeper users keep access. All brokers and bookies must already run
+    with --metadata-credentials.
+    """
     load_server_packages()
     import asyncio
 
@@ -396,7 +422,7 @@ def _cluster() -> None:
 
 
 def add_servers(app: typer.Typer) -> None:
-    """Give the command line the commands that run and prepare servers."""
+    """Register the commands that run servers and prepare a cluster."""
     app.command("standalone", cls=ServerCommand)(standalone)
     app.command("metadata", cls=ServerCommand)(serve_metadata_command)
     app.command("bookie", cls=ServerCommand)(bookie)

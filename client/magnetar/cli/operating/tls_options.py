@@ -1,4 +1,4 @@
-"""The options of server commands for TLS, and for logging in to the metadata."""
+"""The options of server commands for TLS and for logging in to the metadata store."""
 
 from __future__ import annotations
 
@@ -10,29 +10,40 @@ from magnetar.enums import TlsMode
 METADATA_CREDENTIALS: Final = text(
     "metadata-credentials",
     "FILE",
-    "Has USER:PASSWORD for ZooKeeper or `magnetar metadata`, or `certificate SUBJECT` for"
+    "File with USER:PASSWORD for ZooKeeper or `magnetar metadata`, or `certificate SUBJECT` for"
     " ZooKeeper.",
 )
 CERTIFICATE_OPTIONS: Final = (
     text("tls-certificate", "FILE", "Use TLS with this PEM certificate and its chain."),
-    text("tls-key", "FILE", "Its private key, unless that is in the same file."),
-    text("tls-trust-certs", "FILE", "Authorities of the servers, instead of the system's."),
+    text("tls-key", "FILE", "Private key for --tls-certificate, unless it is in the same file."),
+    text(
+        "tls-trust-certs",
+        "FILE",
+        "Certificate authorities for other servers instead of the system's.",
+    ),
 )
 TLS_OPTIONS: Final = (
     *CERTIFICATE_OPTIONS,
-    text("tls-client-ca", "FILE", "Mutual TLS: clients need a certificate of these authorities."),
+    text(
+        "tls-client-ca", "FILE", "Require client certificates from these authorities (mutual TLS)."
+    ),
     text(
         "tls-client-certificate",
         "FILE",
-        "Present this to other servers instead of --tls-certificate.",
+        "Certificate to present to other servers instead of --tls-certificate.",
     ),
-    text("tls-client-key", "FILE", "Its private key, unless that is in the same file."),
+    text(
+        "tls-client-key",
+        "FILE",
+        "Private key for --tls-client-certificate, unless it is in the same file.",
+    ),
     option(
         "tls-mode",
         TlsMode | None,
         None,
         case_sensitive=False,
-        help="With a certificate TLS is required; permissive also allows plain connections.",
+        help="Whether TLS is required, or plain connections are also allowed. Default with a"
+        " certificate: required.",
     ),
 )
 TLS_PORT: Final = option(
@@ -41,11 +52,12 @@ TLS_PORT: Final = option(
     None,
     min=0,
     max=65535,
-    help="Serve TLS here instead of on --port, which stays open only in permissive mode.",
+    help="Serve TLS on this port instead of --port, which then stays open only in permissive mode.",
 )
 PLAIN_STORAGE: Final = option(
     "plain-storage",
     bool,
     False,
-    help="Reach bookies and `magnetar metadata` without TLS, in a network that you trust.",
+    help="Connect to bookies and `magnetar metadata` without TLS. Use it only in a trusted"
+    " network.",
 )

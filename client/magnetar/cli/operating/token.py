@@ -1,4 +1,4 @@
-"""`magnetar token`: keys and tokens, made without a cluster."""
+"""`magnetar token`, which creates keys and tokens without a cluster."""
 
 from __future__ import annotations
 
@@ -24,14 +24,22 @@ SECRET_MODE: Final = 0o600
 
 KeyFile = Annotated[
     str,
-    typer.Option("--key", metavar="FILE", help="The key; env:NAME reads it from that variable."),
+    typer.Option(
+        "--key",
+        metavar="FILE",
+        help="File with the signing key, or env:NAME for an environment variable.",
+    ),
 ]
 Algorithm = Annotated[
-    str, typer.Option(help="HS256 for a secret; RS256, ES256 or EdDSA for a pair; and their kin.")
+    str,
+    typer.Option(
+        help="Signing algorithm, such as HS256 for a shared secret, or RS256, ES256 or EdDSA for"
+        " a key pair."
+    ),
 ]
 
 app = typer.Typer(
-    help="Make keys, and tokens that say who a client is.",
+    help="Create signing keys and client tokens.",
     no_args_is_help=True,
     rich_markup_mode=None,
 )
@@ -39,12 +47,13 @@ app = typer.Typer(
 
 @app.command("create-key")
 def create_key(
-    file: Annotated[Path, typer.Argument(metavar="FILE", help="A new file for the key.")],
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="File to create for the key.")],
     algorithm: Algorithm = "HS256",
 ) -> None:
-    """Make a key that signs tokens. Keep it secret.
+    """Create a key that signs tokens. Keep it secret.
 
-    A secret is for brokers too. Of a pair they get the public key only, in FILE.pub.
+    Brokers need the same file if it is a shared secret. For a key pair, they need only the public
+    key, which is written to FILE.pub.
 
     \b
     magnetar token create-key cluster.key
@@ -54,23 +63,29 @@ def create_key(
 
     private, public = new_key(algorithm)
     _write(file, private, SECRET_MODE)
-    typer.echo(f"{file} signs tokens{'' if public else ' and checks them'}", err=True)
+    typer.echo(f"{file} signs tokens{'' if public else ' and verifies them'}", err=True)
     if public:
         checks = file.with_name(f"{file.name}.pub")
         _write(checks, public, 0o644)
-        typer.echo(f"{checks} checks them, at brokers", err=True)
+        typer.echo(f"{checks} verifies them; give it to the brokers", err=True)
 
 
 @app.command()
 def create(
-    role: Annotated[str, typer.Argument(metavar="ROLE", help="Whom the token is for.")],
+    role: Annotated[str, typer.Argument(metavar="ROLE", help="Role that the token authenticates.")],
     key: KeyFile,
-    algorithm: Annotated[str, typer.Option(help="If the key is for several.")] = "",
-    expires_in: Annotated[
-        str, typer.Option(metavar="SPAN", help="Such as 12h or 30d; else it never ends.")
+    algorithm: Annotated[
+        str, typer.Option(help="Signing algorithm, if the key supports several.")
     ] = "",
-    audience: Annotated[str, typer.Option(help="The cluster it is for, if that asks.")] = "",
-    issuer: Annotated[str, typer.Option(help="Who made it, if the cluster asks.")] = "",
+    expires_in: Annotated[
+        str, typer.Option(metavar="SPAN", help="Lifetime, such as 12h or 30d. Default: no expiry.")
+    ] = "",
+    audience: Annotated[
+        str, typer.Option(help="Audience claim, for brokers with --token-audience.")
+    ] = "",
+    issuer: Annotated[
+        str, typer.Option(help="Issuer claim, for brokers with --token-issuer.")
+    ] = "",
 ) -> None:
     """Print a token for a role.
 
@@ -81,7 +96,7 @@ def create(
     from magnetar.tokens import Key
 
     if not role.strip():
-        raise InvalidArgument("a token is for a role, whose name is not empty")
+        raise InvalidArgument("the role must not be empty")
     now_s = int(time.time())
     claims: dict[str, Any] = {"sub": role, "iat": now_s, "jti": secrets.token_urlsafe(12)}
     if expires_in:
@@ -100,13 +115,13 @@ def show(
         str,
         typer.Argument(
             metavar="[FILE]",
-            help="Has the token; - is standard input. Else the one that commands"
-            " use: --token-file or MAGNETAR_TOKEN.",
+            help="File with the token, or - for stdin. Default: the token from --token-file or"
+            " MAGNETAR_TOKEN.",
         ),
     ] = "",
     output: OutputFormat = Format.TABLE,
 ) -> None:
-    """Show what a token says, unchecked, and not the token."""
+    """Show a token's claims without verifying it. The token itself is not printed."""
     require_libraries("cryptography", "pyjwt")
     import jwt
 
@@ -118,12 +133,12 @@ def show(
         )
     except jwt.InvalidTokenError:
         raise InvalidArgument(
-            "this is no JSON Web Token; `magnetar token create` makes one"
+            "the token is not a valid JSON Web Token; create one with `magnetar token create`"
         ) from None
     if output.structured:
         dump(output, {"algorithm": header.get("alg"), **claims, "id": token_id(token)})
         return
-    times = {"iat": "made", "nbf": "valid from", "exp": "expires"}
+    times = {"iat": "issued", "nbf": "valid from", "exp": "expires"}
     names = {"sub": "role", "aud": "audience", "iss": "issuer"}
     shown = {names.get(name, name): value for name, value in claims.items() if name not in times}
     shown |= {times[name]: _time(claims[name]) for name in times if name in claims}
@@ -131,12 +146,12 @@ def show(
 
 
 def token_in(file: str) -> str:
-    """`-` is standard input; without a file it is the token that commands use."""
+    """Read the token from a file, from stdin for `-`, or from the environment for ""."""
     if file == "-":
         return AuthenticationToken(sys.stdin.read()).token()
     found = AuthenticationToken(Path(file)) if file else from_environment()
     if not isinstance(found, AuthenticationToken):
-        raise InvalidArgument("name the file that has the token, or - for standard input")
+        raise InvalidArgument("no token given; specify a token file, or - for stdin")
     return found.token()
 
 
@@ -151,11 +166,11 @@ def _time(seconds: object) -> str:
 
 
 def _write(path: Path, content: bytes, mode: int) -> None:
-    """Never over what is there: tokens signed with the old key would end."""
+    """Create a key file, but never overwrite one, which would invalidate its tokens."""
     try:
         with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
             file.write(content)
     except FileExistsError:
-        raise InvalidArgument(f"{path} exists; name a new file") from None
+        raise InvalidArgument(f"{path} already exists; choose another file name") from None
     except OSError as error:
         raise InvalidArgument(f"cannot write {path}: {error.strerror}") from error

@@ -1,4 +1,4 @@
-"""`magnetar users`: maintains the file that brokers take with `--users-file`."""
+"""`magnetar users`, which maintains the password file for `--users-file`."""
 
 from __future__ import annotations
 
@@ -15,8 +15,15 @@ from magnetar.errors import InvalidArgument
 from magnetar.runtime.file_sync import sync_file
 from magnetar.runtime.small_files import decoded, text_of
 
-File = Annotated[Path, typer.Option("--file", metavar="FILE", help="The brokers' --users-file.")]
-Name = Annotated[str, typer.Argument(metavar="NAME", help="The user, which is also the role.")]
+File = Annotated[
+    Path,
+    typer.Option(
+        "--file", metavar="FILE", help="Password file that brokers read with --users-file."
+    ),
+]
+Name = Annotated[
+    str, typer.Argument(metavar="NAME", help="User name, which is also the user's role.")
+]
 
 app = typer.Typer(
     help="Maintain a file of users and their passwords.",
@@ -30,7 +37,7 @@ app = typer.Typer(
 def set_password(name: Name, file: File) -> None:
     """Add a user or change a password.
 
-    The password is asked for, or read from standard input.
+    The password is read from a prompt or from stdin.
 
     \b
     magnetar users set alice --file users.txt
@@ -40,8 +47,8 @@ def set_password(name: Name, file: File) -> None:
     name = normalized(name)
     if not name or name_in(name) != name or not name.isprintable():
         raise InvalidArgument(
-            f"{name!r} cannot be a user name: use no colon, no # at the start and no space at"
-            " either end"
+            f"invalid user name {name!r}: it must be printable and non-empty, without a colon, a"
+            " leading # or surrounding spaces"
         )
     _replace(file, name, [f"{name}:{hash_of(_password())}"])
 
@@ -71,11 +78,11 @@ def _password() -> str:
     with suppress(UnicodeDecodeError):
         if password := decoded(sys.stdin.buffer.read()).rstrip("\r\n"):
             return password
-    raise InvalidArgument("the password on standard input is empty, or not UTF-8")
+    raise InvalidArgument("the password on stdin is empty or not valid UTF-8")
 
 
 def _replace(file: Path, name: str, lines: list[str]) -> None:
-    """Replace the user's line atomically. The new file also locks out other edits."""
+    """Replace the user's line atomically. The temporary file also locks out other edits."""
     file = file.resolve()
     new = file.with_name(f"{file.name}.lock")
     try:
@@ -95,7 +102,9 @@ def _replace(file: Path, name: str, lines: list[str]) -> None:
             new.unlink()
             raise
     except FileExistsError:
-        raise InvalidArgument(f"{file} is being edited; if it is not, remove {new}") from None
+        raise InvalidArgument(
+            f"{file} is being edited by another command; if none is running, remove {new}"
+        ) from None
     except OSError as error:
         raise InvalidArgument(f"cannot write {file}: {error.strerror}") from error
 

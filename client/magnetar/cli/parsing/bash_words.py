@@ -1,4 +1,4 @@
-"""Undoes how bash splits words for completion: it makes five of `magnetar://host:6650`."""
+"""Rejoins the words that bash splits at `:` and `=` for completion, as in a service URL."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _BREAKS: Final = (":", "=")
 
 @contextmanager
 def whole_words() -> Iterator[None]:
-    """While bash asks for completions: join the words, and cut from the answers what bash keeps."""
+    """Rejoin split words during bash completion, and trim the results to bash's last word."""
     if os.environ.get("_MAGNETAR_COMPLETE") != "complete_bash":
         yield
         return

@@ -1,4 +1,4 @@
-"""Where the value of an option was set: on the command line, in a variable, or in a file."""
+"""Finds out whether an option was set on the command line, in the environment or in a file."""
 
 from __future__ import annotations
 
@@ -10,10 +10,9 @@ from typer.core import TyperCommand
 
 
 class ServerCommand(TyperCommand):
-    """Says of a bad value where it was set."""
+    """A command whose usage errors say where the invalid value was set."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        """As any command does."""
         try:
             return super().parse_args(ctx, args)
         except typer.BadParameter as error:
@@ -22,19 +21,19 @@ class ServerCommand(TyperCommand):
 
 
 def add_value_source(context: Any, error: typer.BadParameter, option: Any) -> None:
-    """Add to the error where the option's value comes from, unless it was typed."""
+    """Append the source of the option's value to the error, unless it is the command line."""
     place = option and place_of(context, option, context.get_parameter_source(option.name))
     if place:
         error.message = f"{error.message} ({place})"
 
 
 def source_of(context: Any, name: str) -> str:
-    """COMMANDLINE, ENVIRONMENT, DEFAULT_MAP (the file) or DEFAULT; empty for an unknown option."""
+    """Return COMMANDLINE, ENVIRONMENT, DEFAULT_MAP (the file), DEFAULT, or "" if unknown."""
     return getattr(context.get_parameter_source(name), "name", "")
 
 
 def place_of(context: Any, option: Any, source: Any) -> str:
-    """Where an option's value was set: the variable, or the file and line; empty for others."""
+    """Return the variable, or the file and line, that set an option, or "" for other sources."""
     kind = getattr(source, "name", "")
     if kind == "ENVIRONMENT":
         return next(name for name in variables_of(context, option) if os.environ.get(name))
@@ -45,7 +44,7 @@ def place_of(context: Any, option: Any, source: Any) -> str:
 
 
 def variables_of(context: typer.Context, option: Any) -> list[str]:
-    """The environment variables that an option is read from, the first that is set counts."""
+    """Return the environment variables for an option, in order of precedence."""
     named = [option.envvar] if isinstance(option.envvar, str) else [*(option.envvar or ())]
     own = f"{context.auto_envvar_prefix}_{option.name.upper()}"
     return [*named, own] if getattr(option, "allow_from_autoenv", False) else named

@@ -1,4 +1,4 @@
-"""How places in a topic are typed."""
+"""Parses positions in a topic."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _ID_PARTS = (2, 4)
 
 
 def message_id(text: str) -> MessageId:
-    """As a message id prints, LEDGER:ENTRY:PARTITION:INDEX; raises InvalidArgument."""
+    """Parse LEDGER:ENTRY:PARTITION:INDEX or LEDGER:ENTRY. Raises InvalidArgument."""
     from magnetar.message_id import MessageId
 
     parts = text.split(":")
@@ -32,15 +32,15 @@ def message_id(text: str) -> MessageId:
         numbers = []
     if len(numbers) not in _ID_PARTS:
         raise InvalidArgument(
-            f"write a message id as LEDGER:ENTRY:PARTITION:INDEX (or LEDGER:ENTRY of a topic"
-            f" without partitions), not {text!r}"
+            f"invalid message id {text!r}; write LEDGER:ENTRY:PARTITION:INDEX, or LEDGER:ENTRY for"
+            " a topic without partitions"
         )
     partition, index = numbers[2:] or (-1, -1)
     return MessageId(partition, numbers[0], numbers[1], index)
 
 
 def where(text: str) -> Where:
-    """A place in a topic, see WHERE; raises InvalidArgument."""
+    """Parse a position in one of the formats that WHERE lists. Raises InvalidArgument."""
     from magnetar.enums import InitialPosition
 
     text = text.strip()

@@ -1,5 +1,8 @@
-"""The TOML file of `--config`: a table for each command, with its options and, for servers, with
-the settings that `magnetar config show` lists."""
+"""The TOML file of `--config`.
+
+It has one table per command, with the command's options and, for a server, the settings that
+`magnetar config show` lists.
+"""
 
 from __future__ import annotations
 
@@ -27,12 +30,15 @@ _COMMAND_LINE_ONLY: Final = (
     "--install-completion",
     "--show-completion",
 )
-"""Options that a file cannot give."""
+"""The options that cannot be set in a file."""
 
 
 class SettingsFile:
-    """Read, and every key known: raises BadParameter. The settings of servers are checked by the
-    server that has them, since a client's process cannot know them."""
+    """A parsed settings file.
+
+    Raises BadParameter if the file is unreadable or has an unknown option. Server settings are
+    checked later by the server, because a client process cannot import their definitions.
+    """
 
     def __init__(self, path: Path, root: Any) -> None:
         import tomllib
@@ -43,7 +49,7 @@ class SettingsFile:
             tables = tomllib.loads(text)
         except tomllib.TOMLDecodeError as error:
             raise typer.BadParameter(
-                f"cannot read {path}: {error}; texts and values with a unit stand in quotes, as in"
+                f"cannot read {path}: {error}; put strings and values with a unit in quotes, as in"
                 ' "64 MiB"'
             ) from error
         except (OSError, ValueError) as error:
@@ -51,14 +57,14 @@ class SettingsFile:
         self._lines = dict(_places(text))
         self._settings: dict[str, list[RawSetting]] = {}
         self.options = self._known(root, tables, ())
-        """By command, as the command line takes defaults."""
+        """The option values by command, in the form of Click's `default_map`."""
 
     def settings(self, command: str) -> list[RawSetting]:
-        """The keys in a server command's table that are not options of the command."""
+        """Return the keys in a server's table that are not options of its command."""
         return self._settings.get(command, [])
 
     def place(self, *path: str) -> str:
-        """Where a key stands, as errors have it."""
+        """Return the file and line of a key, for error messages."""
         above = (path[:end] for end in range(len(path), 0, -1))
         line = next((self._lines[key] for key in above if key in self._lines), 0)
         return f"{self._path}, line {line}" if line else str(self._path)
@@ -66,7 +72,7 @@ class SettingsFile:
     def _known(
         self, command: Any, table: Mapping[str, Any], path: tuple[str, ...]
     ) -> dict[str, Any]:
-        """The values by the names of the commands and options."""
+        """Validate a command's table, and return its values by subcommand and option name."""
         parts = getattr(command, "commands", {})
         options = {
             one.name: one for one in command.params if not {*one.opts} & {*_COMMAND_LINE_ONLY}
@@ -85,7 +91,7 @@ class SettingsFile:
                 self._settings.setdefault(path[-1], []).extend(given)
             else:
                 lost = not path and not isinstance(value, dict)
-                hint = "; keys stand in a table such as [broker]" if lost else ""
+                hint = "; keys belong in a table such as [broker]" if lost else ""
                 raise typer.BadParameter(self._unknown(key, {*parts, *options}, path) + hint)
         return found
 
@@ -105,7 +111,7 @@ class SettingsFile:
 
 
 def use_file(context: typer.Context, path: Path | None) -> None:
-    """Take options and settings from the file, for the context's command and those below it."""
+    """Load the settings file as defaults for the context's command and its subcommands."""
     if path is None:
         return
     root = context.find_root()
@@ -121,8 +127,10 @@ def _plain(key: str) -> str:
 
 
 def _places(text: str) -> Iterator[tuple[tuple[str, ...], int]]:
-    """The line of each table and key, which tomllib does not tell. A text of several lines that
-    looks like keys could mislead this; then an error names a wrong line."""
+    """Yield each table and key with its line number, which tomllib does not report.
+
+    A multi-line string that looks like keys can cause a wrong line number in an error.
+    """
     table: tuple[str, ...] = ()
     for number, line in enumerate(text.splitlines(), 1):
         if header := _HEADER.match(line):

@@ -1,4 +1,4 @@
-"""Options whose names end with a unit: `--wait-ms 500` and `--wait-ms 5s` alike."""
+"""Parses options whose names end in a unit, so that `--wait-ms 500` and `--wait-ms 5s` work."""
 
 from __future__ import annotations
 
@@ -15,19 +15,21 @@ from magnetar.quantity import Unit, count_of, unit_of
 def in_unit(
     name: str, minimum: float, maximum: float = math.inf, *, whole: bool = True
 ) -> Callable[[Any], Any]:
-    """Reads what an option is given, or a settings file gives it, in the unit that `name` ends
-    with. Bounds are inclusive."""
+    """Return a parser that converts a value to the unit at the end of `name`.
+
+    The bounds are inclusive.
+    """
     unit = unit_of(name)
     assert unit is not None, name
 
     def read(value: Any) -> Any:
         number = _number(str(value), unit)
         if whole and isinstance(number, float):
-            raise typer.BadParameter(f"{value!r} is no whole number of {unit.plural}")
+            raise typer.BadParameter(f"{value!r} is not a whole number of {unit.plural}")
         if not minimum <= number <= maximum:
-            upper = "" if maximum == math.inf else f" to {maximum:g}"
+            upper = "" if maximum == math.inf else f" and at most {maximum:g}"
             raise typer.BadParameter(
-                f"{value!r} is {number:g} {unit.plural}; it goes from {minimum:g}{upper}"
+                f"{value!r} is {number:g} {unit.plural}; it must be at least {minimum:g}{upper}"
             )
         return number
 

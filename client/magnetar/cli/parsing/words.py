@@ -1,4 +1,4 @@
-"""How options, commands and choices may be spelt: `--max_deliveries`, `KeyShared`, `key_shared`."""
+"""Accepts other spellings of options, commands and choices, such as `KeyShared` or `key_shared`."""
 
 from __future__ import annotations
 
@@ -6,14 +6,16 @@ import re
 from typing import Final
 
 _FORMER: Final = {"admin-port": "http-port"}
-"""Options by the names they had in released versions."""
+"""The current names of options that had another name in a released version."""
 
 _WORD_BOUNDARY = re.compile(r"(?<=[a-z0-9])(?=[A-Z])")
 
 
 def canonical_spelling(word: str) -> str:
-    """As the command line spells it: small letters, joined by `-`. A single letter stays, since
-    `-n` and `-N` may differ."""
+    """Convert a word to lower case with hyphens.
+
+    A single letter is unchanged, because `-n` and `-N` may differ.
+    """
     if len(word) == 1:
         return word
     spelt = _WORD_BOUNDARY.sub("-", word).lower().replace("_", "-")
@@ -21,6 +23,6 @@ def canonical_spelling(word: str) -> str:
 
 
 def noun_forms(word: str) -> tuple[str, ...]:
-    """The word, its plural and its singular, where one of them is the name of a command group."""
+    """Return the word and its possible singular and plural forms."""
     singular = word.removesuffix("s")
     return (word, f"{word}s", singular, f"{singular.removesuffix('y')}ies")
