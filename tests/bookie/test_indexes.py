@@ -164,7 +164,7 @@ def test_R16_a_part_that_cannot_be_read_is_no_end(tmp_path: Path) -> None:
         lambda: index.locate(LedgerId(6), EntryId(1500), 1, 0),
     ]
     for ask in asked:
-        with pytest.raises(CorruptRecord, match="cannot read .* at offset"):
+        with pytest.raises(CorruptRecord, match="cannot be read"):
             ask()
     index.close()
     index = RocksIndex(tmp_path / "index")

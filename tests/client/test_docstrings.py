@@ -16,6 +16,22 @@ MODULES = (
     "magnetar.errors",
     "magnetar.identity",
     "magnetar.tracing",
+    "magnetar.authentication",
+    "magnetar.admin.access",
+    "magnetar.admin.admin",
+    "magnetar.admin.cluster",
+    "magnetar.admin.clusters",
+    "magnetar.admin.ledgers",
+    "magnetar.admin.messages",
+    "magnetar.admin.permissions",
+    "magnetar.admin.schedule",
+    "magnetar.admin.schedule_values",
+    "magnetar.admin.subscriptions",
+    "magnetar.admin.sync",
+    "magnetar.admin.tenants",
+    "magnetar.admin.topic_values",
+    "magnetar.admin.topics",
+    "magnetar.admin.values",
 )
 """A module's public names are its `__all__`, or else the classes and functions that it defines."""
 

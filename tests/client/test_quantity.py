@@ -88,7 +88,12 @@ def test_an_option_takes_its_own_unit_and_others(given: Any, taken: int) -> None
 
 @pytest.mark.parametrize(
     ("given", "told"),
-    [("-1", "from 0 to 60000"), ("2m", "from 0 to 60000"), ("0.5", "whole"), ("5MB", "write")],
+    [
+        ("-1", "at least 0 and at most 60000"),
+        ("2m", "at least 0 and at most 60000"),
+        ("0.5", "whole"),
+        ("5MB", "write"),
+    ],
 )
 def test_an_option_says_what_it_takes(given: str, told: str) -> None:
     with pytest.raises(typer.BadParameter, match=told):

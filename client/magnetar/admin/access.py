@@ -29,7 +29,7 @@ class Access:
                 forget the revocation after that time. 0 keeps it forever.
 
         Raises:
-            InvalidArgument: If the id is malformed, the token expired over an hour ago, or 10,000
+            InvalidArgument: The id is malformed, the token expired over an hour ago, or 10,000
                 tokens are already revoked.
         """
         request = pb.RevokeTokenRequest(token_id=token_id, expires_ms=expires_ms)
@@ -44,7 +44,7 @@ class Access:
             token_id: The token's id.
 
         Raises:
-            InvalidArgument: If the id is malformed.
+            InvalidArgument: The id is malformed.
         """
         request = pb.RestoreTokenRequest(token_id=token_id)
         await invoke(self._transport, "RestoreToken", request, pb.DoneReply)

@@ -37,7 +37,7 @@ class Brokers:
             The broker's load, its number of topics, and its busiest movable topics.
 
         Raises:
-            ResourceNotFound: If no live broker has the id.
+            ResourceNotFound: No live broker has the id.
         """
         request = pb.BrokerRequest(broker_id=broker_id)
         reply = await invoke(self._transport, "GetBrokerLoad", request, pb.BrokerLoadReply)
@@ -53,9 +53,9 @@ class Brokers:
             timeout_seconds: How long to wait for the topics to move.
 
         Raises:
-            ResourceNotFound: If no live broker has the id.
-            ResourceInUse: If no other broker can take the topics.
-            OperationTimeout: If topics remain after `timeout_seconds`. Draining continues.
+            ResourceNotFound: No live broker has the id.
+            ResourceInUse: No other broker can take the topics.
+            OperationTimeout: Topics remain after `timeout_seconds`. Draining continues.
         """
         request = pb.DrainBrokerRequest(broker_id=broker_id)
         loop = asyncio.get_running_loop()
@@ -74,7 +74,7 @@ class Brokers:
             broker_id: The broker's id, as returned by `list`.
 
         Raises:
-            ResourceNotFound: If no live broker has the id.
+            ResourceNotFound: No live broker has the id.
         """
         request = pb.DrainBrokerRequest(broker_id=broker_id, resume=True)
         await invoke(self._transport, "DrainBroker", request, pb.CountReply)

@@ -58,7 +58,7 @@ class Clusters:
             name: The new name.
 
         Raises:
-            ResourceInUse: If the cluster has ever had a peer, which makes its name permanent.
+            ResourceInUse: The cluster has ever had a peer, which makes its name permanent.
         """
         await invoke(
             self._transport, "RenameCluster", pb.ClusterRequest(cluster=name), pb.DoneReply
@@ -73,8 +73,8 @@ class Clusters:
             **options: The keys of `PeerOptions`.
 
         Raises:
-            ResourceExists: If a peer or this cluster already has the name.
-            InvalidArgument: If a URL or an option is invalid, or the cluster already has 16 peers.
+            ResourceExists: A peer or this cluster already has the name.
+            InvalidArgument: A URL or an option is invalid, or the cluster already has 16 peers.
         """
         request = _peer_request(name, service_url, options)
         await invoke(self._transport, "CreateCluster", request, pb.DoneReply)
@@ -90,8 +90,8 @@ class Clusters:
             **options: The keys of `PeerOptions` to change. An empty string removes an option.
 
         Raises:
-            ResourceNotFound: If no peer has the name.
-            InvalidArgument: If a URL or an option is invalid.
+            ResourceNotFound: No peer has the name.
+            InvalidArgument: A URL or an option is invalid.
         """
         request = _peer_request(name, service_url, options)
         await invoke(self._transport, "UpdateCluster", request, pb.DoneReply)
@@ -105,7 +105,7 @@ class Clusters:
             name: The peer's name.
 
         Raises:
-            ResourceNotFound: If no peer has the name.
+            ResourceNotFound: No peer has the name.
         """
         await invoke(
             self._transport, "DeleteCluster", pb.ClusterRequest(cluster=name), pb.DoneReply
@@ -127,9 +127,9 @@ class Clusters:
             The progress of the failover.
 
         Raises:
-            InvalidArgument: If the namespace is not replicated to `to`, or a required cluster is
+            InvalidArgument: The namespace is not replicated to `to`, or a required cluster is
                 unreachable.
-            ResourceNotFound: If the namespace does not exist.
+            ResourceNotFound: The namespace does not exist.
         """
         request = pb.FailoverRequest(namespace=namespace, to_cluster=to, force=force)
         reply = await invoke(self._transport, "Failover", request, pb.FailoverReply)

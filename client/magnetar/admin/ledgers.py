@@ -41,9 +41,9 @@ class Ledgers:
             The number of messages in the new topic.
 
         Raises:
-            ResourceExists: If the topic already exists.
-            ResourceNotFound: If an id does not belong to an unclaimed ledger.
-            InvalidArgument: If no id is given, a ledger holds no messages, or the ledgers are not
+            ResourceExists: The topic already exists.
+            ResourceNotFound: An id does not belong to an unclaimed ledger.
+            InvalidArgument: No id is given, a ledger holds no messages, or the ledgers are not
                 consecutive in one topic.
         """
         request = pb.AdoptLedgersRequest(ledger_ids=ledger_ids, topic=topic)
@@ -59,8 +59,8 @@ class Ledgers:
             The number of dropped ledgers.
 
         Raises:
-            ResourceNotFound: If an id does not belong to an unclaimed ledger.
-            InvalidArgument: If no id is given.
+            ResourceNotFound: An id does not belong to an unclaimed ledger.
+            InvalidArgument: No id is given.
         """
         request = pb.DropLedgersRequest(ledger_ids=ledger_ids)
         return (await invoke(self._transport, "DropLedgers", request, pb.CountReply)).count

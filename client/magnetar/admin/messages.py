@@ -27,9 +27,9 @@ class Messages:
             The message, with its payload truncated to 1 MiB.
 
         Raises:
-            TopicNotFound: If the topic does not exist.
-            MessageNotFound: If the message was deleted or never existed.
-            InvalidArgument: If the id belongs to another topic.
+            TopicNotFound: The topic does not exist.
+            MessageNotFound: The message was deleted or never existed.
+            InvalidArgument: The id belongs to another topic.
         """
         request = pb.GetMessageRequest(topic=full(topic), message_id=id_message(message_id))
         reply = await invoke(self._transport, "GetMessage", request, pb.GetMessageReply)
@@ -47,7 +47,7 @@ class Messages:
             most one.
 
         Raises:
-            TopicNotFound: If the topic does not exist.
+            TopicNotFound: The topic does not exist.
         """
         request = pb.FirstMessageIdsRequest(topic=full(topic), from_ms=from_ms)
         reply = await invoke(self._transport, "FirstMessageIds", request, pb.MessageIdsReply)
@@ -63,7 +63,7 @@ class Messages:
             One id for each partition that is not empty. A topic without partitions has at most one.
 
         Raises:
-            TopicNotFound: If the topic does not exist.
+            TopicNotFound: The topic does not exist.
         """
         request = pb.TopicRequest(topic=full(topic))
         reply = await invoke(self._transport, "LastMessageIds", request, pb.MessageIdsReply)

@@ -45,8 +45,8 @@ class Permissions:
             All permissions of the tenant, or of the namespace and its topics.
 
         Raises:
-            ResourceNotFound: If the tenant or namespace does not exist.
-            InvalidArgument: If the role is empty, an action does not apply to the resource, or not
+            ResourceNotFound: The tenant or namespace does not exist.
+            InvalidArgument: The role is empty, an action does not apply to the resource, or not
                 exactly one resource is given.
         """
         return await self._call(
@@ -79,8 +79,8 @@ class Permissions:
             The remaining permissions of the tenant, or of the namespace and its topics.
 
         Raises:
-            ResourceNotFound: If the tenant or namespace does not exist.
-            InvalidArgument: If not exactly one resource is given.
+            ResourceNotFound: The tenant or namespace does not exist.
+            InvalidArgument: Not exactly one resource is given.
         """
         return await self._call(
             "RevokePermission",
@@ -102,8 +102,8 @@ class Permissions:
             The tenant's administrators, or the grants on the namespace and its topics.
 
         Raises:
-            ResourceNotFound: If the tenant or namespace does not exist.
-            InvalidArgument: If not exactly one resource is given.
+            ResourceNotFound: The tenant or namespace does not exist.
+            InvalidArgument: Not exactly one resource is given.
         """
         return await self._call(
             "ListPermissions", pb.ListPermissionsRequest(tenant=tenant, namespace=namespace)

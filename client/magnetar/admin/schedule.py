@@ -40,8 +40,8 @@ class Schedule:
             The messages, sorted by partition and then by delivery time.
 
         Raises:
-            TopicNotFound: If the topic does not exist.
-            InvalidArgument: If a number is out of range, or `page` is invalid.
+            TopicNotFound: The topic does not exist.
+            InvalidArgument: A number is out of range, or `page` is invalid.
         """
         request = pb.ListScheduledRequest(
             topic=full(topic),
@@ -65,7 +65,7 @@ class Schedule:
             The number of messages in all partitions.
 
         Raises:
-            TopicNotFound: If the topic does not exist.
+            TopicNotFound: The topic does not exist.
         """
         request = pb.TopicRequest(topic=full(topic))
         return (await invoke(self._transport, "CountScheduled", request, pb.CountReply)).count
@@ -81,8 +81,8 @@ class Schedule:
             `CANCELLED`, `DELIVERED` if it is too late, or `UNKNOWN`.
 
         Raises:
-            TopicNotFound: If the topic does not exist.
-            InvalidArgument: If the id is not a `ScheduledId` of one of the topic's partitions.
+            TopicNotFound: The topic does not exist.
+            InvalidArgument: The id is not a `ScheduledId` of one of the topic's partitions.
         """
         request = pb.CancelScheduledRequest(
             topic=full(topic), scheduled_id=id_message(_checked(scheduled_id))
@@ -113,8 +113,8 @@ class Schedule:
             earlier, or `UNKNOWN`.
 
         Raises:
-            TopicNotFound: If the topic does not exist.
-            InvalidArgument: If the id is not a `ScheduledId` of one of the topic's partitions.
+            TopicNotFound: The topic does not exist.
+            InvalidArgument: The id is not a `ScheduledId` of one of the topic's partitions.
         """
         request = pb.MoveScheduledRequest(
             topic=full(topic),

@@ -36,9 +36,9 @@ class Subscriptions:
                 messages.
 
         Raises:
-            TopicNotFound: If the topic does not exist.
-            ResourceExists: If the subscription already exists.
-            InvalidArgument: If `start` is a message id of another topic, or is a message id and the
+            TopicNotFound: The topic does not exist.
+            ResourceExists: The subscription already exists.
+            InvalidArgument: `start` is a message id of another topic, or is a message id and the
                 topic has several partitions.
         """
         request = pb.CreateSubscriptionRequest(
@@ -56,7 +56,7 @@ class Subscriptions:
             The sorted names of the durable subscriptions, and of the non-durable ones in use.
 
         Raises:
-            TopicNotFound: If the topic does not exist.
+            TopicNotFound: The topic does not exist.
         """
         request = pb.TopicRequest(topic=full(topic))
         reply = await invoke(self._transport, "ListSubscriptions", request, pb.NamesReply)
@@ -75,8 +75,8 @@ class Subscriptions:
             partitions.
 
         Raises:
-            TopicNotFound: If the topic does not exist.
-            SubscriptionNotFound: If the subscription or member does not exist.
+            TopicNotFound: The topic does not exist.
+            SubscriptionNotFound: The subscription or member does not exist.
         """
         request = pb.SubscriptionRequest(
             topic=full(topic), subscription=subscription, member=member
@@ -98,9 +98,9 @@ class Subscriptions:
             member: One member of a broadcast group. Empty means all members.
 
         Raises:
-            TopicNotFound: If the topic does not exist.
-            SubscriptionNotFound: If the subscription or member does not exist.
-            ResourceInUse: If consumers are connected and `force` is false.
+            TopicNotFound: The topic does not exist.
+            SubscriptionNotFound: The subscription or member does not exist.
+            ResourceInUse: Consumers are connected and `force` is false.
         """
         request = pb.DeleteSubscriptionRequest(
             topic=full(topic), subscription=subscription, force=force, member=member
@@ -120,9 +120,9 @@ class Subscriptions:
             member: One member of a broadcast group. Empty means all members.
 
         Raises:
-            TopicNotFound: If the topic does not exist.
-            SubscriptionNotFound: If the subscription or member does not exist.
-            InvalidArgument: If `where` is a message id of another topic, or is a message id and the
+            TopicNotFound: The topic does not exist.
+            SubscriptionNotFound: The subscription or member does not exist.
+            InvalidArgument: `where` is a message id of another topic, or is a message id and the
                 topic has several partitions.
         """
         request = pb.SeekSubscriptionRequest(
@@ -143,8 +143,8 @@ class Subscriptions:
             The total number of skipped messages.
 
         Raises:
-            TopicNotFound: If the topic does not exist.
-            SubscriptionNotFound: If the subscription or member does not exist.
+            TopicNotFound: The topic does not exist.
+            SubscriptionNotFound: The subscription or member does not exist.
         """
         request = pb.SkipMessagesRequest(
             topic=full(topic),
@@ -162,9 +162,9 @@ class Subscriptions:
             subscription: The subscription's name.
 
         Raises:
-            TopicNotFound: If the topic does not exist.
-            SubscriptionNotFound: If the subscription does not exist.
-            NotSupported: If the subscription is not durable, or a broker is too old for
+            TopicNotFound: The topic does not exist.
+            SubscriptionNotFound: The subscription does not exist.
+            NotSupported: The subscription is not durable, or a broker is too old for
                 replication.
         """
         request = pb.SubscriptionRequest(topic=full(topic), subscription=subscription)
@@ -182,8 +182,8 @@ class Subscriptions:
             The number of skipped messages.
 
         Raises:
-            TopicNotFound: If the topic does not exist.
-            SubscriptionNotFound: If the subscription or member does not exist.
+            TopicNotFound: The topic does not exist.
+            SubscriptionNotFound: The subscription or member does not exist.
         """
         request = pb.SubscriptionRequest(
             topic=full(topic), subscription=subscription, member=member
@@ -208,8 +208,8 @@ class Subscriptions:
             The number of expired messages.
 
         Raises:
-            TopicNotFound: If the topic does not exist.
-            SubscriptionNotFound: If the subscription or member does not exist.
+            TopicNotFound: The topic does not exist.
+            SubscriptionNotFound: The subscription or member does not exist.
         """
         request = pb.ExpireMessagesRequest(
             topic=full(topic),
@@ -243,11 +243,11 @@ class Subscriptions:
             if the backlog ends, or if the broker reached a limit, which `stopped_at` then shows.
 
         Raises:
-            TopicNotFound: If the topic does not exist.
-            SubscriptionNotFound: If the subscription or member does not exist.
-            InvalidArgument: If `max_messages` is out of range, `member` is required, or an id in
+            TopicNotFound: The topic does not exist.
+            SubscriptionNotFound: The subscription or member does not exist.
+            InvalidArgument: `max_messages` is out of range, `member` is required, or an id in
                 `after` belongs to another topic.
-            NotSupported: If the broker is too old for `after`.
+            NotSupported: The broker is too old for `after`.
         """
         request = pb.PeekMessagesRequest(
             topic=full(topic),

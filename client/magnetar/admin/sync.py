@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
+from functools import update_wrapper
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
 from magnetar.admin import admin as asynchronous
@@ -42,7 +43,7 @@ def _blocking(
         result: Result = self._run(method(self._group, *args, **kwargs))
         return result
 
-    call.__name__, call.__doc__ = method.__name__, method.__doc__
+    update_wrapper(call, method, ("__name__", "__doc__"))
     return call
 
 

@@ -37,7 +37,7 @@ class Tenants:
             The new tenant.
 
         Raises:
-            ResourceExists: If the tenant already exists.
+            ResourceExists: The tenant already exists.
         """
         request = pb.CreateTenantRequest(
             tenant=tenant,
@@ -67,7 +67,7 @@ class Tenants:
             The tenant's administrators, allowed clusters and properties.
 
         Raises:
-            ResourceNotFound: If the tenant does not exist.
+            ResourceNotFound: The tenant does not exist.
         """
         request = pb.GetTenantRequest(tenant=tenant)
         reply = await invoke(self._transport, "GetTenant", request, pb.TenantReply)
@@ -80,8 +80,8 @@ class Tenants:
             tenant: The tenant's name.
 
         Raises:
-            ResourceNotFound: If the tenant does not exist.
-            ResourceInUse: If the tenant still has namespaces.
+            ResourceNotFound: The tenant does not exist.
+            ResourceInUse: The tenant still has namespaces.
         """
         request = pb.DeleteTenantRequest(tenant=tenant)
         await invoke(self._transport, "DeleteTenant", request, pb.DoneReply)
@@ -106,9 +106,9 @@ class Namespaces:
             The new namespace.
 
         Raises:
-            ResourceExists: If the namespace already exists.
-            ResourceNotFound: If the tenant does not exist.
-            InvalidArgument: If a policy is unknown or its value is invalid.
+            ResourceExists: The namespace already exists.
+            ResourceNotFound: The tenant does not exist.
+            InvalidArgument: A policy is unknown or its value is invalid.
         """
         request = pb.CreateNamespaceRequest(namespace=namespace)
         for name, value in (policies or {}).items():
@@ -126,7 +126,7 @@ class Namespaces:
             The sorted names, each as `tenant/namespace`.
 
         Raises:
-            ResourceNotFound: If the tenant does not exist.
+            ResourceNotFound: The tenant does not exist.
         """
         request = pb.ListNamespacesRequest(tenant=tenant)
         return tuple(
@@ -143,7 +143,7 @@ class Namespaces:
             The namespace and the policies that are set on it.
 
         Raises:
-            ResourceNotFound: If the namespace does not exist.
+            ResourceNotFound: The namespace does not exist.
         """
         request = pb.GetNamespaceRequest(namespace=namespace)
         reply = await invoke(self._transport, "GetNamespace", request, pb.NamespaceReply)
@@ -156,8 +156,8 @@ class Namespaces:
             namespace: The namespace, as `tenant/namespace`.
 
         Raises:
-            ResourceNotFound: If the namespace does not exist.
-            ResourceInUse: If the namespace still has topics, or is replicated.
+            ResourceNotFound: The namespace does not exist.
+            ResourceInUse: The namespace still has topics, or is replicated.
         """
         request = pb.DeleteNamespaceRequest(namespace=namespace)
         await invoke(self._transport, "DeleteNamespace", request, pb.DoneReply)
@@ -189,10 +189,10 @@ class Policies:
             All policies that are now set at this level.
 
         Raises:
-            InvalidArgument: If a policy is unknown or its value is invalid, or both `namespace` and
+            InvalidArgument: A policy is unknown or its value is invalid, or both `namespace` and
                 `topic` are given.
-            ResourceNotFound: If `namespace` does not exist.
-            TopicNotFound: If the namespace of `topic` does not exist.
+            ResourceNotFound: `namespace` does not exist.
+            TopicNotFound: The namespace of `topic` does not exist.
         """
         request = pb.SetPoliciesRequest(namespace=namespace, topic=topic and full(topic))
         for name, value in changes.items():
@@ -213,8 +213,8 @@ class Policies:
             The values, by policy name.
 
         Raises:
-            InvalidArgument: If both `namespace` and `topic` are given.
-            ResourceNotFound: If the namespace does not exist.
+            InvalidArgument: Both `namespace` and `topic` are given.
+            ResourceNotFound: The namespace does not exist.
         """
         request = pb.GetPoliciesRequest(namespace=namespace, topic=topic and full(topic))
         reply = await invoke(self._transport, "GetPolicies", request, pb.PoliciesReply)
@@ -233,8 +233,8 @@ class Policies:
             Each policy with its value and the level that the value comes from.
 
         Raises:
-            InvalidArgument: If both `namespace` and `topic` are given.
-            ResourceNotFound: If the namespace does not exist.
+            InvalidArgument: Both `namespace` and `topic` are given.
+            ResourceNotFound: The namespace does not exist.
         """
         request = pb.GetPoliciesRequest(namespace=namespace, topic=topic and full(topic))
         reply = await invoke(

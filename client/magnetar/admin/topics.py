@@ -29,7 +29,7 @@ def count(number: int, what: str, most: int = MAX_UINT32) -> int:
         The number, unchanged.
 
     Raises:
-        InvalidArgument: If the number is negative or too large.
+        InvalidArgument: The number is negative or too large.
     """
     if not 0 <= number <= most:
         raise InvalidArgument(f"{what} must be from 0 to {most}, not {number}")
@@ -46,7 +46,7 @@ def full(topic: str) -> str:
         The full name, with its scheme, tenant and namespace.
 
     Raises:
-        InvalidTopicName: If the name is invalid.
+        InvalidTopicName: The name is invalid.
     """
     return TopicName.parse(topic).full
 
@@ -76,9 +76,9 @@ class Topics:
             The new topic.
 
         Raises:
-            ResourceExists: If the topic already exists.
-            ResourceNotFound: If the namespace does not exist.
-            NotSupported: If the name is that of a non-persistent topic.
+            ResourceExists: The topic already exists.
+            ResourceNotFound: The namespace does not exist.
+            NotSupported: The name is that of a non-persistent topic.
         """
         request = pb.CreateTopicRequest(
             topic=full(topic),
@@ -99,8 +99,8 @@ class Topics:
             The updated topic.
 
         Raises:
-            TopicNotFound: If the topic does not exist.
-            InvalidArgument: If the topic is not partitioned, or already has more partitions.
+            TopicNotFound: The topic does not exist.
+            InvalidArgument: The topic is not partitioned, or already has more partitions.
         """
         request = pb.GrowTopicRequest(topic=full(topic), partitions=count(partitions, "partitions"))
         reply = await invoke(self._transport, "GrowTopic", request, pb.TopicInfoReply)
@@ -125,7 +125,7 @@ class Topics:
             The topics, sorted by full name.
 
         Raises:
-            ResourceNotFound: If the namespace does not exist.
+            ResourceNotFound: The namespace does not exist.
         """
         request = pb.ListTopicsRequest(
             namespace=namespace, pattern=pattern, page_size=count(page_size, "page_size"), page=page
@@ -144,8 +144,8 @@ class Topics:
             The topic's partitions, owner and properties.
 
         Raises:
-            TopicNotFound: If the topic does not exist.
-            NotSupported: If the topic is non-persistent.
+            TopicNotFound: The topic does not exist.
+            NotSupported: The topic is non-persistent.
         """
         request = pb.TopicRequest(topic=full(topic))
         reply = await invoke(self._transport, "GetTopic", request, pb.TopicInfoReply)
@@ -162,7 +162,7 @@ class Topics:
             result has the totals and the statistics of each partition.
 
         Raises:
-            TopicNotFound: If the topic does not exist.
+            TopicNotFound: The topic does not exist.
         """
         request = pb.TopicRequest(topic=full(topic))
         reply = await invoke(self._transport, "TopicStats", request, pb.TopicStatsReply)
@@ -181,8 +181,8 @@ class Topics:
             partitions has at most one.
 
         Raises:
-            TopicNotFound: If the topic does not exist.
-            ResourceInUse: If the topic has delayed messages that are not yet delivered.
+            TopicNotFound: The topic does not exist.
+            ResourceInUse: The topic has delayed messages that are not yet delivered.
         """
         request = pb.TopicRequest(topic=full(topic))
         reply = await invoke(self._transport, "TerminateTopic", request, pb.MessageIdsReply)
@@ -200,7 +200,7 @@ class Topics:
             The number of deleted messages.
 
         Raises:
-            TopicNotFound: If the topic does not exist.
+            TopicNotFound: The topic does not exist.
         """
         request = pb.TopicRequest(topic=full(topic))
         return (await invoke(self._transport, "TruncateTopic", request, pb.CountReply)).count
@@ -214,8 +214,8 @@ class Topics:
             topic: The topic's name.
 
         Raises:
-            TopicNotFound: If the topic does not exist.
-            NotSupported: If the topic is non-persistent, because its messages would be lost.
+            TopicNotFound: The topic does not exist.
+            NotSupported: The topic is non-persistent, because its messages would be lost.
         """
         await invoke(
             self._transport, "UnloadTopic", pb.TopicRequest(topic=full(topic)), pb.DoneReply
@@ -232,10 +232,10 @@ class Topics:
                 deletes its subscriptions and delayed messages.
 
         Raises:
-            TopicNotFound: If the topic does not exist.
-            ResourceInUse: If `force` is false and the topic has subscriptions, producers, readers
+            TopicNotFound: The topic does not exist.
+            ResourceInUse: `force` is false and the topic has subscriptions, producers, readers
                 or delayed messages.
-            InvalidArgument: If the name is that of a single partition.
+            InvalidArgument: The name is that of a single partition.
         """
         request = pb.DeleteTopicRequest(topic=full(topic), force=force)
         await invoke(self._transport, "DeleteTopic", request, pb.DoneReply)
@@ -250,7 +250,7 @@ class Topics:
             The topic's ledgers, each with the reasons why it is not yet deleted.
 
         Raises:
-            TopicNotFound: If the topic does not exist.
+            TopicNotFound: The topic does not exist.
         """
         request = pb.TopicRequest(topic=full(topic))
         reply = await invoke(self._transport, "WhySpace", request, pb.WhySpaceReply)

@@ -58,7 +58,7 @@ def from_environment() -> Authentication | None:
         The credentials, or None if none of the variables is set.
 
     Raises:
-        InvalidArgument: If a value is invalid, the OAuth2 or password file cannot be read, or a
+        InvalidArgument: A value is invalid, the OAuth2 or password file cannot be read, or a
             user name has no password.
     """
     if file := os.environ.get(TOKEN_FILE_VARIABLE):

@@ -21,7 +21,7 @@ class AuthenticationBasic:
             `method`. If it is given, the other arguments are ignored.
 
     Raises:
-        InvalidArgument: If the user name or password is missing, or an argument is invalid.
+        InvalidArgument: The user name or password is missing, or an argument is invalid.
     """
 
     def __init__(

@@ -46,7 +46,7 @@ class AuthenticationOauth2:
         clock: The source of time, for tests. None means the system clock.
 
     Raises:
-        InvalidArgument: If the parameters are invalid or incomplete, the file cannot be read, or
+        InvalidArgument: The parameters are invalid or incomplete, the file cannot be read, or
             `issuer_url` uses neither HTTPS nor a loopback host.
     """
 
@@ -69,9 +69,9 @@ class AuthenticationOauth2:
             `Bearer`, followed by the access token.
 
         Raises:
-            Unauthorized: If the provider refuses to issue a token.
-            ConnectionFailed: If the provider is unreachable or sends an invalid response.
-            InvalidArgument: If the key file or the provider's discovery document is invalid.
+            Unauthorized: The provider refuses to issue a token.
+            ConnectionFailed: The provider is unreachable or sends an invalid response.
+            InvalidArgument: The key file or the provider's discovery document is invalid.
         """
         now_ms, token = self._clock.wall_ms(), self._token
         if now_ms >= token.discard_ms:

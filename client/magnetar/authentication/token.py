@@ -24,7 +24,7 @@ class AuthenticationToken:
             changes. A function is called in the event loop, so it must not block.
 
     Raises:
-        InvalidArgument: If `token` has another type, or is a string that is not a valid token.
+        InvalidArgument: `token` has another type, or is a string that is not a valid token.
     """
 
     def __init__(self, token: str | Callable[[], str] | os.PathLike[str]) -> None:
@@ -54,7 +54,7 @@ class AuthenticationToken:
             The token, without surrounding white space.
 
         Raises:
-            InvalidArgument: If the file cannot be read, or the token is empty or malformed.
+            InvalidArgument: The file cannot be read, or the token is empty or malformed.
         """
         return self._get()
 
@@ -65,7 +65,7 @@ class AuthenticationToken:
             `Bearer`, followed by the current token.
 
         Raises:
-            InvalidArgument: If the file cannot be read, or the token is empty or malformed.
+            InvalidArgument: The file cannot be read, or the token is empty or malformed.
         """
         return f"Bearer {self._get()}"
 

@@ -126,7 +126,7 @@ async def test_oauth2_shares_a_token_and_renews_it_before_it_expires() -> None:
     "parameters, says",
     [
         ("issuer_url=x", "must be a JSON object"),
-        (json.dumps(CLIENT), "needs issuer_url"),
+        (json.dumps(CLIENT), "issuer_url is missing"),
         (json.dumps({**CLIENT, "issuer_url": "http://login.invalid"}), "must be an https:// URL"),
         (json.dumps({"private_key": json.dumps(CLIENT)}), "must be a file name"),
     ],

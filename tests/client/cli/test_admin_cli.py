@@ -80,7 +80,7 @@ def test_grant_and_revoke_say_what_they_take_away(shell: Shell, place: str) -> N
         return done.stderr
 
     assert note("grant app produce") == ""
-    assert "'app' lost produce there" in note("grant app consume")
+    assert "'app' lost produce\n" in note("grant app consume")
     assert note("grant app produce,consume") == ""
     assert "do not begin with 'a-'" in note("grant app produce,consume --subscription-prefix a-")
     assert note("grant app produce,consume") == ""
@@ -388,7 +388,7 @@ def test_places_may_be_so_long_ago(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.parametrize("text", ["", "x", "1:2:3", "a:b", "31.1.2026", "10x"])
 def test_what_is_no_place_is_refused_in_words(text: str) -> None:
-    with pytest.raises(InvalidArgument, match="write"):
+    with pytest.raises(InvalidArgument, match=r"expected earliest|write LEDGER"):
         places.where(text)
 
 

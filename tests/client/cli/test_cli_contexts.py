@@ -103,8 +103,8 @@ def test_a_context_is_left(line: str) -> None:
 def test_a_refused_command_changes_nothing(file: Path) -> None:
     before = file.read_bytes()
     for line, says in {
-        "context use prdo": "saved are: prod, test",
-        "--context prdo probe": "saved are: prod, test",
+        "context use prdo": "saved: prod, test",
+        "--context prdo probe": "saved: prod, test",
         f"context add prod --url {OTHER}": "--replace",
         "context add new --url host:1": "write magnetar://host:1",
         f"context add new --url {OTHER} --token-file missing": "no file",

@@ -117,7 +117,7 @@ def test_a_pipe_gets_every_line(url: str) -> None:
 # Waiting.
 
 
-def test_who_waits_for_a_server_is_told_at_once_for_which_and_why() -> None:
+def test_waiting_for_a_server_is_reported_at_once_with_address_and_reason() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
     url = f"magnetar://127.0.0.1:{port}"
@@ -127,12 +127,12 @@ def test_who_waits_for_a_server_is_told_at_once_for_which_and_why() -> None:
     )
     with process:
         assert process.stderr is not None
-        told = process.stderr.readline()
+        reported = process.stderr.readline()
         waits = process.poll() is None
         process.kill()
 
     assert waits
-    assert f"127.0.0.1:{port}".encode() in told and b"trying again for 10 s" in told
+    assert f"127.0.0.1:{port}".encode() in reported and b"trying again for 10 s" in reported
 
 
 # Words.
@@ -198,12 +198,15 @@ def test_a_line_that_is_nearly_right_is_corrected(line: str, hint: str) -> None:
     assert hint in done.output
 
 
-def test_a_delivery_time_that_is_past_is_told(url: str) -> None:
-    for when, told in (("2001-01-31", "2001-01-31 is in the past"), ("1h", "1 message is durable")):
+def test_a_delivery_time_that_is_past_is_reported(url: str) -> None:
+    for when, reported in (
+        ("2001-01-31", "2001-01-31 is in the past"),
+        ("1h", "1 message is durable"),
+    ):
         done = CliRunner().invoke(app, ["produce", "t", "-m", "x", "--deliver", when, "--url", url])
 
         assert done.exit_code == 0
-        assert done.stderr.splitlines()[0].removeprefix("--deliver: ").startswith(told)
+        assert done.stderr.splitlines()[0].removeprefix("--deliver: ").startswith(reported)
 
 
 def test_every_command_and_option_is_spelt_so_that_it_is_found() -> None:

@@ -26,7 +26,7 @@ from magnetar.message import Message
 from magnetar.message_id import MessageId
 from magnetar.sync import Client
 
-PATIENCE_MS = 5_000
+TIMEOUT_MS = 5_000
 
 
 class Shell:
@@ -127,7 +127,7 @@ def test_a_failed_key_is_held_if_wanted(
             "orders", "s", initial_position=InitialPosition.Earliest, hold_failed_keys=True
         ) as puller,
     ):
-        puller.negative_acknowledge(puller.pull(1, PATIENCE_MS), delay=3_600)
+        puller.negative_acknowledge(puller.pull(1, TIMEOUT_MS), delay=3_600)
 
     assert shell.lines(*command, "orders", "-s", "s", "-n", "1", option) == [first]
 
@@ -202,13 +202,13 @@ def test_what_comes_is_followed(shell: Shell, url: str) -> None:
         publish(url, "orders", b"came")
 
         assert process.stdout.readline() == "came\n"
-        assert process.wait(PATIENCE_MS / 1000) == 0
+        assert process.wait(TIMEOUT_MS / 1000) == 0
 
 
 def test_reading_ends_at_what_was_the_last_message(url: str) -> None:
     ids = publish(url, "orders", b"1", b"2", b"3")
     with Client(url) as client, client.create_reader("orders") as reader:
-        messages = [reader.read_next(PATIENCE_MS) for _ in ids]
+        messages = [reader.read_next(TIMEOUT_MS) for _ in ids]
     ends = {-1: ids[1]}
 
     kept = up_to(ends, messages)

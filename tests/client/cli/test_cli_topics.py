@@ -105,7 +105,7 @@ async def test_what_is_said_of_lines_goes_with_them(here: Place) -> None:
 async def test_an_event_time_is_a_point_in_time(here: Place) -> None:
     error = await refused(here, "produce", "said", "-m", "x", "--event-time", "30m")
 
-    assert "write a time (2026-01-31T09:30, or milliseconds since 1970); not '30m'" in error
+    assert "'30m'; expected a time (2026-01-31T09:30, or milliseconds since 1970)" in error
 
 
 async def test_lines_are_delivered_later(here: Place) -> None:

@@ -48,14 +48,14 @@ def test_a_named_encoding_becomes_utf_8_and_others_stay_as_they_are(tmp_path: Pa
 
     assert lines(file) == [b"gr\xfcn", b"\x93x\x94"]
     assert lines(file, "cp1252") == ["grün".encode(), "“x”".encode()]
-    with pytest.raises(InvalidArgument, match=r"line 1: not utf-8 .*--encoding"):
+    with pytest.raises(InvalidArgument, match=r"line 1: not valid utf-8 .*--encoding"):
         lines(file, "utf-8")
 
 
 def test_what_cannot_be_decoded_is_named_by_its_line(tmp_path: Path) -> None:
     file = written(tmp_path, b"one\ntwo\nthr\xffee\n")
 
-    with pytest.raises(InvalidArgument, match=r"lines.txt, line 3: not utf-8"):
+    with pytest.raises(InvalidArgument, match=r"lines.txt, line 3: not valid utf-8"):
         lines(file, "utf-8")
 
 

@@ -47,7 +47,7 @@ def test_an_error_names_no_topic_that_is_called_otherwise(orders: str, topic: st
 
 
 @pytest.mark.parametrize(
-    ("terminal", "topic", "told"),
+    ("terminal", "topic", "reported"),
     [
         (True, "ordres", "ordres is a new topic; did you mean orders?\n"),
         (True, "events-2", ""),
@@ -61,7 +61,7 @@ def test_a_person_is_told_of_a_topic_made_by_mistake(
     capsys: pytest.CaptureFixture[str],
     terminal: bool,
     topic: str,
-    told: str,
+    reported: str,
 ) -> None:
     monkeypatch.setattr(sys.stderr, "isatty", lambda: terminal)
     began_ms = now_ms()
@@ -69,7 +69,7 @@ def test_a_person_is_told_of_a_topic_made_by_mistake(
     with connected(orders) as client, client.create_producer(topic):
         warn_of_new_topics(client, [topic], began_ms)
 
-    assert capsys.readouterr().err == told
+    assert capsys.readouterr().err == reported
 
 
 def test_a_person_is_told_how_to_write_a_pattern(

@@ -105,11 +105,11 @@ async def test_a_broker_without_encryption_is_named_at_once() -> None:
         url,
         stderr=asyncio.subprocess.PIPE,
     )
-    _, told = await command.communicate()
+    _, reported = await command.communicate()
     await cluster.stop()
 
     assert command.returncode == 1
-    assert told.count(b"\n") == 1, told
+    assert reported.count(b"\n") == 1, reported
 
 
 async def test_the_store_of_the_system_is_trusted(

@@ -122,17 +122,17 @@ async def test_what_a_stream_was_not_asked_for_is_not_taken_for_deleted() -> Non
 
 async def test_a_lost_stream_is_replaced_and_tells_all_again() -> None:
     async with watched() as (broker, watches):
-        told: list[dict[str, int]] = []
-        watches.by_pattern("public/default", "x", told.append, lambda _: None)
+        reported: list[dict[str, int]] = []
+        watches.by_pattern("public/default", "x", reported.append, lambda _: None)
         await until(lambda: len(broker.requests) == 1)
         broker.tell(a=1)
-        await until(lambda: len(told) == 1)
+        await until(lambda: len(reported) == 1)
 
         broker.answers[0].put_nowait(None)
         await until(lambda: len(broker.requests) == 2)
         broker.tell(b=0)
 
-        await until(lambda: told == [{A.full: 1}, {B.full: 0}])
+        await until(lambda: reported == [{A.full: 1}, {B.full: 0}])
 
 
 async def test_an_error_that_may_pass_is_tried_again_another_is_told() -> None:

@@ -59,10 +59,10 @@ async def test_a_command_at_an_admin_port_does_not_ask_whether_anybody_is_there(
         f"magnetar://{admin_port}",
         stderr=asyncio.subprocess.PIPE,
     )
-    _, told = await command.communicate()
+    _, reported = await command.communicate()
 
     assert command.returncode == 1
-    assert b"--http-port" in told and b"is it running there" not in told
+    assert b"--http-port" in reported and b"is it running there" not in reported
 
 
 async def test_a_client_at_a_bookies_port_is_told_and_costs_a_line(
