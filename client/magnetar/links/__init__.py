@@ -7,7 +7,7 @@
 - `attempts`: retries an operation until its deadline.
 - `backoff`: the delays between attempts.
 - `owner_calls`: single requests to the owner of a topic.
-- `reconnecting_link`: replaces the lost stream of a producer or consumer.
+- `kept_link`: replaces the lost stream of a producer or consumer.
 - `keep_alive`: keeps streams active and detects a hung broker.
 - `relayed_owners`: brokers that are reachable only through a relay.
 - `topic_watch`: watches topics being created, deleted and given more partitions.

@@ -22,7 +22,7 @@ from magnetar.errors import (
     SiteChanged,
 )
 from magnetar.links.connection import CONSUME, Connections, Stream
-from magnetar.links.reconnecting_link import ReconnectingLink
+from magnetar.links.kept_link import KeptLink
 from magnetar.message import Message, cluster_of
 from magnetar.message_id import MessageId
 from magnetar.receiving.receive_queue import Position, ReceiveQueue
@@ -44,7 +44,7 @@ Fill = Callable[[pb.ConsumeRequest], None]
 _log = logging.getLogger(__name__)
 
 
-class ConsumerLink(ReconnectingLink):
+class ConsumerLink(KeptLink):
     """The connection that delivers the messages of one topic. Used in the client's event loop."""
 
     _kind = "consumer"

@@ -28,7 +28,7 @@ from magnetar.errors import (
     SequenceOverlap,
 )
 from magnetar.links.connection import PRODUCE, Connections, Stream
-from magnetar.links.reconnecting_link import ReconnectingLink
+from magnetar.links.kept_link import KeptLink
 from magnetar.scheduled_id import ScheduledId
 from magnetar.sending.batch import Batch, Options, StoredPart
 from magnetar.sending.failures import Failures
@@ -44,7 +44,7 @@ from magnetar.wire.frames import encode_batches
 _log = logging.getLogger(__name__)
 
 
-class Producer(ReconnectingLink, Closable):
+class Producer(KeptLink, Closable):
     """Publishes messages to a topic. Create it with `Client.create_producer`.
 
     Messages are stored in the order of the calls. After a lost connection the producer reconnects

@@ -13,7 +13,7 @@ from magnetar.links.connection import Connections, Stream
 from magnetar.links.keep_alive import KeepAlive
 
 
-class ReconnectingLink(ABC):
+class KeptLink(ABC):
     """Keeps a stream to a topic's owner open until `_stop` or a permanent error."""
 
     _kind: ClassVar[str]
