@@ -1,6 +1,14 @@
-"""A topic at its owner, and the management of its storage space.
+"""A topic on the broker that owns it, and the management of its storage space.
 
-Start at `topic`, which ties the log, `topic_state`, publishing and subscriptions together.
-`retention` frees ledgers, `backlog_quota` limits the backlog, and `space_report` says why a ledger
-is kept. `memory_keeper` limits non-persistent topics.
+- `topic`: connects the log, the producers and the subscriptions.
+- `context`: the objects that all topics of a broker share.
+- `factory`: creates topics.
+- `topic_state`: writes and recovers the state ledger.
+- `retention`: deletes consumed ledgers.
+- `backlog_quota`: limits the backlog.
+- `expiry_timer`: dead-letters expired messages on time.
+- `truncation`: deletes all messages.
+- `space_report`: explains why each ledger is kept.
+- `dead_letter_detection`: recognises dead-letter topics.
+- `memory_keeper`: limits the memory of non-persistent topics.
 """

@@ -1,14 +1,15 @@
 """Enforces a topic's backlog quota: holds producers, rejects batches, or evicts old messages.
 
-The backlog reaches from the slowest durable subscription or peer to the end of the topic. Without
+The backlog extends from the slowest durable subscription or peer to the end of the topic. Without
 subscriptions and retention, it is the whole topic. Its size is computed occasionally, and in
 between estimated by adding the appended bytes, so a publish costs one comparison. Its age is
 checked only periodically, because that needs a read.
 
-    within ──▶ over ── the policy ──▶ hold   streams of producers are not read
-      ▲          │                    reject BacklogQuotaExceeded, nothing is stored
-      └──────────┘ consumed, moved    evict  positions of subscriptions go forward
-                   or raised
+While the quota is exceeded, its policy decides what happens:
+
+- hold: the broker stops reading from the producers' streams.
+- reject: batches fail with BacklogQuotaExceeded, and are not stored.
+- evict: the subscriptions' cursors advance past the oldest messages.
 """
 
 from __future__ import annotations
@@ -27,19 +28,22 @@ from magnetar.runtime.clock import Clock
 from tenants.policies import UNLIMITED, BacklogQuotaPolicy, TopicPolicies
 
 CHECK_PAUSE_FACTOR = 20
-"""After computing the backlog, wait this many times as long as it took before doing it again."""
+"""The minimum pause after computing the backlog, as a multiple of the time that it took."""
 CHECK_DELAY_S = 0.05
-"""Delay between an acknowledgement or a policy change and the next check."""
+"""The delay between an acknowledgement or a policy change and the next check."""
 AGE_CHECK_INTERVAL_S = 0.5
-"""Minimum time between age checks of a backlog that is too old, since each needs a read."""
+"""The minimum time between two age checks of a backlog that is too old. Each needs a read."""
 
 _log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
 class BacklogStatus:
-    """A topic's backlog and its limits, which are -1 if unset. `oldest_ms` is the append time of
-    the backlog's oldest message, or 0 if there is none or it is unknown."""
+    """A topic's backlog and its limits.
+
+    A limit of -1 means no limit. `oldest_ms` is the append time of the backlog's oldest message, or
+    0 if there is none or the time is unknown.
+    """
 
     size_bytes: int
     limit_bytes: int
@@ -48,13 +52,13 @@ class BacklogStatus:
     policy: BacklogQuotaPolicy
     slowest_subscription: str
     problem: str | None
-    """Which limit is exceeded and with what effect, or None."""
+    """A description of the exceeded limit and its effect, or None if no limit is exceeded."""
     evicted_messages: int
-    """Unconsumed messages dropped since the topic was loaded."""
+    """The number of unconsumed messages dropped since the topic was loaded."""
 
 
 class QuotaHost(Protocol):
-    """What the quota needs of its topic."""
+    """The part of a topic that `BacklogQuota` uses."""
 
     policies: TopicPolicies
     replication: TopicReplication
@@ -89,14 +93,14 @@ class BacklogQuota:
         self._logged_evicted = 0
         self._held = False
         self.evicted: dict[str, int] = {}
-        """Messages dropped without having been consumed, by subscription."""
+        """The number of unconsumed messages that were dropped, by subscription."""
         self.evicted_below = 0
-        """The first ordinal that a topic without subscriptions keeps."""
+        """The ordinal below which messages were evicted while the topic had no subscriptions."""
 
     # --- checks on publishing
 
     def refusal(self) -> MagnetarError | None:
-        """The error for a new batch; None if it is accepted."""
+        """Return the error with which to reject a new batch, or None to accept it."""
         self._check_if_due()
         policy = self._host.policies.backlog_quota_policy
         if not self._over or policy is not BacklogQuotaPolicy.PRODUCER_REJECT:
@@ -115,7 +119,10 @@ class BacklogQuota:
             self._check()
 
     def _estimate(self) -> int:
-        """An upper bound on the backlog, unless a subscription was rewound since the last check."""
+        """Estimate the backlog in bytes.
+
+        The estimate is an upper bound, unless a subscription was rewound since the last check.
+        """
         return self._size_bytes + self._log.appended_bytes - self._at_bytes
 
     @property
@@ -138,7 +145,6 @@ class BacklogQuota:
             self.check_soon()
 
     def check_soon(self) -> None:
-        """Schedule a check."""
         if self._check_timer is None and not self._closed:
             loop = asyncio.get_running_loop()
             self._check_timer = loop.call_later(CHECK_DELAY_S, self._check_now)
@@ -169,7 +175,7 @@ class BacklogQuota:
         if self._host.policies.backlog_quota_age_ms == UNLIMITED or not self._size_bytes:
             self._over_age = False
         elif self._over_age and self._oldest is None and self._aging is None:
-            # The new oldest message may be too old as well, so keep the verdict until it is read.
+            # The new oldest message may be too old as well, so keep the result until it is read.
             self._aging = asyncio.get_running_loop().create_task(self._recheck_age())
             self._aging.add_done_callback(self._aged)
         limit_bytes = self._host.policies.backlog_quota_bytes
@@ -179,7 +185,7 @@ class BacklogQuota:
         self._next_check_s = now_s + CHECK_PAUSE_FACTOR * (now_s - started_s)
 
     def _floor(self) -> int:
-        """The first ordinal of the backlog; the end of the log if there is no backlog."""
+        """Return the first ordinal of the backlog, or the end of the log if there is no backlog."""
         peers = ((floor, peer) for peer, floor in self._host.replication.floors().items())
         floor, self._slowest_peer = min([(self._local_floor(), ""), *peers])
         return floor
@@ -214,7 +220,10 @@ class BacklogQuota:
     # --- work that reads the log
 
     async def maintain(self) -> None:
-        """Check size and age, and log evictions. Read errors propagate."""
+        """Check the backlog's size and age, and log evictions.
+
+        Raises the error of a failed read.
+        """
         self._log_evicted()
         policies = self._host.policies
         if policies.backlog_quota_bytes != UNLIMITED:
@@ -246,7 +255,7 @@ class BacklogQuota:
             self.check_soon()  # the message that was read may be consumed by now
 
     async def _read_first_ordinals(self) -> None:
-        """Read the first ordinals that are still unknown, from ledgers of earlier owners."""
+        """Read the first ordinal of each ledger for which it is unknown."""
         while (unknown := self._log.index.unknown_first()) is not None:
             if await self._log.first_ordinal_of(unknown) is None:
                 return
@@ -255,8 +264,8 @@ class BacklogQuota:
         evicted = sum(self.evicted.values())
         if evicted > self._logged_evicted:
             _log.warning(
-                "%s: dropped the %d oldest messages, which were not consumed, because the backlog"
-                " was above its quota",
+                "%s: dropped the %d oldest unconsumed messages, because the backlog exceeded its"
+                " quota",
                 self._host.name,
                 evicted - self._logged_evicted,
             )
@@ -288,7 +297,7 @@ class BacklogQuota:
             after = await self._log.before_time(oldest_ms)
             keep_from = max(keep_from, await self._log.ordinal_after(after))
         if self._host.policies is not policies:
-            return  # they changed meanwhile; another check follows
+            return  # the policies changed during the reads, so another check will follow
         self._host.replication.give_up_below(keep_from)
         subscriptions = list(self._host.durable_subscriptions())
         if not subscriptions:
@@ -337,9 +346,9 @@ class BacklogQuota:
             )
         if self._over_age:
             parts.append(
-                f"the oldest message waits for more than {policies.backlog_quota_age_ms} ms"
+                f"the oldest message has waited for more than {policies.backlog_quota_age_ms} ms"
             )
-        slowest_text = "no subscription takes them"
+        slowest_text = "the topic has no subscription"
         if self._slowest_peer:
             slowest_text = f"replication to {self._slowest_peer} is the slowest"
         elif self._slowest is not None:

@@ -1,7 +1,7 @@
-"""Tells whether a topic is a dead-letter topic, by what brokers have forwarded to it.
+"""Recognises a dead-letter topic by the messages that brokers have forwarded to it.
 
-Names do not tell, since any topic can be named in a policy. Nothing is stored for this, so the
-topics of earlier releases are recognised too.
+The name is no indication, because a policy can name any topic. No marker is stored, so topics of
+earlier releases are recognised too.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from magnetar.runtime.network import Buffer
 
 
 def is_dead_letter_batch(producer_name: str, batch: Buffer) -> bool:
-    """Whether a broker forwards these messages as dead letters, and not for a redrive."""
+    """Return whether a broker is forwarding the batch as dead letters, and not for a redrive."""
     if not is_forwarding(producer_name):
         return False
     try:
@@ -26,8 +26,11 @@ def is_dead_letter_batch(producer_name: str, batch: Buffer) -> bool:
 
 
 async def has_dead_letters(state: TopicState, log: TopicLog) -> bool:
-    """Check the last batch of each forwarding producer. One that cannot be read counts as dead
-    letters, so that an outage discards nothing."""
+    """Return whether the topic has received dead letters.
+
+    This checks the last batch of each forwarding producer. An unreadable batch counts as dead
+    letters, so that an outage never causes messages to be discarded.
+    """
     for name in filter(is_forwarding, state.sources.names):
         source = state.sources.get(name)
         if source is None or not source.confirmed:

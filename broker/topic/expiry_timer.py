@@ -1,7 +1,8 @@
 """Dead-letters expired messages on time in subscriptions without consumers.
 
-Dispatch expires messages for subscriptions that have consumers. Without `dead_letter_expired` only
-the backlog's size shows when a message expires, so that is left to periodic maintenance.
+In a subscription with consumers, dispatch expires messages. Without the policy
+`dead_letter_expired`, expiry affects only the size of the backlog, so it is left to periodic
+maintenance.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ class ExpiringTopic(Protocol):
 
 
 class ExpiryTimer:
-    """Has at most one timer or one task."""
+    """Runs expiry for one topic when its next message expires, with at most one timer or task."""
 
     __slots__ = ("_clock", "_requested", "_task", "_timer", "_topic")
 
@@ -49,7 +50,8 @@ class ExpiryTimer:
         self._requested = False
 
     def check_soon(self) -> None:
-        """Call when a backlog may have a new oldest message, or has lost its consumers."""
+        """Schedule a check, because a backlog has a new oldest message or has lost its
+        consumers."""
         if self._topic.policies.dead_letter_expired and not self._requested:
             self._requested = True
             if self._task is None:

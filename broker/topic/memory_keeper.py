@@ -22,13 +22,13 @@ _log = logging.getLogger(__name__)
 
 
 class KeptTopic(Protocol):
-    """What a keeper needs of its topic."""
+    """The part of a topic that `MemoryKeeper` uses."""
 
     @property
     def name(self) -> str: ...
 
     def durable_subscriptions(self) -> Iterable[Subscription]:
-        """The subscriptions that keep their cursor for the life of the topic."""
+        """Return the subscriptions that keep their cursor for the life of the topic."""
 
 
 class MemoryBudget:
@@ -48,7 +48,7 @@ class MemoryBudget:
             asyncio.get_running_loop().call_soon(self._enforce)
 
     def used_now(self, keeper: MemoryKeeper) -> None:
-        """Make this topic the last to lose messages."""
+        """Mark a keeper's topic as the most recently active, so that it loses messages last."""
         self._keepers[keeper] = None
         self._keepers.move_to_end(keeper)
 
@@ -60,7 +60,7 @@ class MemoryBudget:
         while self.used_bytes > self.limit_bytes and self._keepers:
             keeper = next(iter(self._keepers))
             if not keeper.drop_oldest():
-                del self._keepers[keeper]  # comes back with its next segment
+                del self._keepers[keeper]  # added again when it begins its next segment
 
 
 class MemoryKeeper:
@@ -77,12 +77,12 @@ class MemoryKeeper:
         self._logged_messages = 0
         self.namespace_created_ms: int | None = None
         self.dropped_messages = 0
-        """Messages dropped before every subscription had acknowledged them."""
+        """The number of messages dropped before every subscription had acknowledged them."""
         self.dropped_of: dict[str, int] = {}
-        """The same, by subscription."""
+        """The number of unacknowledged messages that were dropped, by subscription."""
 
     def keep(self, topic: KeptTopic, log: TopicLog, memory: MemoryLog) -> None:
-        """Attach the topic, which is built after its keeper."""
+        """Attach the topic, which can only be created after this object."""
         self._topic, self._log, self._memory = topic, log, memory
 
     def segment_began(self) -> None:
@@ -99,7 +99,7 @@ class MemoryKeeper:
                 break
 
     def drop_oldest(self) -> bool:
-        """Drop a segment; False when there is none."""
+        """Drop the oldest segment. Return False if there is none."""
         if self._memory is None or self._log is None or not self._memory.record.ledgers:
             return False
         begins = self._first_ordinal()
@@ -120,8 +120,8 @@ class MemoryKeeper:
         """Log how many messages were dropped since the last call."""
         if self.dropped_messages > self._logged_messages and self._topic is not None:
             _log.warning(
-                "%s: dropped %d messages that not every subscription had acknowledged: it is kept"
-                " in memory only, up to %d bytes",
+                "%s: dropped %d messages that not every subscription had acknowledged; a"
+                " non-persistent topic is kept in memory only, up to %d bytes",
                 self._topic.name,
                 self.dropped_messages - self._logged_messages,
                 self._limit_bytes,
@@ -135,7 +135,10 @@ class MemoryKeeper:
         return self._log.end_ordinal if first is None else first
 
     def _count(self, begins: int, ends: int, *, moved: bool = True) -> None:
-        """Count the ordinals begins..ends-1 as dropped; with `moved`, advance cursors past them."""
+        """Count the messages from ordinal `begins` up to but excluding `ends` as dropped.
+
+        If `moved` is true, also advance the cursors past them.
+        """
         assert self._topic is not None
         acknowledged = begins
         for number, subscription in enumerate(self._topic.durable_subscriptions()):

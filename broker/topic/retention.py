@@ -27,12 +27,14 @@ from tenants.policies import UNLIMITED, TopicPolicies
 
 SMALL_LEDGER_BYTES = 1 << 20
 SMALL_LEDGER_IDLE_FACTOR = 15
-"""A small ledger must be idle this many times longer before it is closed; otherwise a quiet topic
-would need a ledger for each message."""
+"""A small ledger must be idle this many times longer before it is closed.
+
+Otherwise a quiet topic would need a ledger for each message.
+"""
 
 
 class RetentionHost(Protocol):
-    """What retention needs of its topic."""
+    """The part of a topic that `Retention` uses."""
 
     policies: TopicPolicies
     quota: BacklogQuota
@@ -54,7 +56,7 @@ class Retention:
         self._current_since_ms = 0
 
     async def apply(self) -> None:
-        """Roll the open ledger if that frees something soon, then trim."""
+        """Close the open ledger if that will free space soon, then delete the unneeded ledgers."""
         await self._skip_deleted_messages()
         consumed = self.consumed_ordinal()
         if consumed is None:
@@ -73,13 +75,15 @@ class Retention:
             self._log.forget_ledgers()
 
     def _still_consumed(self, ordinal: int) -> bool:
-        """Whether no subscription was rewound below `ordinal` meanwhile."""
+        """Return whether all messages below `ordinal` are still consumed. A seek can undo that."""
         consumed = self.consumed_ordinal()
         return consumed is not None and consumed >= ordinal
 
     async def _skip_deleted_messages(self) -> None:
-        """Advance cursors past deleted messages, which nobody can acknowledge. A subscription may
-        have been created at them, or moved to them, during their deletion."""
+        """Advance the cursors past deleted messages, which can never be acknowledged.
+
+        A subscription may have been created at such a message, or moved to it, during the deletion.
+        """
         if not self._state.subscriptions:
             return
         first: int | None = self._log.end_ordinal
@@ -93,8 +97,10 @@ class Retention:
                 subscription.drop_below(first)
 
     def consumed_ordinal(self) -> int | None:
-        """The ordinal below which everything is consumed and replicated; None if nothing may be
-        deleted."""
+        """Return the ordinal below which all messages are consumed and replicated.
+
+        Return None if no message may be deleted.
+        """
         consumed = self._consumed_here()
         if consumed is None:
             return None
@@ -111,7 +117,7 @@ class Retention:
     # --- rolling
 
     def open_ledger(self) -> LedgerInfo | None:
-        """The ledger being written, unless it is empty."""
+        """Return the ledger that is being written, or None if there is none or it is empty."""
         ledgers = self._log.managed.record.ledgers
         last = self._log.last_position
         if ledgers and not ledgers[-1].closed_ms and ledgers[-1].ledger_id == last.ledger_id:
@@ -130,7 +136,7 @@ class Retention:
             small = self._log.managed.bytes_of(info) < SMALL_LEDGER_BYTES
             idle_factor = SMALL_LEDGER_IDLE_FACTOR if small else 1
             if self._log.managed.blocked_reason is not None:
-                idle_factor = 0  # the bookies may be full, and nobody can append meanwhile
+                idle_factor = 0  # the bookies may be full, and no producer can append anyway
             if idle_ms >= policies.roll_consumed_idle_ms * idle_factor and (
                 self._exceeds(idle_ms, consumed)
             ):
@@ -144,7 +150,7 @@ class Retention:
         return now_ms - self._current_since_ms >= self._host.policies.max_ledger_age_ms
 
     def _exceeds(self, age_ms: int, consumed: int) -> bool:
-        """Whether consumed messages of this age exceed the retention time or size."""
+        """Return whether consumed messages of this age exceed the retention time or size."""
         policies = self._host.policies
         if age_ms >= policies.retention_ms:
             return True
@@ -158,7 +164,7 @@ class Retention:
     # --- trimming
 
     async def deletable(self, consumed: int) -> list[LedgerInfo]:
-        """The oldest closed ledgers that are fully consumed."""
+        """Return the oldest closed ledgers, up to the first one that is not fully consumed."""
         found: list[LedgerInfo] = []
         ledgers = self._log.managed.record.ledgers
         for info, following in zip_longest(ledgers, ledgers[1:]):
@@ -180,7 +186,7 @@ class Retention:
         return (self._log.end_ordinal if end is None else end) <= consumed
 
     def count_unretained(self, deletable: Sequence[LedgerInfo]) -> int:
-        """How many of the oldest consumed ledgers retention does not keep."""
+        """Return how many of the oldest consumed ledgers are beyond the retention time or size."""
         policies, log = self._host.policies, self._log.managed
         now_ms, kept, size_bytes = self._clock.wall_ms(), 0, 0
         for info in reversed(deletable):
@@ -194,7 +200,7 @@ class Retention:
 
 
 def retained_until_ms(info: LedgerInfo, policies: TopicPolicies) -> float:
-    """When the retention time of a ledger's newest message ends; may be infinite."""
+    """Return when the retention time of a ledger's newest message ends, which may be infinity."""
     return (info.last_append_ms or info.closed_ms) + policies.retention_ms
 
 

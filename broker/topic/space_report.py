@@ -1,7 +1,7 @@
-"""Reports why each of a topic's ledgers has not been freed.
+"""Reports why each ledger of a topic has not been deleted.
 
-The rules are those of `retention`; a ledger that nothing holds goes with the next round of
-maintenance.
+The rules are those of `retention`. A ledger with no reason to be kept is deleted by the next
+maintenance run.
 """
 
 from __future__ import annotations
@@ -19,37 +19,40 @@ from metadata.topics import LedgerInfo
 from tenants.policies import UNLIMITED
 
 SHOWN_SUBSCRIPTIONS = 100
-"""Maximum number of subscriptions listed per ledger, slowest first."""
+"""The maximum number of subscriptions listed per ledger. The slowest are listed first."""
 
 
 class LedgerUse(Enum):
-    """What a ledger of a topic is for."""
+    """The purpose of a topic's ledger."""
 
     MESSAGES = "messages"
     STATE = "subscriptions, producers and the schedule's progress"
-    SCHEDULE = "messages that wait for their time"
-    DELETED = "deleted, but the metadata have not confirmed it yet"
+    SCHEDULE = "delayed messages"
+    DELETED = "removed from the topic, but not deleted yet"
 
 
 class Hold(Enum):
-    """Why a ledger still exists; the values are shown to operators."""
+    """A reason why a ledger still exists. The values are shown to operators."""
 
     OPEN = "it is being written"
     UNCONSUMED = "a subscription has not consumed it"
     UNREPLICATED = "another cluster has not confirmed it"
-    NO_SUBSCRIPTION = "no subscription has come to consume it"
-    OLDER_LEDGER = "ledgers go from the oldest on, and an older one is held"
+    NO_SUBSCRIPTION = "the topic has no subscription yet"
+    OLDER_LEDGER = "ledgers are deleted oldest first, and an older one is still kept"
     RETENTION_TIME = "retention keeps it for some time"
     RETENTION_FOR_EVER = "retention keeps it for ever"
     CHECKPOINT = "the last durable checkpoint lies before its end"
     IN_USE = "the topic needs it"
-    DUE = "nothing: it goes with the next round of maintenance"
+    DUE = "nothing: the next maintenance run deletes it"
 
 
 @dataclass(frozen=True, slots=True)
 class Holder:
-    """One reason. UNCONSUMED has a `subscription` and its first unconsumed `ordinal`;
-    RETENTION_TIME has the wall-clock time `until_ms`."""
+    """One reason why a ledger is kept.
+
+    For UNCONSUMED, `subscription` and its first unconsumed `ordinal` are set. For RETENTION_TIME,
+    `until_ms` is the wall-clock time at which retention ends.
+    """
 
     hold: Hold
     text: str
@@ -60,8 +63,10 @@ class Holder:
 
 @dataclass(frozen=True, slots=True)
 class LedgerSpace:
-    """One ledger. `size_bytes` is the size of one copy, or 0 if unknown; `entries` is -1 if
-    unknown."""
+    """The size of one ledger, and the reasons why it is kept.
+
+    `size_bytes` is the size of one copy, or 0 if unknown. `entries` is -1 if unknown.
+    """
 
     ledger_id: LedgerId
     use: LedgerUse
@@ -74,19 +79,22 @@ class LedgerSpace:
 
 @dataclass(frozen=True, slots=True)
 class SpaceReport:
-    """All ledgers of a topic; message ledgers are listed oldest first."""
+    """All ledgers of a topic. The message ledgers come first, oldest first."""
 
     topic: str
     ledgers: tuple[LedgerSpace, ...]
 
     @property
     def size_bytes(self) -> int:
-        """The sum of the known sizes, for one copy."""
+        """The total size of one copy of each ledger whose size is known."""
         return sum(one.size_bytes for one in self.ledgers)
 
 
 async def space_report(topic: Topic) -> SpaceReport:
-    """Raises NotOwner if the topic is closing. Read errors propagate."""
+    """Report why each of the topic's ledgers is kept.
+
+    Raises NotOwner if the topic is closing, or the error of a failed read.
+    """
     topic.refuse_if_closing()
     return SpaceReport(
         topic.name, (*await _messages(topic), *_state(topic), *_schedule(topic), *_deleted(topic))
@@ -134,7 +142,7 @@ async def _messages(topic: Topic) -> list[LedgerSpace]:
 
 
 def _subscriptions(topic: Topic, end: int) -> list[Holder]:
-    """The subscriptions that have not consumed everything below `end`, slowest first."""
+    """Return the subscriptions that have unconsumed messages below `end`, slowest first."""
     durable = [*topic.durable_subscriptions()]
     if not durable:
         if topic.policies.expires_unsubscribed or topic.quota.evicted_below >= end:
@@ -144,7 +152,7 @@ def _subscriptions(topic: Topic, end: int) -> list[Holder]:
     return [
         Holder(
             Hold.UNCONSUMED,
-            f"subscription {name!r} has consumed all before message {floor}",
+            f"subscription {name!r} has consumed everything before message {floor}",
             name,
             floor,
         )
@@ -154,7 +162,7 @@ def _subscriptions(topic: Topic, end: int) -> list[Holder]:
 
 def _peers(topic: Topic, end: int) -> list[Holder]:
     return [
-        Holder(Hold.UNREPLICATED, f"cluster {peer} has confirmed all before message {floor}")
+        Holder(Hold.UNREPLICATED, f"cluster {peer} has confirmed everything before message {floor}")
         for peer, floor in topic.replication.floors().items()
         if floor < end
     ]
@@ -172,7 +180,7 @@ def _retention(topic: Topic, info: LedgerInfo) -> Holder:
         return Holder(Hold.RETENTION_FOR_EVER, text)
     return Holder(
         Hold.RETENTION_TIME,
-        f"retention keeps it for {policies.retention_minutes} minutes from its newest message on",
+        f"retention keeps it for {policies.retention_minutes} minutes after its newest message",
         until_ms=int(retained_until_ms(info, policies)),
     )
 

@@ -1,8 +1,8 @@
-"""A topic at its owner: connects publishing and subscriptions, and manages their lifecycle.
+"""A topic on the broker that owns it. It connects the log, the producers and the subscriptions.
 
-When the log or the state ledger fails, the topic closes: every session is told that the outcome
-of what was in flight is unknown, and the next owner, which may be this broker, rebuilds
-everything from what is durable.
+When the log or the state ledger fails, the topic closes. Every session ends with an error that says
+that the outcome of its pending requests is unknown. The next owner, which may be this broker,
+rebuilds the topic from durable storage.
 """
 
 from __future__ import annotations
@@ -102,7 +102,10 @@ class Topic:
         self.policies = policies
         self._has_dead_letters = False
         self.standby = ""
-        """Why producers are refused. It is set only at loading, when there are none."""
+        """The reason why producers are refused, or "".
+
+        It becomes non-empty only while the topic loads, when it has no producers.
+        """
         self._limits = limits
         self._clock = clock
         self._session_gate = context.gate
@@ -132,10 +135,13 @@ class Topic:
         self.dead_letters = TopicDeadLetters(self, self.forward_queues)
         self.pulls = PullSessions(self, clock, limits.pull)
         self.memory: MemoryKeeper | None = None
-        """Set only for non-persistent topics."""
+        """The enforcer of the memory limits of a non-persistent topic.
+
+        None for a persistent one.
+        """
         self._temporary: list[Subscription] = []
         self._served: dict[Subscription, None] = {}
-        """Subscriptions and readers with consumers, to wake when something is stored."""
+        """The subscriptions and readers that have consumers. They are woken after each append."""
         self._consumer_ids = 0
         self._exclusive_held_back = False
         self._held_back_end: asyncio.TimerHandle | None = None
@@ -148,8 +154,11 @@ class Topic:
         self.loaded_s = self.last_used_s = clock.monotonic_s()
 
     async def load(self) -> None:
-        """Recover from the state ledger and the log's tail. Read errors propagate. Raises NotOwner
-        if the topic closed meanwhile, since nothing would stop the work that starts here."""
+        """Recover the topic from its state ledger and the tail of its log.
+
+        Raises the error of a failed read. Raises NotOwner if the topic closes during recovery, so
+        that no background work is started for a closed topic.
+        """
         await self.state.load()
         if await has_dead_letters(self.state, self.log):
             self._has_dead_letters, self.policies = True, self.policies.for_dead_letters()
@@ -169,7 +178,7 @@ class Topic:
 
     @property
     def name(self) -> str:
-        """The full name."""
+        """The topic's full name."""
         return self._name
 
     @property
@@ -200,31 +209,31 @@ class Topic:
         )
 
     def subscriptions(self) -> list[Subscription]:
-        """All subscriptions, including those of readers."""
+        """Return all subscriptions, including those of readers."""
         return [*self.state.subscriptions.values(), *self._temporary]
 
     def subscription_named(self, name: str, member: str = "") -> Subscription | None:
-        """A subscription or a member of a broadcast group, if it exists."""
+        """Return the subscription `name`, or else that broadcast group's `member`, or else None."""
         found = self.state.subscriptions.get(name)
         if found is None and member:
             found = self.state.subscriptions.get(f"{name}{SEPARATOR}{member}")
         return found
 
     def members_of(self, group: str) -> list[Subscription]:
-        """The members of a broadcast group, sorted by name."""
+        """Return the members of a broadcast group, sorted by name."""
         subscriptions = self.state.subscriptions
         return [subscriptions[name] for name in subscriptions.members_of(group)]
 
     def subscription_names(self) -> list[str]:
-        """The names that clients use; a broadcast group is listed once."""
+        """Return the subscription names that clients see. A broadcast group is listed once."""
         return broadcast_groups.shown_names(self.state.subscriptions)
 
     def queue_hosts(self) -> Mapping[str, Subscription]:
-        """The subscriptions by name, without readers, which forward nothing."""
+        """Return the subscriptions that can forward messages, by name. Readers are left out."""
         return self.state.subscriptions
 
     def traffic_counters(self) -> list[TrafficCounter]:
-        """Of the messages that come in, and of those that go out to subscriptions and peers."""
+        """Return the counters of incoming traffic, and of traffic to subscriptions and peers."""
         return [
             self.publishing.traffic,
             *(one.dispatcher.traffic for one in self.subscriptions()),
@@ -232,7 +241,7 @@ class Topic:
         ]
 
     def sample_traffic(self, now_s: float) -> None:
-        """Called periodically to compute message rates."""
+        """Take a sample of each traffic counter, for computing rates."""
         for counter in self.traffic_counters():
             counter.sample(now_s)
 
@@ -247,13 +256,16 @@ class Topic:
         self.last_used_s = self._clock.monotonic_s()
 
     def storing(self, producer_name: str, batch: Buffer) -> None:
-        """Called before a batch is appended; the first dead letters lift inherited limits."""
+        """Inspect a batch before it is appended.
+
+        The first batch of dead letters lifts the limits that the topic inherits from its namespace.
+        """
         if not self._has_dead_letters and is_dead_letter_batch(producer_name, batch):
             self._has_dead_letters = True
             self.follow(self.policies, self.log.managed.policy)
 
     def messages_stored(self) -> None:
-        """Schedule one wake-up of the dispatchers."""
+        """Wake dispatch, expiry and replication, at most once per iteration of the event loop."""
         if not self._notify_scheduled:
             self._notify_scheduled = True
             asyncio.get_running_loop().call_soon(self.wake_dispatch)
@@ -261,8 +273,8 @@ class Topic:
             self.replication.messages_stored()
 
     def entry_stored(self, size_bytes: int) -> None:
-        """Count an entry that the schedule stored towards the next checkpoint, and wake the tasks
-        that wait for room or for writes to drain."""
+        """Count an entry of due messages towards the next checkpoint, and wake waiting
+        producers."""
         self.state.entry_stored(size_bytes)
         self.publishing.release_if_below_limit()
         self.replication.messages_stored()
@@ -281,7 +293,7 @@ class Topic:
         backlog_bytes: Callable[[], int] = lambda: 0,
         on_event: OnEvent = lambda _event: None,
     ) -> ConsumerSession:
-        """Open a consumer or reader. Raises ConsumerBusy or InvalidArgument."""
+        """Open a consumer or a reader. Raises ConsumerBusy or InvalidArgument if it is refused."""
         self.refuse_if_closing()
         self.subscribe_rate.admit(request, self._clock.monotonic_s())
         if request.joining is Joining.RECONNECTING and (self.memory or not request.durable):
@@ -292,7 +304,7 @@ class Topic:
         try:
             if request.subscription:
                 if not self.state.subscriptions.shown(request.subscription):
-                    self.check_consumer_limit()  # or it would keep a backlog for nobody
+                    self.check_consumer_limit()  # a refused consumer must create no subscription
                     if (
                         request.start is None
                         and start_of(request, self.log.managed.record.created_ms)
@@ -310,7 +322,7 @@ class Topic:
                 if not subscription.consumers:
                     self.subscription_idle(subscription)
                 raise
-            if subscription.consumers:  # it may have left already
+            if subscription.consumers:  # the consumer may have left already
                 self._served[subscription] = None
         finally:
             self._opening.discard(marker)
@@ -324,7 +336,7 @@ class Topic:
         return session
 
     def check_consumer_limit(self) -> None:
-        """Raises ConsumerBusy."""
+        """Raise ConsumerBusy if the topic has as many consumers as its policy allows."""
         limit = self.policies.max_consumers_per_topic
         if 0 < limit <= sum(len(one.consumers) for one in self._served):
             raise ConsumerBusy(
@@ -336,7 +348,9 @@ class Topic:
         """Create a durable subscription. Raises ResourceExists or InvalidArgument."""
         self.refuse_if_closing()
         if self.state.subscriptions.shown(request.subscription):
-            raise ResourceExists(f"{self._name} has a subscription {request.subscription!r}")
+            raise ResourceExists(
+                f"{self._name} already has a subscription {request.subscription!r}"
+            )
         await self._subscription(request)
 
     async def _subscription(self, request: OpenConsumer) -> Subscription:
@@ -362,8 +376,12 @@ class Topic:
         return found
 
     def _refuse_if_deleted(self, request: OpenConsumer) -> None:
-        """Raise if the consumer counts on a subscription that is gone. A pattern subscribes to a
-        re-created topic again, and beside brokers of release 0.2 a partition may be new."""
+        """Raise if the consumer expects a subscription that has been deleted.
+
+        Two kinds of reconnecting consumer may create the subscription again. One is a pattern
+        consumer, whose topic may have been recreated. The other is new to this partition, which can
+        happen in a cluster with brokers of release 0.2.
+        """
         if request.joining is Joining.AGREED:
             raise ConnectionFailed(f"a subscription of {self._name} was just deleted; try again")
         had_it = request.return_token or not request.whole_topic
@@ -371,7 +389,7 @@ class Topic:
             raise missing_subscription(self._name, group_of(request.subscription))
 
     def check_subscription_limit(self) -> None:
-        """Raises InvalidArgument."""
+        """Raise InvalidArgument if the topic has as many subscriptions as it may have."""
         if len(self.state.subscriptions) >= self._limits.subscriptions_per_topic:
             raise InvalidArgument(
                 f"subscription limit of {self._name} reached"
@@ -394,7 +412,10 @@ class Topic:
         *,
         durable: bool = True,
     ) -> Subscription:
-        """Return the subscription once it is stored. The other arguments apply if it is new."""
+        """Return the named subscription once it is stored, creating it if necessary.
+
+        The arguments other than `name` apply only to a new subscription.
+        """
         found = self.state.subscriptions.get(name)
         if found is None:
             found = self.state.subscriptions[name] = self._make(name, kind, floor, durable=durable)
@@ -408,7 +429,7 @@ class Topic:
         return found
 
     def add_subscription(self, name: str, kind: SubscriptionKind, floor: int) -> Subscription:
-        """Create a subscription that another cluster has, without waiting for its record."""
+        """Create a subscription that exists in another cluster. Do not wait until it is stored."""
         record = SubscriptionCreated(name, kind, floor, self._clock.wall_ms())
         added = self.state.subscriptions[name] = self._restored_subscription(record)
         self.state.write(record, lambda _error: None)
@@ -470,7 +491,7 @@ class Topic:
     async def _delete(self, subscription: Subscription) -> None:
         if subscription.delete_record is not None:
             try:
-                await subscription.delete_record()  # or a later partition would bring it back
+                await subscription.delete_record()  # otherwise a new partition would recreate it
             except MagnetarError as error:
                 self.fail(error)
                 raise
@@ -486,7 +507,7 @@ class Topic:
         subscription.forgotten()
 
     def subscription_idle(self, subscription: Subscription) -> None:
-        """Called when the last consumer leaves; removes a subscription that is not durable."""
+        """Handle a subscription that has lost its last consumer. Remove it if not durable."""
         self.touch()
         self._expiry_timer.check_soon()
         self._served.pop(subscription, None)
@@ -499,16 +520,16 @@ class Topic:
                 self.forward_queues.forget(subscription.name)
 
     def durable_subscriptions(self) -> Iterator[Subscription]:
-        """The subscriptions that keep messages from being deleted."""
+        """Return the durable subscriptions, which keep their backlog from being deleted."""
         return (one for one in self.state.subscriptions.values() if one.durable)
 
     def acknowledged(self, subscription: Subscription) -> None:
-        """Called when a subscription's acknowledgements have become durable."""
+        """Notify the quota and replication that a subscription's acknowledgements are durable."""
         self.quota.moved(subscription)
         self.replication.acknowledged(subscription)
 
     def seeking(self, subscription: Subscription, floor: int) -> None:
-        """Called just before a seek changes the cursor."""
+        """Notify replication that a seek is about to move a subscription's cursor."""
         self.replication.subscriptions.seeking(subscription.name, floor)
         self.replication.acknowledged(subscription)
 
@@ -520,21 +541,21 @@ class Topic:
         self.replication.subscriptions.dropping(subscription.name, below)
 
     def peer_advanced(self) -> None:
-        """Called when another cluster needs less of the log."""
+        """Notify the quota that another cluster has confirmed more of the log."""
         self.quota.peer_advanced()
 
     def release_producers(self) -> None:
-        """Let held-back producers check for room again."""
+        """Wake the producers that are held back, so that they check whether they may continue."""
         self.publishing.release_waiters()
         self.replication.receiver.wake()
 
     def next_consumer_id(self) -> int:
-        """Unique within the topic on this owner."""
+        """Return a new consumer id, which is unique until the topic is unloaded."""
         self._consumer_ids += 1
         return self._consumer_ids
 
     def wake_dispatch(self) -> None:
-        """Schedule a turn for every subscription with consumers."""
+        """Wake the dispatcher of every subscription that has consumers."""
         self._notify_scheduled = False
         for subscription in self._served:
             subscription.dispatcher.schedule()
@@ -542,7 +563,8 @@ class Topic:
     # --- ownership
 
     def guarded_dispatch_blocked(self) -> Block | None:
-        """Why another broker may still be dispatching this topic; None if none can be."""
+        """Return why exclusive dispatch must wait, or None if no other broker can be
+        dispatching."""
         if self._exclusive_held_back:
             return Block.HELD_BACK
         return None if self._session_gate.open else Block.SESSION_SUSPENDED
@@ -556,7 +578,7 @@ class Topic:
         self._held_back_end = asyncio.get_running_loop().call_later(seconds, self.resume_exclusive)
 
     def resume_exclusive(self) -> None:
-        """Resume guarded dispatch: the previous owner has stopped."""
+        """Resume exclusive dispatch, because the previous owner has stopped."""
         if self._held_back_end is not None:
             self._held_back_end.cancel()
             self._held_back_end = None
@@ -573,7 +595,7 @@ class Topic:
 
     @property
     def state_problem(self) -> str | None:
-        """Why writes to the state ledger are stuck, or None."""
+        """The reason why writes to the state ledger are blocked, or None."""
         return self.log.managed.state.blocked_reason
 
     async def _write(self, *records: StateRecord) -> None:
@@ -595,7 +617,7 @@ class Topic:
         self.log.managed.policy = log_policy
 
     async def maintain(self) -> None:
-        """Periodic maintenance: expire, checkpoint, roll, trim and compact."""
+        """Run periodic maintenance: expire messages, checkpoint, roll, trim and compact."""
         if self.closing:
             return
         if self.memory is not None:
@@ -617,7 +639,7 @@ class Topic:
         for subscription in list(self.state.subscriptions.values()):
             try:
                 await subscription.backlog_expiry.run()
-                await subscription.flushed()  # so that the space can be freed in this round
+                await subscription.flushed()  # so that the space can be freed in this run
             except MagnetarError as error:
                 # The backlogs of other subscriptions may still be readable.
                 _log.warning(
@@ -630,7 +652,7 @@ class Topic:
     # --- ending
 
     async def terminate(self) -> MessagePosition | None:
-        """See TopicLifecycle.terminate."""
+        """Permanently reject new messages, and return the position of the last one, if any."""
         self.refuse_if_closing()
         last = await self.publish_gate.terminate(
             self.publishing.drained,
@@ -640,12 +662,16 @@ class Topic:
         return last
 
     def refusal_for_delayed_messages(self, otherwise: str) -> ResourceInUse | None:
-        """The error for ending the topic if it has delayed messages, otherwise None."""
+        """Return the error that refuses to end a topic with delayed messages, or None if it has
+        none.
+
+        `otherwise` is the remedy that the error suggests.
+        """
         waiting = self.schedule.count
         return delayed_messages_error(self._name, waiting, otherwise) if waiting else None
 
     async def truncate(self, last_ledger: int | None = None) -> int:
-        """See TopicLifecycle.truncate. With `last_ledger`, later ledgers stay."""
+        """Delete all messages, or only those up to `last_ledger`, and return their number."""
         self.refuse_if_closing()
         if last_ledger is None:
             last_ledger = await close_ledgers(self.log)
@@ -677,13 +703,16 @@ class Topic:
         )
 
     def abandon(self) -> None:
-        """Another broker owns the topic, or this one's session ended: stop at once."""
+        """Stop at once, because another broker owns the topic or the metadata session has ended."""
         if not self.closed:
             self._end_sessions(NotOwner(f"this broker lost {self._name}; look it up again"))
 
     async def close(self) -> None:
-        """Close gracefully: stop publishing, drain writes, flush the state, close the log, and
-        notify the clients. The topic is closed even if this raises."""
+        """Close the topic gracefully.
+
+        This stops publishing, waits for pending writes, flushes the state, closes the log and
+        notifies the clients. The topic is closed even if this method raises.
+        """
         if self.closing:
             return
         for subscription in self.durable_subscriptions():
@@ -710,7 +739,9 @@ class Topic:
                     if self.successor is not None:
                         reason = TopicMoved(str(reason), str(self.successor.address))
         except TimeoutError:
-            raise OperationTimeout(f"{self._name} did not finish its work in time") from None
+            raise OperationTimeout(
+                f"{self._name} did not finish its pending writes before the timeout for closing"
+            ) from None
         finally:
             if not self.closed:
                 self._end_sessions(reason)

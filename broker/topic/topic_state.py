@@ -57,7 +57,7 @@ MakeSubscription = Callable[[SubscriptionCreated], Subscription]
 
 
 class TopicState:
-    """Subscriptions and sources of one topic, and the checkpoint that ties them to its log."""
+    """The durable state of one topic: its subscriptions, its producers and its last checkpoint."""
 
     def __init__(
         self,
@@ -128,8 +128,10 @@ class TopicState:
         self._log.restore_ledger_sizes()
 
     def _skip_lost_end(self, hole: Hole) -> None:
-        """Skip all ordinals that the lost end of the log could contain: its message count is
-        unknown, and a copy may come back."""
+        """Skip all ordinals that the lost end of the log could contain.
+
+        The number of lost messages is unknown, and a copy of them may become readable again.
+        """
         acknowledged = [one.cursor.highest for one in self.subscriptions.values()]
         known = max([self._log.end_ordinal, *acknowledged])
         self._log.resume(known + hole.entries * MAX_MESSAGES_A_BATCH, 0)
@@ -221,7 +223,7 @@ class TopicState:
         return not isinstance(record, Suspected) or self._level() >= SUSPECTS
 
     def entry_stored(self, size_bytes: int) -> None:
-        """Count towards the next checkpoint."""
+        """Count a stored entry, and write a checkpoint once enough have accumulated."""
         self._since_entries += 1
         self._since_bytes += size_bytes
         if (
@@ -232,11 +234,11 @@ class TopicState:
 
     @property
     def checkpoint_is_due(self) -> bool:
-        """Whether any owner has stored something since the last checkpoint."""
+        """Whether this or an earlier owner has stored entries since the last checkpoint."""
         return self._since_entries > 0 or self.schedule.position > self.schedule.durable_position
 
     def checkpoint(self, on_done: OnDone) -> None:
-        """Write the sources that changed, and the position from which to replay the log."""
+        """Write the changed deduplication state, and the position from which to replay the log."""
         self._since_entries = self._since_bytes = 0
         position, ordinal = self._log.last_position, self._log.end_ordinal
         scheduled = self.schedule.position
@@ -274,7 +276,7 @@ class TopicState:
         )
 
     def forget_sources(self, now_ms: int) -> None:
-        """Drop automatic names that are idle for too long."""
+        """Forget the producers with generated names that have been idle for too long."""
         names = self.sources.expire(now_ms, self._limits.automatic_source_idle_ms)
         self.schedule.sources.forget(names)
         for start in range(0, len(names), SOURCES_PER_RECORD):
@@ -283,7 +285,7 @@ class TopicState:
             )
 
     def snapshot(self) -> list[StateRecord]:
-        """The whole state as records."""
+        """Return the whole state as records."""
         records: list[StateRecord] = []
         for subscription in self.subscriptions.values():
             if subscription.durable and not subscription.deleted:
@@ -301,19 +303,21 @@ class TopicState:
 
     @property
     def compaction_is_due(self) -> bool:
-        """Whether there are too many state ledgers, or the state log is far larger than a
-        snapshot."""
+        """Whether there are too many state ledgers, or they are much larger than a snapshot."""
         return self.outgrew(self._limits.state_compaction_bytes)
 
     def outgrew(self, size_bytes: int) -> bool:
-        """Like `compaction_is_due`, for a state log that may have this size in any case."""
+        """Return whether there are too many state ledgers, or the state log is too large.
+
+        It is too large if it exceeds both `size_bytes` and four times the last snapshot.
+        """
         log = self._log.managed
         if len(log.record.state_ledgers) > self._limits.state_ledgers:
             return True
         return log.state.size_bytes > max(size_bytes, 4 * self._snapshot_bytes)
 
     async def compact(self) -> None:
-        """Replace the state ledger by one that begins with a snapshot."""
+        """Replace the state ledgers with a new one that begins with a snapshot."""
         if self._compacting:
             return
         self._compacting = True

@@ -1,4 +1,5 @@
-"""Deletes all messages of a topic at once; its subscriptions, sources and next ordinal stay."""
+"""Deletes all messages of a topic, but keeps its subscriptions, deduplication state and
+ordinals."""
 
 from __future__ import annotations
 
@@ -11,7 +12,7 @@ from magnetar.ids import EntryId
 
 
 async def close_ledgers(log: TopicLog) -> int | None:
-    """Close the open ledger, and return the id of the last closed one, if there is any."""
+    """Close the open ledger, and return the id of the newest closed ledger, or None."""
     await log.managed.roll()
     closed = [info.ledger_id for info in log.managed.record.ledgers if info.closed_ms]
     return closed[-1] if closed else None
@@ -24,11 +25,11 @@ async def truncate(
     checkpointed: Callable[[], Awaitable[None]],
     give_up_below: Callable[[int], None],
 ) -> int:
-    """Move every subscription past the ledgers up to `last_ledger` and delete them; returns the
-    number of their messages. Raises LedgerFenced or NotOwner.
+    """Delete the ledgers up to `last_ledger`, and return the number of their messages.
 
-    `checkpointed` waits until the state ledger holds all that an emptied log must not forget.
-    `give_up_below` moves the peers' cursors.
+    Every subscription is first moved past these ledgers, and `give_up_below` moves the cursors of
+    other clusters. `checkpointed` waits until the state ledger holds all state that could otherwise
+    be recovered only from the deleted entries. Raises LedgerFenced or NotOwner.
     """
     ledgers = log.managed.record.ledgers
     place = next((at for at, info in enumerate(ledgers) if info.ledger_id == last_ledger), None)
@@ -51,7 +52,7 @@ async def truncate(
 
 
 async def _ordinal_after(log: TopicLog, ledgers: int) -> int:
-    """The first ordinal after the given number of oldest ledgers."""
+    """Return the first ordinal after the given number of oldest ledgers."""
     following = log.managed.record.ledgers[ledgers:]
     first = await log.first_ordinal_of(following[0].ledger_id) if following else None
     return log.end_ordinal if first is None else first
