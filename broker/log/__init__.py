@@ -1,7 +1,15 @@
-"""A topic's log in terms of messages: written, indexed and read.
+"""Writes, indexes and reads a topic's log in terms of messages.
 
-Start at `topic_log`, which gives every message its ordinal. `memory_log` takes the place of the
-ledgers below it where topics are not persistent. Subscriptions read through `log_reader`, which
-uses the `tail_cache`, and through `filtered_log`, which leaves out what their filter does not want.
-`holes` describes entries that are lost.
+Every message has an *ordinal*, which is its number within the topic, like Kafka's offset.
+
+- `topic_log`: assigns ordinals and append times, and searches by them.
+- `stored_entry`: one entry of the log.
+- `log_index`: estimates the byte offsets of ordinals.
+- `tail_cache`: caches the newest entries.
+- `log_reader`: reads ahead for one subscription.
+- `filtered_log`: applies a subscription's filter.
+- `cut_entry`: reduces an entry to some of its messages.
+- `holes`: finds the extent of lost entries.
+- `memory_log`: replaces the ledgers of a non-persistent topic.
+- `run_store`: the schedule's interface to its stored runs.
 """

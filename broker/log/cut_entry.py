@@ -1,4 +1,4 @@
-"""An entry cut down to some of its messages, for a consumer that wants no others."""
+"""Reduces ("cuts") an entry to the messages that one consumer is to receive."""
 
 from __future__ import annotations
 
@@ -22,20 +22,20 @@ class Cut(NamedTuple):
 
 
 CUT_MESSAGE_COST_BYTES = 250
-"""The cost of extracting one message, expressed as bytes that cost as much to send."""
+"""The cost of extracting one message, as the number of bytes that cost as much to send."""
 WHOLE_BYTES = 4_096
-"""An entry is sent whole rather than cut to save fewer bytes than this."""
+"""The minimum number of bytes that cutting must save. Otherwise the entry is sent whole."""
 
 
 def cutting_cost_bytes(entry: StoredEntry, messages: int) -> int:
-    """The cost of cutting an entry down to this many messages."""
+    """Return the cost of reducing an entry to this many messages, in equivalent bytes sent."""
     header = parse_header(parse_prefix(entry.body)[1])
     decompressed = 0 if header.codec is Codec.NONE else header.uncompressed_bytes
     return decompressed + messages * CUT_MESSAGE_COST_BYTES
 
 
 def cutting_pays(entry: StoredEntry, mask: int) -> bool:
-    """Whether sending only these messages is cheaper than sending the whole entry."""
+    """Return whether extracting the messages in `mask` is cheaper than sending the whole entry."""
     size, messages = len(entry.body), mask.bit_count()
     saved = size - size * messages // entry.count
     return saved > WHOLE_BYTES and saved > cutting_cost_bytes(entry, messages)
@@ -47,14 +47,14 @@ def bitmap(bits: int, count: int) -> bytes:
 
 
 def whole_entry(entry: StoredEntry, mask: int) -> Cut:
-    """The stored bytes, with the messages outside `mask` marked as skipped."""
+    """Return the stored entry unchanged, with the messages outside `mask` marked as skipped."""
     everything = full_mask(entry.count)
     skip = b"" if mask == everything else bitmap(everything & ~mask, entry.count)
     return Cut(entry.body, skip, b"")
 
 
 def cut_entry(entry: StoredEntry, mask: int, opened: OpenedEntry | None = None) -> Cut:
-    """An entry with only the messages of `mask`, which keep their producer's checksums.
+    """Return an entry with only the messages of `mask`, which keep their producer's checksums.
 
     An entry that cannot be decoded is sent whole, so that the consumer sees the error. At most
     MAX_UNCOMPRESSED_BYTES are decompressed, and nothing if the entry is already `opened`.
@@ -82,7 +82,10 @@ class OpenedEntry:
         self._view: EntryView | None = None
 
     def view(self, entry: StoredEntry) -> EntryView:
-        """Raises InvalidFrame."""
+        """Return the decoded entry, from the cache if possible.
+
+        Raises InvalidFrame if malformed.
+        """
         if entry is not self._entry or self._view is None:
             self._view = EntryView(parse_prefix(entry.body)[1], verify=False)
             self._entry = entry

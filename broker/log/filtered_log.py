@@ -18,17 +18,20 @@ from magnetar.entry import EntryView, parse_prefix
 from magnetar.errors import InvalidFrame
 
 TURN_STEPS = 5_000
-"""A step is one value or operator of an expression at one message, or some bytes of its
-properties, and costs about 1 µs on a busy core."""
+"""The budget of filter steps for one dispatch turn.
+
+A step evaluates one value or operator for one message, or reads a few bytes of its properties. It
+takes about 1 µs on a busy core.
+"""
 PROPERTY_BYTES_PER_STEP = 16
 COMPARISONS_PER_STEP = 1_600
-"""Character comparisons per step, for LIKE patterns with `_`."""
+"""The number of character comparisons per step, for LIKE patterns that contain `_`."""
 ENTRY_COST_BYTES = 100
 """The fixed cost of dispatching an entry, in addition to its bytes."""
 
 
 class FilterHost(Protocol):
-    """What a filter needs of its subscription."""
+    """The part of a subscription that `FilteredLog` uses."""
 
     cursor: Cursor
 
@@ -52,7 +55,7 @@ class FilteredLog:
 
     @property
     def problem(self) -> str | None:
-        """Why reading is stuck, or None."""
+        """The reason why reading is blocked, or None."""
         return self._reader.problem
 
     @problem.setter
@@ -79,7 +82,7 @@ class FilteredLog:
         self._steps = TURN_STEPS
 
     def next(self) -> StoredEntry | None:
-        """The next entry with a matching message, or None; see `LogReader.next`."""
+        """Return the next entry that has a matching message, or None if none is available yet."""
         if self.filter is None:
             return self._reader.next()
         while True:
@@ -108,7 +111,10 @@ class FilteredLog:
         return True
 
     def _decide(self, wanted: MessageFilter) -> bool:
-        """Filter the current entry; returns False if the turn's budget ran out first."""
+        """Apply the filter to the current entry.
+
+        Return False if the turn's budget runs out first.
+        """
         entry, view = self._entry, self._view
         assert entry is not None and view is not None
         if self._steps <= 0:
@@ -133,7 +139,7 @@ class FilteredLog:
 
 
 def _texts_cost(view: EntryView, wanted: MessageFilter) -> int:
-    """The steps needed to read and match the strings of the whole entry."""
+    """Return the number of steps needed to read and match the strings of the whole entry."""
     header = view.header
     texts_bytes = header.properties_bytes + header.columns_bytes
     return (

@@ -1,7 +1,8 @@
-"""Lost entries of a topic's log: every copy is damaged, or their ledger's record is gone.
+"""Finds holes, which are ranges of lost entries in a topic's log.
 
-They are never skipped automatically. Readers are told what is lost, stop before it, and continue
-after it once an operator has given it up.
+An entry is lost if every copy is damaged or its ledger's record is gone. Lost entries are never
+skipped automatically. A reader reports the loss and stops before it, and continues only after an
+operator has skipped the lost messages.
 """
 
 from __future__ import annotations
@@ -17,10 +18,12 @@ from magnetar.ids import EntryId
 from metadata.topics import LedgerInfo
 
 LOST: Final = (EntryDamaged, EntryNotFound, LedgerNotFound)
-"""Read errors that a retry does not cure."""
+"""The read errors that mean that an entry is lost, and not merely unavailable."""
 TRIED_ONE_BY_ONE: Final = 64
-"""After this many lost entries the search takes growing steps, since losses are usually
-contiguous."""
+"""The number of lost entries after which the search takes growing steps.
+
+Losses are usually contiguous.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,14 +37,16 @@ class Hole:
 
     def __str__(self) -> str:
         return (
-            f"{self.entries} entries from {self.first.entry_id} of ledger {self.first.ledger_id} on"
-            f" are lost: {self.reason}"
+            f"{self.entries} entries are lost, starting at entry {self.first.entry_id} of ledger"
+            f" {self.first.ledger_id}: {self.reason}"
         )
 
 
 async def hole_at(log: AnyLog, first: Position, error: MagnetarError) -> Hole:
-    """Find the extent of the hole at `first`, where reading raised `error`. Transient read errors
-    propagate."""
+    """Find the extent of the hole at `first`, where reading raised `error`.
+
+    Transient read errors propagate.
+    """
     ledgers = [info for info in log.record.ledgers if info.ledger_id >= first.ledger_id]
     at, entries = first.entry_id, 0
     for info in ledgers:

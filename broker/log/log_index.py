@@ -17,9 +17,9 @@ from magnetar.ids import LedgerId
 from metadata.topics import LedgerInfo
 
 MAX_SAMPLES = 256
-"""Samples per ledger; 4 KiB."""
+"""The maximum number of samples per ledger. They take 4 KiB."""
 MAX_SAMPLED_LEDGERS = 64
-"""For older ledgers, only the first ordinal and the size are known."""
+"""The number of ledgers with samples. For older ones, only the first ordinal and size are known."""
 
 
 class _Samples:
@@ -65,7 +65,10 @@ class LogIndex:
         end_ordinal: int,
         size_bytes: int,
     ) -> None:
-        """Record the next entry of the log; duplicates are not sampled."""
+        """Record the next entry of the log.
+
+        An entry that was already recorded is not sampled again.
+        """
         self.end_ordinal = end_ordinal
         samples = self._samples.get(ledger_id)
         if samples is None:
@@ -91,7 +94,8 @@ class LogIndex:
         end_ordinal: int,
         size_bytes: int,
     ) -> None:
-        """Record the first entries of the newest ledger by their totals, without replaying them."""
+        """Record the first entries of the newest ledger from their totals, without replaying
+        them."""
         self.set_first_ordinal(ledger_id, first_ordinal)
         samples = _Samples()
         samples.add(first_ordinal, end_ordinal, size_bytes)
@@ -99,7 +103,7 @@ class LogIndex:
         self._samples = {ledger_id: samples}
 
     def first_ordinal_of(self, ledger_id: LedgerId) -> int | None:
-        """The ordinal of the ledger's first message; None while unknown."""
+        """Return the ordinal of the ledger's first message, or None if it is not known yet."""
         known = self._first_ordinals.get(ledger_id)
         ledgers = self._log.record.ledgers
         if known is None and ledgers is not self._learned_from:
@@ -111,18 +115,18 @@ class LogIndex:
         return known
 
     def totals_of(self, ledger_id: LedgerId) -> tuple[int, int] | None:
-        """A sampled ledger's first ordinal, and its bytes up to the last recorded entry."""
+        """Return a ledger's first ordinal and recorded bytes, or None if it is not sampled."""
         samples = self._samples.get(ledger_id)
         first = self._first_ordinals.get(ledger_id)
         return None if samples is None or first is None else (first, samples.end_bytes)
 
     def is_whole(self, info: LedgerInfo) -> bool:
-        """Whether every entry of a closed ledger was recorded."""
+        """Return whether every entry of a closed ledger was recorded."""
         samples = self._samples.get(info.ledger_id)
         return samples is not None and samples.entries == info.entries
 
     def forget(self, present: Iterable[LedgerId]) -> None:
-        """Forget all ledgers except these."""
+        """Forget all ledgers that are not in `present`."""
         kept = set(present)
         for ledger_id in [one for one in self._first_ordinals if one not in kept]:
             del self._first_ordinals[ledger_id]
@@ -130,15 +134,17 @@ class LogIndex:
             del self._samples[ledger_id]
 
     def unknown_first(self) -> LedgerId | None:
-        """The newest non-empty ledger whose first ordinal is unknown."""
+        """Return the newest non-empty ledger whose first ordinal is unknown, or None."""
         for info in reversed(self._log.record.ledgers):
             if self.first_ordinal_of(info.ledger_id) is None and self._log.entries_of(info):
                 return info.ledger_id
         return None
 
     def bytes_from(self, ordinal: int) -> int:
-        """Estimated bytes from `ordinal` to the end of the log. A ledger whose first ordinal is
-        unknown counts in full."""
+        """Estimate the bytes from `ordinal` to the end of the log.
+
+        A ledger whose first ordinal is unknown counts in full.
+        """
         found = 0
         end = self.end_ordinal
         for info in reversed(self._log.record.ledgers):
@@ -166,7 +172,7 @@ class LogIndex:
         return end
 
     def bytes_consumed(self, info: LedgerInfo, ordinal: int) -> int:
-        """Estimated bytes of the ledger before `ordinal`."""
+        """Estimate the bytes of the ledger that precede `ordinal`."""
         first = self.first_ordinal_of(info.ledger_id)
         if first is None or ordinal <= first:
             return 0
@@ -195,7 +201,7 @@ class LogIndex:
         )
 
     def _ordinal_at(self, info: LedgerInfo, size_bytes: int, end: int) -> int:
-        """The first ordinal whose offset in the ledger is at least `size_bytes`."""
+        """Return the first ordinal whose offset in the ledger is at least `size_bytes`."""
         first = self.first_ordinal_of(info.ledger_id)
         assert first is not None
         ordinals, bytes_before = self._curve(info, first, end)
@@ -209,7 +215,7 @@ class LogIndex:
         return ordinals[at] - _share(missing, bytes_before[at] - bytes_before[at - 1], span)
 
     def _curve(self, info: LedgerInfo, first: int, end: int) -> tuple[Sequence[int], Sequence[int]]:
-        """Increasing ordinals and their byte offsets, up to the end of the ledger."""
+        """Return ascending ordinals of the ledger, up to its end, and their byte offsets."""
         samples = self._samples.get(info.ledger_id)
         if samples is None or not samples.ordinals:
             return (first, end), (0, self._log.bytes_of(info))

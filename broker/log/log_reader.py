@@ -16,12 +16,18 @@ from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import Clock
 
 LOST_RETRY_S = 10.0
-"""How often a lost entry is tried again, and its readers are told that it is lost."""
+"""The interval at which a lost entry is read again and the loss is reported to consumers."""
 
 
 class LogReader:
-    """`next()` returns confirmed entries in order. If it returns None because it must read, `wake`
-    is called afterwards. One read runs at a time, of up to `read_ahead_bytes`."""
+    """Returns the confirmed entries of a log in order, reading ahead in the background.
+
+    If `next` returns None because a read is needed, `wake` is called when the read completes. One
+    read of up to `read_ahead_bytes` runs at a time.
+
+    Lost entries are skipped once all their ordinals are below `given_up_below()`. Until then,
+    `on_held_up` is called with the reason every `LOST_RETRY_S`.
+    """
 
     def __init__(
         self,
@@ -32,8 +38,6 @@ class LogReader:
         given_up_below: Callable[[], int] = lambda: 0,
         on_held_up: Callable[[str], None] = lambda _reason: None,
     ) -> None:
-        """Lost entries are skipped once all their ordinals are `given_up_below`; until then
-        `on_held_up` is called with the reason every `LOST_RETRY_S`."""
         self._on_held_up = on_held_up
         self._given_up_below = given_up_below
         self._next_ordinal = 0
@@ -72,7 +76,7 @@ class LogReader:
         self._buffered_bytes = 0
 
     def next(self) -> StoredEntry | None:
-        """Take the next entry, if it is in memory."""
+        """Return the next entry and advance, or return None if the entry is not in memory."""
         if self._buffer:
             entry = self._buffer.popleft()
             self._buffered_bytes -= len(entry.body)
@@ -124,8 +128,11 @@ class LogReader:
             self._ledger_id, self._entry_id = after.ledger_id, after.entry_id
 
     async def _wait_for_skip(self, after: Position, error: MagnetarError) -> Position | None:
-        """Wait until an operator skips the lost entries, and return where to continue. None means
-        read again, since an intact copy may be back."""
+        """Wait until an operator skips the lost entries, and return the position to continue after.
+
+        Return None if the caller should retry the read, because an intact copy may be available
+        again.
+        """
         try:
             hole = await self._log.hole_after(after, error)
         except MagnetarError as unknown:
@@ -139,8 +146,8 @@ class LogReader:
         while self._given_up_below() < end:
             if self.problem is None or attempts_left <= 0:
                 self.problem = (
-                    f"{hole}. Its messages, at most {messages}, are skipped by `magnetar admin"
-                    " subscriptions skip`, once all before them are acknowledged"
+                    f"{hole}; to skip their messages (at most {messages}), acknowledge all earlier"
+                    " ones and run `magnetar admin subscriptions skip`"
                 )
                 self._on_held_up(self.problem)
             if attempts_left <= 0:

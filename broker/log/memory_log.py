@@ -25,7 +25,7 @@ from magnetar.runtime.clock import Clock
 from metadata.topics import LedgerInfo, Owner, ScheduleRun, TopicRecord
 
 ENTRY_OVERHEAD_BYTES = 48
-"""Memory per entry in addition to its body, so that tiny entries count towards the limits."""
+"""The memory that an entry uses besides its body, so that tiny entries count towards the limits."""
 
 
 @dataclass(slots=True)
@@ -53,14 +53,14 @@ class MemoryState:
         return []
 
     def append(self, record: bytes, on_done: OnAppended) -> None:
-        """Calls `on_done` in the next iteration of the event loop."""
+        """Discard the record, and call `on_done` in the next iteration of the event loop."""
         self._written += 1
         error = self._log.error
         done = Position(LedgerId(0), EntryId(self._written)) if error is None else error
         asyncio.get_running_loop().call_soon(on_done, done)
 
     async def compact(self, snapshot_records: Sequence[bytes]) -> None:
-        """There is nothing to replace."""
+        """Do nothing, because no state is stored."""
 
 
 class NoRuns:
@@ -70,13 +70,13 @@ class NoRuns:
     covered = Covered(BEFORE_FIRST, 0)
 
     async def begin(self) -> RunSink:
-        raise NotSupported("a non-persistent topic delays no messages")
+        raise NotSupported("a non-persistent topic cannot delay messages")
 
     async def drop(self, ledger_ids: Sequence[LedgerId]) -> None:
-        """There is nothing to drop."""
+        """Do nothing, because there are no runs."""
 
     async def drop_unfinished(self) -> None:
-        """There is nothing to drop."""
+        """Do nothing, because there are no runs."""
 
     async def read(
         self, ledger_id: LedgerId, first: int, max_entries: int, max_bytes: int
@@ -85,7 +85,7 @@ class NoRuns:
 
 
 class MemorySchedule:
-    """An empty schedule log: delayed messages need a persistent topic."""
+    """An empty schedule log. Delayed messages need a persistent topic."""
 
     ledger_ids: tuple[LedgerId, ...] = ()
     pending_bytes = size_bytes = 0
@@ -95,11 +95,11 @@ class MemorySchedule:
         self.runs = NoRuns()
 
     def append(self, record: bytes, on_done: OnAppended) -> None:
-        """Not reached: publishing rejects delayed messages earlier."""
-        raise NotSupported("a non-persistent topic delays no messages")
+        """Raise NotSupported. Publishing rejects delayed messages before they get here."""
+        raise NotSupported("a non-persistent topic cannot delay messages")
 
     async def roll(self) -> None:
-        """There is nothing to end."""
+        """Do nothing, because there is no ledger."""
 
     async def trim(self, last_unneeded: Position) -> int:
         return 0
@@ -115,8 +115,11 @@ class MemorySchedule:
 
 
 class MemoryLog(LogPositions):
-    """Calls `on_segment` when a segment begins, and `added` with each change in memory use, in
-    bytes."""
+    """The in-memory log of one non-persistent topic.
+
+    It calls `on_segment` when a segment begins, and `added` with each change of its memory use, in
+    bytes.
+    """
 
     persistent: ClassVar[bool] = False
     doomed_ledgers: ClassVar[tuple[LedgerId, ...]] = ()
@@ -145,9 +148,9 @@ class MemoryLog(LogPositions):
         self._segments: dict[LedgerId, _Segment] = {}
         self._open: _Segment | None = None
         self.held_bytes = 0
-        """Memory that the entries take."""
+        """The memory that the entries use."""
         self.error: LedgerError | None = None
-        """Why appends are rejected, or None."""
+        """The error with which appends are rejected, or None."""
         self.last_confirmed = BEFORE_FIRST
         self.last_append_ms = 0
         self.state = MemoryState(self)
@@ -160,21 +163,24 @@ class MemoryLog(LogPositions):
         return self._record
 
     def bytes_of(self, info: LedgerInfo) -> int:
-        """Bytes of a segment's entries; 0 if it was dropped."""
+        """Return the size of a segment's entries, or 0 if the segment was dropped."""
         segment = self._segments.get(info.ledger_id)
         return 0 if segment is None else segment.size_bytes
 
     def note_first_ordinal(self, ledger_id: LedgerId, ordinal: int) -> None:
-        """There is nothing to store: the caller remembers the ordinal."""
+        """Do nothing, because the caller's index already has the ordinal."""
 
     def set_ledger_size(self, ledger_id: LedgerId, size_bytes: int) -> None:
-        """The sizes of segments are always known."""
+        """Do nothing, because the sizes of segments are always known."""
 
     # --- writing
 
     def append(self, body: bytes, on_done: OnAppended) -> None:
-        """Append in order; `on_done` gets the position at once. After the end of the topic it
-        gets LedgerClosed or LedgerFenced, in the next turn of the loop."""
+        """Append an entry, and call `on_done` with its position at once.
+
+        If the log is closed, `on_done` gets LedgerClosed or LedgerFenced in the next iteration of
+        the event loop.
+        """
         if self.error is not None:
             asyncio.get_running_loop().call_soon(on_done, self.error)
             return
@@ -216,11 +222,11 @@ class MemoryLog(LogPositions):
         self._record = replace(self._record, ledgers=(*self._record.ledgers[:-1], ended))
 
     async def roll(self) -> None:
-        """End the current segment."""
+        """Close the current segment."""
         self._end()
 
     async def trim(self, keep_from: Position) -> int:
-        """Drop the closed segments that end before `keep_from`; returns how many."""
+        """Drop the closed segments that end before `keep_from`, and return their number."""
         count = 0
         for info in self._record.ledgers:
             end = Position(info.ledger_id, EntryId(info.entries))
@@ -231,7 +237,7 @@ class MemoryLog(LogPositions):
         return count
 
     def drop_oldest(self) -> bool:
-        """Drop the oldest segment, even the open one; returns False if there is none."""
+        """Drop the oldest segment, even if it is open. Return False if there is none."""
         if not self._record.ledgers:
             return False
         if self._record.ledgers[0].entries == UNKNOWN_ENTRIES:
@@ -253,13 +259,16 @@ class MemoryLog(LogPositions):
         self._added(-freed_bytes)
 
     async def maintain(self) -> None:
-        """There is nothing to write."""
+        """Do nothing, because no metadata is stored."""
 
     async def terminate(self) -> None:
-        raise NotSupported(f"{self._record.name} is not persistent: nothing would keep its end")
+        raise NotSupported(f"{self._record.name} is not persistent, so it cannot be terminated")
 
     async def mark_deleting(self) -> None:
-        raise NotSupported(f"{self._record.name} is not persistent: it ends with its last user")
+        raise NotSupported(
+            f"{self._record.name} is not persistent, so it cannot be deleted; it disappears when"
+            " it is no longer in use"
+        )
 
     async def close(self, _successor: object = None) -> None:
         """Reject further appends. Entries stay readable until `abandon`."""
@@ -267,15 +276,17 @@ class MemoryLog(LogPositions):
 
     def abandon(self, reason: str) -> None:
         """Reject further appends, and drop all entries."""
-        self.error = LedgerFenced(f"{self._record.name} is given up: {reason}")
+        self.error = LedgerFenced(f"{self._record.name} was abandoned: {reason}")
         self._end()
         self._drop(len(self._record.ledgers))
 
     # --- reading
 
     async def read(self, start: Position, max_entries: int, max_bytes: int) -> list[LogEntry]:
-        """Read from `start`, or from the oldest entry if that was dropped. Returns at least one
-        entry unless the end is reached."""
+        """Read entries from `start`, or from the oldest entry if `start` was dropped.
+
+        The result is empty only at the end of the log.
+        """
         found: list[LogEntry] = []
         size_bytes = 0
         position = self.resolve(start)

@@ -11,13 +11,13 @@ from metadata.topics import ScheduleRun
 
 
 class RunSink(Protocol):
-    """One run being written; see RunWriter."""
+    """A run that is being written. `RunWriter` implements this interface."""
 
     @property
     def ledger_id(self) -> LedgerId: ...
 
     async def write(self, body: bytes) -> None:
-        """Append an entry, waiting for room."""
+        """Append an entry, waiting first if too many writes are pending."""
 
     async def complete(self, replaced: Sequence[LedgerId], covered: Covered | None) -> ScheduleRun:
         """Commit the run, which atomically replaces the given runs."""
@@ -27,7 +27,7 @@ class RunSink(Protocol):
 
 
 class RunStore(Protocol):
-    """The runs of one topic; see ScheduleRuns."""
+    """The sorted runs of one topic's schedule. `ScheduleRuns` implements this interface."""
 
     @property
     def finished(self) -> tuple[ScheduleRun, ...]:
@@ -49,4 +49,4 @@ class RunStore(Protocol):
     async def read(
         self, ledger_id: LedgerId, first: int, max_entries: int, max_bytes: int
     ) -> list[bytes]:
-        """Entries of a run from `first` on."""
+        """Read the entries of a run, starting at entry `first`."""

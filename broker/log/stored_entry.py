@@ -1,4 +1,4 @@
-"""An entry of a topic's log as the broker handles it."""
+"""A parsed entry of a topic's log."""
 
 from __future__ import annotations
 
@@ -40,12 +40,12 @@ class StoredEntry:
 
     @property
     def expires(self) -> bool:
-        """Whether any of its messages has its own time to live."""
+        """Whether any message of the entry has its own time to live."""
         return bool(batch_flags(self.body) & Flag.EXPIRES)
 
 
 def parse_stored(position: Position, body: bytes) -> StoredEntry:
-    """Parse an entry read from the log. Raises CorruptRecord: only valid entries are appended."""
+    """Parse an entry read from the log. Raises CorruptRecord if it cannot be decoded."""
     try:
         prefix, batch = parse_prefix(body)
         header = parse_header(batch)

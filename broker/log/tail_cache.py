@@ -1,4 +1,4 @@
-"""The newest entries of all topics, so that consumers that keep up cost no read."""
+"""Caches the newest entries of all topics, so that consumers that keep up need no reads."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections import deque
 from broker.log.stored_entry import StoredEntry
 
 ENTRY_OVERHEAD_BYTES = 300
-"""Memory per entry in addition to its body, so that tiny entries count towards the limit."""
+"""The memory that an entry uses besides its body, so that tiny entries count towards the limit."""
 
 
 class TailCache:

@@ -30,8 +30,10 @@ from magnetar.runtime.network import Buffer
 OnStored = Callable[[StoredEntry | MagnetarError], None]
 
 NEAR_END_ENTRIES = 4
-"""A search looks this far before a ledger's end first: that is where a change of owner leaves the
-consumers that keep up."""
+"""A search first probes this many entries before the end of a ledger.
+
+After a change of owner, consumers that keep up are usually near that position.
+"""
 
 
 class _Appended(NamedTuple):
@@ -46,10 +48,10 @@ class _Appended(NamedTuple):
 
 
 class TopicLog:
-    """Appends batches under the broker's prefix and finds entries by ordinal and by time.
+    """Appends batches with the broker's prefix, and finds entries by ordinal and by time.
 
-    `next_ordinal` is the one the next append takes, `end_ordinal` the one after the last
-    confirmed message: consumers never see beyond it.
+    `next_ordinal` is the first ordinal of the next append. `end_ordinal` is the ordinal after the
+    last confirmed message. Consumers see only messages below `end_ordinal`.
     """
 
     def __init__(self, log: AnyLog, cache: TailCache, clock: Clock) -> None:
@@ -62,19 +64,23 @@ class TopicLog:
         self.end_ordinal = 0
         self.append_time_ms = 0
         self.fired = ScheduleMark(-1, -1)
-        """The schedule's last mark in the confirmed entries."""
+        """The newest schedule mark in the confirmed entries.
+
+        It shows how far the schedule has delivered.
+        """
         self.pending_bytes = 0
         self.appended_bytes = 0
-        """Total appended by this owner, including unconfirmed entries."""
+        """The total size of the entries that this owner has appended, including unconfirmed
+        ones."""
         self.index = LogIndex(log)
         self.on_entry: Callable[[StoredEntry], None] | None = None
-        """Sees each confirmed entry before anybody else."""
+        """Called with each confirmed entry, before the append's own callback."""
         self._hole: Hole | None = None
         """The last hole found, cached because other readers will reach it too."""
 
     @property
     def last_position(self) -> Position:
-        """The last confirmed entry; (-1, -1) while there is none."""
+        """The position of the last confirmed entry, or (-1, -1) if there is none."""
         return self.managed.last_confirmed
 
     @property
@@ -92,7 +98,10 @@ class TopicLog:
         self.index.end_ordinal = self.end_ordinal
 
     def restore_ledger_sizes(self) -> None:
-        """After replay, report the sizes of the ledgers that the previous owner left open."""
+        """Record the sizes of the ledgers that the previous owner left open.
+
+        Call it after replay.
+        """
         for info in self.managed.record.ledgers:
             known = self.index.totals_of(info.ledger_id)
             if known is not None and self.index.is_whole(info):
@@ -107,11 +116,13 @@ class TopicLog:
         copied: Copied | None = None,
         origin_time_ms: int = 0,
     ) -> None:
-        """Append one batch; `on_stored` is called in append order. Batches fired by the schedule
-        have a `mark`; those of other clusters are `copied`, and keep the append time of their
-        origin if it is known, so that a time selects the same messages in every cluster (G10).
+        """Append one batch. The `on_stored` callbacks are called in the order of the appends.
 
-        Append times never decrease, even if the clock does or the new owner's is behind.
+        A batch of due messages from the schedule has a `mark`. A batch from another cluster has
+        `copied`, and keeps its `origin_time_ms` if that is known, so that a time selects the same
+        messages in every cluster (G10).
+
+        Append times never decrease, even if the clock goes back or a new owner's clock is behind.
         """
         now_ms = self._clock.wall_ms()
         time_ms = origin_time_ms if 0 < origin_time_ms < now_ms else now_ms
@@ -146,18 +157,18 @@ class TopicLog:
         on_stored(entry)
 
     def cached(self, ledger_id: int, entry_id: int) -> StoredEntry | None:
-        """The entry, if it is in the tail cache."""
+        """Return the entry if it is in the tail cache, otherwise None."""
         return self._cache.get(ledger_id, entry_id)
 
     async def read(self, after: Position, max_entries: int, max_bytes: int) -> list[StoredEntry]:
-        """The confirmed entries after `after`, at least one if there is any."""
+        """Read the confirmed entries that follow `after`. The result is empty only at the end."""
         found = await self.read_bodies(after, max_entries, max_bytes)
         return [parse_stored(entry.position, entry.body) for entry in found]
 
     async def read_bodies(
         self, after: Position, max_entries: int, max_bytes: int
     ) -> list[LogEntry]:
-        """Like `read`, without parsing."""
+        """Read the confirmed entries that follow `after`, without parsing them."""
         start = max(
             Position(after.ledger_id, EntryId(after.entry_id + 1)), self.managed.first_position
         )
@@ -166,11 +177,14 @@ class TopicLog:
         return await self.managed.read(start, max_entries, max_bytes)
 
     async def entry_at(self, ledger_id: int, entry_id: int) -> StoredEntry:
-        """Read an entry that a client named. Raises InvalidArgument unless it belongs to this
-        topic, so that ids give no access to other topics' ledgers."""
+        """Read an entry whose id a client has supplied.
+
+        Raises InvalidArgument unless the entry belongs to this topic, so that clients cannot read
+        the ledgers of other topics.
+        """
         cached = self._cache.get(ledger_id, entry_id)
         if not self.has_ledger(ledger_id):
-            raise InvalidArgument(f"{ledger_id}:{entry_id} is no message of this topic")
+            raise InvalidArgument(f"{ledger_id}:{entry_id} is not a message of this topic")
         if cached is not None:
             return cached
         wanted = Position(LedgerId(ledger_id), EntryId(entry_id))
@@ -178,10 +192,10 @@ class TopicLog:
             found = await self.managed.read(wanted, 1, 1)
             if found and found[0].position == wanted:
                 return parse_stored(wanted, found[0].body)
-        raise InvalidArgument(f"{ledger_id}:{entry_id} is no message of this topic")
+        raise InvalidArgument(f"{ledger_id}:{entry_id} is not a message of this topic")
 
     async def last_message(self) -> MessagePosition | None:
-        """The newest message; None in an empty topic."""
+        """Return the position of the newest message, or None if the topic is empty."""
         last = self.last_position
         if last.entry_id < 0 or not self.has_ledger(last.ledger_id):
             return None
@@ -192,28 +206,31 @@ class TopicLog:
         return any(info.ledger_id == ledger_id for info in self.managed.record.ledgers)
 
     def was_trimmed(self, ledger_id: int) -> bool:
-        """Whether the ledger is older than all of the topic's, and so may have been trimmed."""
+        """Return whether the ledger predates all of the topic's ledgers, and so may be trimmed."""
         record = self.managed.record
         oldest = record.ledgers[0].ledger_id if record.ledgers else record.last_ledger_id + 1
         return ledger_id < oldest
 
     async def before_ordinal(self, ordinal: int) -> Position:
-        """The position just before the entry that holds `ordinal`, or the next existing one."""
+        """Return the position just before the entry that holds `ordinal`.
+
+        If that entry no longer exists, use the next one that does.
+        """
         if ordinal >= self.end_ordinal:
             return self.last_position
         return await self._before(lambda entry: entry.end_ordinal <= ordinal)
 
     async def before_time(self, time_ms: int) -> Position:
-        """The position just before the first entry appended at or after `time_ms`."""
+        """Return the position just before the first entry appended at or after `time_ms`."""
         return await self._before(lambda entry: entry.append_time_ms < time_ms)
 
     async def ordinal_after(self, position: Position) -> int:
-        """The first readable ordinal after `position`."""
+        """Return the first readable ordinal after `position`."""
         following = await self.next_readable(position)
         return self.end_ordinal if following is None else following.first_ordinal
 
     async def next_readable(self, after: Position) -> StoredEntry | None:
-        """The next entry that is not lost; None at the end."""
+        """Return the next entry that is not lost, or None at the end of the log."""
         try:
             found = await self.read(after, 1, 1)
         except LOST as error:
@@ -221,7 +238,7 @@ class TopicLog:
         return found[0] if found else None
 
     async def hole_after(self, position: Position, error: MagnetarError) -> Hole:
-        """The hole right after `position`, where reading raised `error`."""
+        """Return the range of lost entries right after `position`, where reading raised `error`."""
         first = self.managed.position_after(position)
         known = self._hole
         if known is None or known.first != first or known.following is None:
@@ -229,8 +246,10 @@ class TopicLog:
         return known
 
     async def first_ordinal_of(self, ledger_id: LedgerId) -> int | None:
-        """The ordinal of a ledger's first message, or of the next readable one if that is lost.
-        None while the ledger is empty."""
+        """Return the ordinal of a ledger's first message, or None if the ledger is empty.
+
+        If the first entry is lost, return the ordinal of the next readable message.
+        """
         known = self.index.first_ordinal_of(ledger_id)
         if known is None:
             entry = await self._entry(ledger_id, 0)
@@ -246,7 +265,7 @@ class TopicLog:
         self.index.forget(info.ledger_id for info in self.managed.record.ledgers)
 
     async def _before(self, earlier: Callable[[StoredEntry], bool]) -> Position:
-        """Binary search for the position before the first entry that is not `earlier`."""
+        """Return the position just before the first entry for which `earlier` returns False."""
         while True:
             trimmed = self.managed.record.trimmed_ledgers
             try:
@@ -314,8 +333,11 @@ class TopicLog:
         *,
         inclusive: bool = True,
     ) -> tuple[Position, int]:
-        """Resolve a start or seek target to the position to read after, and the first ordinal. A
-        trimmed message means the oldest remaining one; another topic's raises InvalidArgument."""
+        """Resolve a start or seek target to the position to read after and the first ordinal.
+
+        A trimmed message resolves to the oldest remaining one. A message of another topic raises
+        InvalidArgument.
+        """
         if position is not None and not self.was_trimmed(position.ledger_id):
             entry = await self.entry_at(position.ledger_id, position.entry_id)
             mask = position.mask_of(entry.count)

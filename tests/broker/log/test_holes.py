@@ -49,8 +49,8 @@ async def test_a_damaged_entry_is_named_and_skipped_by_an_operator() -> None:
         consumer = await Subscriber.open(node)
         assert await consumer.receive(4) == [b"0", b"1", b"2", b"3"]
         reason = await held_up(consumer)
-        assert f"2 entries from 4 of ledger {places[4].ledger_id} on are lost" in reason
-        assert "k1" in reason and "at most 2, are skipped by" in reason
+        assert f"2 entries are lost, starting at entry 4 of ledger {places[4].ledger_id}:" in reason
+        assert "k1" in reason and "to skip their messages (at most 2)" in reason
         assert (await node.topic()).state.subscriptions["s"].dispatcher.problem == reason
         await (await Publisher.open(node, "p")).publish(b"new")
 
@@ -85,7 +85,7 @@ async def test_a_lost_end_keeps_no_topic_from_taking_messages() -> None:
         await (await Publisher.open(node, "p")).publish(b"new")
         assert await consumer.receive(3) == [b"0", b"1", b"2"]
         most = 3 * MAX_MESSAGES_A_BATCH
-        assert f"at most {most}, are skipped by" in await held_up(consumer)
+        assert f"to skip their messages (at most {most})" in await held_up(consumer)
         await consumer.acknowledge(*map(position_of, consumer.deliveries))
         assert await skip(node, most) == most
         assert await consumer.receive(4) == [b"0", b"1", b"2", b"new"]

@@ -490,7 +490,7 @@ async def test_bounds_and_bad_requests_are_told() -> None:
         waiting.cancel()
         await asyncio.gather(waiting, return_exceptions=True)
 
-        with pytest.raises(InvalidArgument, match="no message of this topic"):
+        with pytest.raises(InvalidArgument, match="not a message of this topic"):
             await puller.settle(individual=[MessagePosition(12_345, 0)])
 
 
