@@ -1,6 +1,11 @@
-"""From a producer's batch to its receipt.
+"""Takes a producer's batches into the log, and returns their receipts.
 
-Start at `publishing`: it checks a batch, recognises duplicates (`resends`) and appends it to the
-log. `publish_gate` says why a topic accepts nothing now, `producer_door` lets producers in and
-out. Batches that are to be delivered later go through `delayed_intake` into the topic's schedule.
+- `publishing`: validates, deduplicates and appends batches.
+- `producer_session`: the broker's side of one producer.
+- `producer_admission`: admits producers according to their access modes.
+- `resends`: settles the receipts of duplicate batches.
+- `delayed_intake`: passes delayed batches to the schedule.
+- `publish_gate`: stops publishing after termination or above the backlog quota.
+- `throttle`: enforces the publish rate.
+- `storage_watch`: reports to producers why writes are blocked.
 """

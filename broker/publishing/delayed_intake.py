@@ -21,19 +21,22 @@ TIME_MAX_MS = 2**63 - 1
 
 
 class Verdict(Enum):
-    """What became of a delayed batch on its arrival."""
+    """The outcome of submitting a delayed batch."""
 
     NEW = "new"
     """The batch is being written."""
     KNOWN = "known"
-    """A duplicate, which gets the original receipt."""
+    """The batch is a duplicate, and gets the original receipt."""
     REFUSED = "refused"
-    """The topic accepts nothing now; the producer gets an error."""
+    """The topic is not accepting messages, and the producer gets an error."""
 
 
 class Intake:
-    """Handles one topic's delayed batches. For each stored batch, `on_stored` gets its message
-    count, its size, and the time at which the write began."""
+    """Handles the delayed batches of one topic.
+
+    For each stored batch, `on_stored` is called with its message count, its size, and the time at
+    which the write began.
+    """
 
     def __init__(
         self,
@@ -49,7 +52,7 @@ class Intake:
 
     @property
     def pending_bytes(self) -> int:
-        """Bytes on their way to the schedule's bookies."""
+        """The number of bytes that are being written to the schedule's ledger."""
         return self._schedule.pending_bytes
 
     @property
@@ -58,12 +61,12 @@ class Intake:
         return self._schedule.congested
 
     def in_flight(self, producer_name: str) -> BatchInFlight | None:
-        """The producer's newest delayed batch that is not stored yet."""
+        """Return the producer's newest delayed batch that is not stored yet, or None."""
         source = self._positions.sources.get(producer_name)
         return source.in_flight[-1] if source is not None and source.in_flight else None
 
     def last_stored(self, producer_name: str) -> int:
-        """The producer's highest sequence id in the schedule; -1 if there is none."""
+        """Return the producer's highest sequence id in the schedule, or -1 if there is none."""
         source = self._positions.sources.get(producer_name)
         return -1 if source is None else source.last_stored
 
@@ -76,8 +79,10 @@ class Intake:
         deduplicated: bool,
         refuses: Callable[[], bool],
     ) -> Verdict:
-        """Schedule a batch unless it is a duplicate or `refuses` returns True. Raises
-        InvalidArgument or NotSupported if it cannot be scheduled."""
+        """Schedule a batch, unless it is a duplicate or `refuses` returns True.
+
+        Raises InvalidArgument or NotSupported if the batch cannot be scheduled.
+        """
         times_ms = delivery_times(batch)
         if min(times_ms) < 0:  # negative values are delays from now
             now_ms = self._clock.wall_ms()
@@ -117,11 +122,14 @@ class Intake:
 
 
 def delivery_times(batch: Buffer) -> Sequence[int]:
-    """Each message's delivery time, or its negated delay. Verifies the whole batch, so that it is
-    sure to decode when due. Raises InvalidArgument, InvalidFrame or NotSupported."""
+    """Return the delivery time of each message.
+
+    A negative value is a delay from now. The whole batch is verified here, so that it is sure to
+    decode when it is due. Raises InvalidArgument, InvalidFrame or NotSupported.
+    """
     view = EntryView(batch, verify=False)
     times_ms = view.delivery_times_ms()
     if 0 in times_ms:
-        raise InvalidArgument("a batch cannot mix delayed messages with others; send two batches")
+        raise InvalidArgument("a batch cannot mix delayed and immediate messages; send two batches")
     view.verify_messages()
     return times_ms

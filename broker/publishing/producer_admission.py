@@ -1,7 +1,7 @@
-"""Admits producers to one topic, and records durably which exclusive producer may return.
+"""Admits producers to one topic, and records durably which exclusive producer may reconnect.
 
-The rules are in `broker.state.producer_access`. This module does the waiting: for the record to be
-durable, and for a queued producer's turn.
+The rules are in `broker.state.producer_access`. This module adds the waiting, both for the record
+to become durable and for a queued producer's turn.
 """
 
 from __future__ import annotations
@@ -17,7 +17,10 @@ from magnetar.errors import ConnectionFailed, MagnetarError, ProducerBusy
 
 
 class ProducerAdmission:
-    """`end_fenced` ends the sessions of fenced producers."""
+    """Admits the producers of one topic.
+
+    It calls `end_fenced` to end fenced producers' sessions.
+    """
 
     def __init__(
         self,
@@ -37,25 +40,26 @@ class ProducerAdmission:
 
     @property
     def topic_epoch(self) -> int:
-        """The latest epoch; 0 if the topic never had an exclusive producer."""
+        """The latest topic epoch, or 0 if the topic has never had an exclusive producer."""
         return self._access.epoch
 
     @property
     def waiting(self) -> int:
-        """Number of producers that wait for exclusive access."""
+        """The number of producers that are waiting for exclusive access."""
         return self._access.waiting
 
     def loaded(self, grace_s: float) -> None:
-        """After recovery, give the previous owner's exclusive producer `grace_s` to reconnect."""
+        """Give the exclusive producer of the topic's previous owner `grace_s` to reconnect."""
         self._last_written = self._access.record
         if self._access.state is AccessState.EXPECTED:
             self._grace = asyncio.get_running_loop().call_later(grace_s, self._end_grace_period)
 
     async def enter(self, name: str, access: Access) -> ProducerGrant:
-        """Admit a producer, at once or on its turn; returns when its access is durable.
+        """Admit a producer, waiting for its turn if necessary, and return once its access is
+        durable.
 
-        Cancelling leaves the queue. Raises ProducerBusy, ProducerFenced, InvalidArgument, or the
-        error that closed the topic.
+        Cancelling the call removes the producer from the queue. Raises ProducerBusy,
+        ProducerFenced, InvalidArgument, or the error that closed the topic.
         """
         grant = ProducerGrant(name, access.mode, access.topic_epoch)
         reconnected = bool(access.topic_epoch)
@@ -65,8 +69,8 @@ class ProducerAdmission:
             if not self._reserved:
                 raise
             raise ConnectionFailed(
-                f"{error}; a producer has a moment to reconnect with new credentials (setting"
-                " exclusive_return_s); try again"
+                f"{error}; the topic is briefly reserved for a producer that is reconnecting with"
+                " new credentials (setting exclusive_return_s); try again"
             ) from None
         try:
             if entered.fenced:
@@ -86,7 +90,10 @@ class ProducerAdmission:
         return grant
 
     def leave(self, grant: ProducerGrant, *, permanently: bool) -> None:
-        """Remove a producer that closed (`permanently`) or disconnected, and admit the next."""
+        """Remove a producer, and admit the next one.
+
+        `permanently` is true if the producer closed, and false if it only disconnected.
+        """
         if self._close_error is not None:
             return  # the next owner must wait for it to reconnect
         promoted = self._access.leave(grant, permanently=permanently)
@@ -95,8 +102,7 @@ class ProducerAdmission:
             self._wake((promoted,))
 
     def reserve(self, grant: ProducerGrant, grace_s: float) -> None:
-        """Keep the place of a producer whose credentials ended, until it reconnects or `grace_s`
-        has passed."""
+        """Keep the place of a producer whose credentials ended, for up to `grace_s`."""
         if self._close_error is None:
             self._release(grant.name)
             self._reserved[grant.name] = (
@@ -111,7 +117,7 @@ class ProducerAdmission:
             self.leave(grant, permanently=False)
 
     def close(self, error: MagnetarError) -> None:
-        """The topic closes on this broker; waiting producers get an error."""
+        """Fail all waiting producers with `error`, because the topic is closing on this broker."""
         self._close_error = error
         if self._grace is not None:
             self._grace.cancel()
@@ -157,7 +163,7 @@ class ProducerAdmission:
         self._write(record, written)
 
     async def _durable(self) -> None:
-        """Wait for the latest record so far, but not for later ones."""
+        """Wait until the current access record is durable. Do not wait for later records."""
         if self._writing is not None:
             error = await asyncio.shield(self._writing)
             if error is not None:

@@ -1,4 +1,4 @@
-"""One producer, as its stream sees it: batches in, receipts out in the same order."""
+"""The broker's side of one producer. It takes batches, and returns receipts in the same order."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _log = logging.getLogger(__name__)
 
 
 class PublishHost(Protocol):
-    """What a producer session needs of its topic."""
+    """The part of `Publishing` that a producer session uses."""
 
     @property
     def name(self) -> str: ...
@@ -47,7 +47,7 @@ class Arrived(NamedTuple):
 
 
 class ProducerSession:
-    """Receipts of one turn of the event loop go out together."""
+    """One open producer. Receipts from the same iteration of the event loop are sent together."""
 
     __slots__ = (
         "_ended",
@@ -88,19 +88,22 @@ class ProducerSession:
         self._outstanding: deque[Receipt] = deque()
         self._flush_scheduled = False
         self.held: deque[Arrived] = deque()
-        """Batches that wait for earlier ones; those that come after them wait too."""
+        """The batches that wait for earlier writes. Later batches queue behind them."""
         self.closed = False
         self._held_up = ""
         self.on_held_up: Callable[[str], None] = lambda _reason: None
-        """Called with the reason why nothing can be stored, once per reason."""
+        """Called once with each new reason why writes are blocked."""
         self.on_pace: Callable[[], None] = lambda: None
         """Called when `pace` has changed."""
         self.barred = False
-        """Set after a sequence overlap: later batches would overtake the rest of that batch."""
+        """True after a batch partly repeated stored sequence ids.
+
+        Later batches are then dropped, because they would overtake the unstored part of that batch.
+        """
 
     @property
     def topic(self) -> str:
-        """The full name."""
+        """The topic's full name."""
         return self._host.name
 
     @property
@@ -109,17 +112,20 @@ class ProducerSession:
 
     @property
     def topic_epoch(self) -> int:
-        """The epoch of an exclusive producer; 0 for a shared one."""
+        """The topic epoch of an exclusive producer, or 0 for a shared producer."""
         return self.grant.topic_epoch
 
     @property
     def outstanding(self) -> int:
-        """Number of batches without a receipt."""
+        """The number of batches whose receipts have not been sent."""
         return len(self._outstanding)
 
     def publish(self, batch: Buffer) -> None:
-        """Accept one batch; its receipt comes later. Raises InvalidFrame if it is malformed, and
-        the caller must then end the stream. A closed session drops batches."""
+        """Accept one batch, whose receipt is sent later.
+
+        Raises InvalidFrame if the batch is malformed, and the caller must then end the stream. A
+        closed session drops batches.
+        """
         if not (self.closed or self.barred):
             self._host.publish(self, batch)
 
@@ -133,7 +139,10 @@ class ProducerSession:
         return self._host.pace_of(self)
 
     async def ready(self) -> None:
-        """Wait until the topic has room for more; raises AlreadyClosed when the session ended."""
+        """Wait until the topic can take more batches.
+
+        Raises AlreadyClosed if the session has ended.
+        """
         await self._host.until_released(self)
         if self.closed:
             raise AlreadyClosed("the producer's session ended")
@@ -170,7 +179,7 @@ class ProducerSession:
             asyncio.get_running_loop().call_soon(self.flush)
 
     def flush(self) -> None:
-        """Send the receipts that are due."""
+        """Send the settled receipts, up to the first one that is still pending."""
         self._flush_scheduled = False
         if self.closed:
             return
@@ -182,20 +191,24 @@ class ProducerSession:
             self._reply(due)
 
     def hold_up(self, reason: str) -> None:
-        """Report why nothing can be stored; an empty reason means that storing has resumed."""
+        """Report why writes are blocked. An empty reason means that writes have resumed."""
         if reason != self._held_up:
             self._held_up = reason
             if reason:
                 self.on_held_up(reason)
 
     def close(self, *, permanently: bool = False) -> None:
-        """The client closed (`permanently`) or disconnected. Writes in flight still complete."""
+        """Close the session from the client's side.
+
+        `permanently` is true if the client closed the producer, and false if it only disconnected.
+        Pending writes still complete.
+        """
         if not self.closed:
             self.closed = True
             self._host.producer_closed(self, permanently=permanently)
 
     def end(self, error: MagnetarError) -> None:
-        """End the session from the broker's side, after sending the receipts that are due."""
+        """End the session from the broker's side, after sending the settled receipts."""
         if not self.closed:
             self.flush()
             self.closed = True

@@ -1,7 +1,8 @@
 """Stops publishing to a topic that was terminated or whose backlog is too large.
 
-Producers are held back (their streams are not read) or told an error, never both at once. A
-batch that arrives while the termination is being written is answered once that is decided.
+The gate either holds producers back, so that their streams are not read, or rejects their batches.
+A batch that arrives while the termination is being written gets its response once the termination
+has succeeded or failed.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ Refuse = Callable[[MagnetarError], None]
 
 
 class Quota(Protocol):
-    """How a backlog quota affects producers."""
+    """The part of a backlog quota that affects producers."""
 
     @property
     def holds(self) -> bool:
@@ -27,14 +28,16 @@ class Quota(Protocol):
         ...
 
     def refusal(self) -> MagnetarError | None:
-        """The error for a new batch; None: it is accepted."""
+        """Return the error with which to reject a new batch, or None to accept it."""
 
 
 class PublishGate:
-    """Checked for each batch, in constant time."""
+    """Decides in constant time whether a topic accepts a batch.
+
+    It calls `release` when waiting producers may continue.
+    """
 
     def __init__(self, log: TopicLog, quota: Quota, release: Callable[[], None]) -> None:
-        """`release` lets waiting producers continue."""
         self._log = log
         self._release = release
         self._quota = quota
@@ -53,9 +56,9 @@ class PublishGate:
         return self._quota.holds or self._terminating is not None
 
     def refuses(self, refuse: Refuse) -> bool:
-        """Whether a new batch is rejected; if so, `refuse` gets the error now or soon."""
+        """Return whether a new batch is rejected. If so, `refuse` gets the error now or later."""
         if self._terminating is not None:
-            # A frame at most for each producer, since their streams are not read any more.
+            # This holds at most one frame per producer, because their streams are no longer read.
             self._undecided.append(refuse)
             return True
         error = self._termination() or self._quota.refusal()
@@ -71,15 +74,17 @@ class PublishGate:
             raise error
 
     def check_copies(self) -> None:
-        """Raise unless copies from other clusters are accepted; only termination stops them."""
+        """Raise if replicated messages are refused, which happens only because of termination."""
         if self._terminating is not None:
             raise ConnectionFailed("the topic is about to be terminated")
         if (error := self._termination()) is not None:
             raise error
 
     def refuse_from_now(self) -> None:
-        """Reject new messages although delayed ones still keep this partition from terminating,
-        because the other partitions are terminated."""
+        """Reject new messages from now on, because the topic's other partitions are terminated.
+
+        This is for a partition that cannot terminate yet because it has delayed messages.
+        """
         self._refusing = True
 
     async def terminate(
@@ -121,8 +126,10 @@ class PublishGate:
             failure = task.exception()
             error = self._termination()
             if isinstance(failure, ResourceInUse) and not self._refusing:
-                error = ConnectionFailed("the topic was about to be terminated; send it again")
-        if error is not None:  # else the topic closes, and with it their sessions
+                error = ConnectionFailed(
+                    "the batch arrived during an attempt to terminate the topic; send it again"
+                )
+        if error is not None:  # otherwise the topic is closing, which ends the sessions
             for refuse in undecided:
                 refuse(error)
             self._release()

@@ -60,22 +60,22 @@ from tenants.policies import TopicPolicies
 
 @dataclass(slots=True)
 class TopicCounters:
-    """What the topics of a broker did, for the metrics."""
+    """Counters over all topics of a broker, for the metrics."""
 
     published_messages: int = 0
-    """Stored messages from producers. A delayed one counts when scheduled, not again when due."""
+    """The messages stored for producers. A delayed message counts once, when it is scheduled."""
     published_batches: int = 0
     published_bytes: int = 0
     duplicate_batches: int = 0
     refused_batches: int = 0
     failed_topics: int = 0
     dropped_messages: int = 0
-    """Messages of non-persistent topics dropped before every subscription acknowledged them."""
+    """The messages of non-persistent topics dropped before every subscription acknowledged them."""
     schedules: ScheduleCounters = field(default_factory=ScheduleCounters)
 
 
 class PublishingHost(Protocol):
-    """What publishing needs of its topic."""
+    """The part of a topic that `Publishing` uses."""
 
     policies: TopicPolicies
     publish_gate: PublishGate
@@ -87,7 +87,7 @@ class PublishingHost(Protocol):
     def name(self) -> str: ...
 
     def refuse_if_closing(self) -> None:
-        """Raises NotOwner."""
+        """Raise NotOwner if the topic is closing."""
 
     def touch(self) -> None:
         """Reset the topic's idle time."""
@@ -101,11 +101,11 @@ class PublishingHost(Protocol):
         """Close the topic because its log failed."""
 
     async def write_checkpoint(self) -> None:
-        """Write the sources that changed, and wait until that is durable."""
+        """Write the changed deduplication state, and wait until it is durable."""
 
 
 class PublishingState(Protocol):
-    """What a topic remembers of its producers."""
+    """The durable state that a topic keeps about its producers."""
 
     sources: Deduplication
     access: ProducerAccess
@@ -118,7 +118,7 @@ class PublishingState(Protocol):
 
 
 class Publishing:
-    """The producers of one topic on its owner, and what is on its way into the log."""
+    """The producers of one topic, and their batches that are being written."""
 
     def __init__(
         self,
@@ -139,7 +139,7 @@ class Publishing:
         self.producers: dict[str, ProducerSession] = {}
         self.admission = ProducerAdmission(state.access, state.write, self._end_fenced)
         self.opening = 0
-        """How many producers are about to open, or wait for their turn."""
+        """The number of producers that are opening or waiting for exclusive access."""
         self.delayed = Intake(schedule, state.schedule, clock, self._count_and_release)
         self.traffic = TrafficCounter(clock.monotonic_s())
         self._generated_names = 0
@@ -158,8 +158,11 @@ class Publishing:
 
     @property
     def congested(self) -> bool:
-        """Whether all producers must wait: too many bytes are pending, or the gate or the schedule
-        holds them back."""
+        """Whether all producers must wait.
+
+        They wait while too many bytes are pending, the publish gate holds them, or the schedule's
+        memory is full.
+        """
         return (
             self.pending_bytes > self._limits.pending_publish_bytes
             or self._host.publish_gate.holds
@@ -168,11 +171,11 @@ class Publishing:
 
     @property
     def pending_bytes(self) -> int:
-        """Bytes being written to the log or the schedule, or held back for ordering."""
+        """The bytes being written to the log or the schedule, or held back to keep their order."""
         return self._log.pending_bytes + self.delayed.pending_bytes + self._held_bytes
 
     def holds(self, session: ProducerSession) -> bool:
-        """Whether reading from this producer's stream must pause."""
+        """Return whether reading from this producer's stream must pause."""
         return self.congested or session in self.throttle.waiting
 
     def pace_of(self, session: ProducerSession) -> Pace:
@@ -198,11 +201,25 @@ class Publishing:
         ended: OnEnded,
         access: Access = SHARED_ACCESS,
     ) -> ProducerSession:
-        """Open a producer; if `name` is empty, one is generated.
+        """Open a producer.
 
-        Waits for its turn where `access` says so, then until no batch of an earlier session of
-        the name is in flight, so that `last_sequence_id` is what is really stored. Raises
-        ProducerFenced, ProducerBusy, TopicTerminated, InvalidArgument.
+        This waits for exclusive access if `access` requests that. It then waits for the pending
+        batches of an earlier session with the same name, so that the new session's
+        `last_sequence_id` is exactly what is stored.
+
+        Args:
+            name: The producer's name. If it is empty, the broker generates one.
+            epoch: The producer epoch from the previous session, or 0 for a new producer.
+            reply: Receives the receipts.
+            ended: Called if the broker ends the session.
+            access: The requested access mode.
+
+        Raises:
+            ProducerFenced: A newer producer has taken the name or the exclusive access.
+            ProducerBusy: Other producers or `max_producers_per_topic` prevent the access.
+            TopicTerminated: The producer is new, and the topic is terminated.
+            InvalidArgument: The name is too long, or a limit of the broker is reached.
+            NotSupported: The access is exclusive, and the topic is not persistent.
         """
         self._host.refuse_if_closing()
         if access.mode is not AccessMode.SHARED and not self._log.managed.persistent:
@@ -233,7 +250,7 @@ class Publishing:
                     self._host.publish_gate.check_open()
                 self._check_producer_limit(name)
                 known = self._state.sources.get(name)
-                # A producer is told its epoch only once that is durable.
+                # A producer receives its epoch only once the epoch is durable.
                 new_epoch = begins or known is None or known.epoch != epoch
                 source = self._state.sources.open(
                     name, epoch, new_name=new_name, now_ms=self._clock.wall_ms()
@@ -267,8 +284,11 @@ class Publishing:
     async def _take_name(
         self, session: ProducerSession, *, new_epoch: bool, permanently: bool
     ) -> None:
-        """End the name's older session, and wait until its batches and the new epoch are durable.
-        On failure the new session is closed with `permanently`."""
+        """Replace any older session with the same producer name.
+
+        This waits until the older session's batches and the new epoch are durable. On failure, it
+        closes the new session, passing on `permanently`.
+        """
         name, source = session.producer_name, session.source
         before = self.producers.pop(name, None)
         if before is not None:
@@ -317,7 +337,10 @@ class Publishing:
     def producer_closed(
         self, session: ProducerSession, *, permanently: bool, expected: bool = False
     ) -> None:
-        """Called by the session when its stream ended. One that is `expected` keeps its place."""
+        """Remove a producer whose stream has ended.
+
+        If `expected` is true, its access is reserved briefly so that it can reconnect.
+        """
         self._host.touch()
         self._drop_held(session)
         self.throttle.leave(session)
@@ -330,7 +353,10 @@ class Publishing:
             self._state.sources.closed(session.source, self._clock.wall_ms())
 
     def publish(self, session: ProducerSession, batch: Buffer) -> None:
-        """Take one batch of a session; see ProducerSession.publish."""
+        """Validate a session's batch, and then store it or settle its receipt with an error.
+
+        Raises InvalidFrame if the batch is malformed.
+        """
         if self._host.closing:
             return
         header = parse_header(batch)
@@ -342,7 +368,7 @@ class Publishing:
                 session,
                 receipt,
                 MessageTooLarge(
-                    f"the batch has {len(batch)} bytes; this topic accepts"
+                    f"the batch is too large: it has {len(batch)} bytes; this topic accepts"
                     f" {max_bytes} (policy max_message_size_bytes)"
                 ),
             )
@@ -351,7 +377,7 @@ class Publishing:
             check(batch, header)
         except InvalidFrame:
             if crc32c(memoryview(batch)[4:]) != int.from_bytes(batch[:4], "little"):
-                raise ChecksumMismatch("a batch was damaged on its way; send it again") from None
+                raise ChecksumMismatch("a batch was damaged in transit; send it again") from None
             raise
         if (
             header.uncompressed_bytes > max_bytes
@@ -361,8 +387,8 @@ class Publishing:
                 session,
                 receipt,
                 MessageTooLarge(
-                    f"a message has {largest} bytes before compression; this topic accepts"
-                    f" {max_bytes} (policy max_message_size_bytes)"
+                    f"a message is too large: it has {largest} bytes before compression; this"
+                    f" topic accepts {max_bytes} (policy max_message_size_bytes)"
                 ),
             )
             return
@@ -371,8 +397,8 @@ class Publishing:
                 session,
                 receipt,
                 InvalidArgument(
-                    f"the batch names producer {header.producer_name!r}, the stream"
-                    f" {session.producer_name!r}"
+                    f"wrong producer name: the batch names producer {header.producer_name!r}, but"
+                    f" the stream belongs to {session.producer_name!r}"
                 ),
             )
             return
@@ -407,9 +433,12 @@ class Publishing:
         self._take(session, arrived)
 
     def _waits_for_other_chain(self, session: ProducerSession, header: EntryHeader) -> bool:
-        """Whether the producer has earlier batches in flight to the other ledger chain (log or
-        schedule); if so, the session resumes after them. A stored sequence id must imply that all
-        lower ones are stored."""
+        """Return whether the batch must wait for the producer's earlier batches.
+
+        A delayed batch waits for pending writes to the log, and an immediate batch for pending
+        writes to the schedule, because a stored sequence id must imply that all lower ones are
+        stored. If the batch must wait, this arranges for the session to resume after those writes.
+        """
         other = self._newest_in_flight(session, delayed=not header.delayed)
         if other is None:
             return False
@@ -507,7 +536,7 @@ class Publishing:
         self._host.messages_stored()
 
     def _count_and_release(self, messages: int, size_bytes: int, began_s: float) -> None:
-        """Count a batch stored in the log or the schedule, and wake waiters if there is room."""
+        """Count a batch stored in the log or the schedule, and wake producers that may continue."""
         self._counters.published_batches += 1
         self._counters.published_messages += messages
         self._counters.published_bytes += size_bytes
@@ -519,7 +548,7 @@ class Publishing:
         self.release_if_below_limit()
 
     async def drained(self) -> None:
-        """Wait until all that was appended is stored; raises NotOwner when the topic closes."""
+        """Wait until all appended batches are stored. Raises NotOwner if the topic closes first."""
         while self._log.pending_entries or self.delayed.pending_bytes:
             self._host.refuse_if_closing()
             await self._waiters.wait()
@@ -530,7 +559,7 @@ class Publishing:
             self.release_waiters()
 
     async def until_released(self, session: ProducerSession) -> None:
-        """Wait for room; returns as well when the topic closes."""
+        """Wait until the producer may send again, or until the topic closes."""
         while self.holds(session) and not self._host.closing:
             await self._waiters.wait()
 
@@ -547,13 +576,18 @@ class Publishing:
             producer.end(error)
 
     def release_waiters(self) -> None:
-        """Wake the tasks that wait for room, so that they check again."""
+        """Wake the tasks that wait for pending writes or for capacity, so that they check again."""
         self._waiters.wake()
 
 
 def _taken_over(name: str, same_producer: bool) -> MagnetarError:
-    """The error for a replaced session. It is retryable within one producer, whose abandoned
-    attempt to connect may overtake its current one."""
+    """Return the error for a session that a newer one has replaced.
+
+    The error is retryable if both sessions belong to the same producer, because an abandoned
+    connection attempt can overtake the current one.
+    """
     if same_producer:
-        return ConnectionFailed(f"another stream of producer {name!r} came later; open it again")
+        return ConnectionFailed(
+            f"a newer stream of producer {name!r} replaced this one; open it again"
+        )
     return ProducerFenced(f"a newer producer took over the name {name!r}")

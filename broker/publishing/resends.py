@@ -1,4 +1,4 @@
-"""Answers batches that a producer sends again."""
+"""Settles the receipts of batches that a producer sends again."""
 
 from __future__ import annotations
 
@@ -14,8 +14,11 @@ from magnetar.runtime.network import Buffer
 def settle_if_known(
     session: ProducerSession, receipt: Receipt, source: Source, batch: Buffer, header: EntryHeader
 ) -> bool:
-    """Settle the receipt of a duplicate batch, now or later, and return True. Raises
-    InvalidArgument if the batch was rejected before and later ones were stored."""
+    """Return whether the batch is a duplicate.
+
+    If so, settle its receipt now or later. Raises InvalidArgument if the batch was rejected earlier
+    and later batches have been stored.
+    """
     first, last = header.first_sequence_id, header.last_sequence_id
     if first > source.last_pushed:
         return False
@@ -29,7 +32,7 @@ def settle_if_known(
         session.barred = True
         overlap = error
         if source.in_flight:
-            # Answer only when the overlap is durable, since the producer then drops that part.
+            # Respond only when the overlap is durable, since the producer then drops that part.
             source.in_flight[-1].waiting.append(
                 lambda _place: _settle(session, receipt, source, header, overlap)
             )
@@ -52,7 +55,11 @@ def _settle(
     header: EntryHeader,
     overlap: SequenceOverlap | None = None,
 ) -> None:
-    """Clients number a receipt's messages from 0, so it names an entry only if that is right."""
+    """Settle the receipt of a duplicate batch with the ids under which it was first stored.
+
+    Clients number the messages of a receipt from 0. So the receipt names a single entry only if the
+    batch indexes match. Otherwise it lists the entries in `parts`.
+    """
     stored = source.overlapping(header.first_sequence_id, header.last_sequence_id)
     if overlap is None and len(stored) == 1 and _same_indexes(stored[0], header):
         session.settle(receipt, stored[0].ledger_id, stored[0].entry_id)
@@ -66,7 +73,7 @@ def _settle(
 
 
 def _same_indexes(stored: StoredBatch, header: EntryHeader) -> bool:
-    """Whether the repeated batch is the stored one, or its beginning without a gap."""
+    """Return whether the resent batch equals the stored one, or is a gapless prefix of it."""
     first, last = header.first_sequence_id, header.last_sequence_id
     if first != stored.first_sequence_id or last > stored.last_sequence_id:
         return False

@@ -1,4 +1,4 @@
-"""Tells waiting producers why nothing can be stored: too few bookies, or full ones."""
+"""Reports to waiting producers why writes are blocked, such as too few bookies or full disks."""
 
 from __future__ import annotations
 
@@ -10,18 +10,21 @@ from typing import Final
 from broker.log.topic_log import TopicLog
 
 REPORT_AFTER_S: Final = 1.0
-"""Replacing a failed bookie takes less, and is not worth a message."""
+"""The delay before a blocked write is reported. Replacing a failed bookie takes less time."""
 
 _log = logging.getLogger(__name__)
 
 
 class StorageWatch:
-    """Polls one topic's log, only while writes are pending."""
+    """Polls one topic's log while writes are pending.
+
+    It calls `report` on every poll while writes are blocked, with the reason, and once with "" when
+    they resume.
+    """
 
     def __init__(
         self, log: TopicLog, pending_bytes: Callable[[], int], report: Callable[[str], None]
     ) -> None:
-        """`report` gets the reason repeatedly while it lasts, and then an empty one."""
         self._log = log
         self._pending_bytes = pending_bytes
         self._report = report

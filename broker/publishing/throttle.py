@@ -1,8 +1,9 @@
-"""Holds the producers of a topic to its publish rate.
+"""Limits the producers of a topic to its publish rate.
 
 Producers take turns, one batch each. A batch takes its tokens first and waits until the debt is
-repaid, so the rate holds for batches of any size. The stream of a waiting producer is not read,
-which bounds the queue to one frame per producer and leaves the rest of its connection alone.
+repaid, so the rate holds for batches of any size. The stream of a waiting producer is not read.
+That limits the queue to one frame per producer, and does not affect the other streams of its
+connection.
 """
 
 from __future__ import annotations
@@ -23,7 +24,11 @@ THROTTLED_S: Final = 1.0
 
 
 class PublishThrottle:
-    """`admit` takes a batch whose turn has come; `release` wakes the streams that wait."""
+    """Queues batches until the publish rate allows them.
+
+    It calls `admit` with each batch whose turn has come, and `release` when a producer's queue has
+    become empty.
+    """
 
     def __init__(
         self,
@@ -42,7 +47,8 @@ class PublishThrottle:
         """The first batch of the first producer, once it has taken its tokens."""
         self._timer: asyncio.TimerHandle | None = None
         self.throttled: dict[ProducerSession, asyncio.TimerHandle] = {}
-        """Each with the timer that checks whether it still is."""
+        """The throttled producers, each with the timer that checks whether it is still
+        throttled."""
         self._waited: set[ProducerSession] = set()
 
     @property
@@ -50,7 +56,7 @@ class PublishThrottle:
         return self._rate.limit
 
     def follow(self, policies: TopicPolicies) -> bool:
-        """Apply the policies, also to batches that wait; returns whether the limit changed."""
+        """Apply new policies, including to waiting batches. Return whether the limit changed."""
         limit = _limit(policies)
         if limit == self.limit:
             return False
@@ -71,7 +77,7 @@ class PublishThrottle:
                 session.on_pace()
 
     def leave(self, session: ProducerSession) -> None:
-        """Drop the batches of a producer that is gone, and return their tokens."""
+        """Drop the batches of a producer that has left, and give back their tokens."""
         self._waited.discard(session)
         if (timer := self.throttled.pop(session, None)) is not None:
             timer.cancel()

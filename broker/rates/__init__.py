@@ -1,2 +1,6 @@
-"""Rate limits: `rate` is the token bucket, `rate_queue` shares one between dispatchers, and
-`subscribe_rate` has one for each consumer. Producers wait in `broker.publishing.throttle`."""
+"""Rate limits for dispatching and subscribing. The publish rate is in `publishing.throttle`.
+
+- `rate`: token buckets for messages and bytes.
+- `rate_queue`: shares one rate among several dispatchers.
+- `subscribe_rate`: limits how often each consumer connects.
+"""

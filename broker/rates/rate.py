@@ -1,4 +1,4 @@
-"""A token bucket for messages and bytes. It does no I/O and is told the time."""
+"""Token buckets for messages and bytes. They do no I/O, and callers pass in the time."""
 
 from __future__ import annotations
 
@@ -8,8 +8,10 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Limit:
-    """The values of the policies `<policy>_messages` and `<policy>_bytes`. A value below 1 means no
-    limit; the object is false if neither applies."""
+    """A rate limit, taken from the policies `<policy>_messages` and `<policy>_bytes`.
+
+    A value below 1 means no limit. The object is false if neither value is a limit.
+    """
 
     policy: str
     messages: int
@@ -28,12 +30,15 @@ class Limit:
 
 
 def per(period_s: int) -> str:
-    """A period in words."""
+    """Return a period in words, such as "per second" or "per 10 seconds"."""
     return "per second" if period_s == 1 else f"per {period_s:,} seconds"
 
 
 class Bucket:
-    """Starts full, refills evenly and holds one period's `amount`. `tokens` may go negative."""
+    """A token bucket that holds up to `amount` tokens and refills evenly over `period_s`.
+
+    It starts full. `tokens` may become negative.
+    """
 
     __slots__ = ("_capacity", "_filled_s", "_per_s", "tokens")
 
@@ -50,7 +55,7 @@ class Bucket:
 
 
 class Rate:
-    """The two buckets of a limit."""
+    """The message bucket and the byte bucket of one `Limit`."""
 
     __slots__ = ("_bytes", "_messages", "limit")
 
@@ -64,11 +69,11 @@ class Rate:
         return max(self._messages.wait_s(tokens, now_s), self._bytes.wait_s(tokens, now_s))
 
     def take(self, messages: int, size_bytes: int, now_s: float) -> None:
-        """Take tokens, going into debt if necessary. Negative numbers return them."""
+        """Take tokens, going into debt if necessary. Negative amounts give tokens back."""
         self.wait_s(0, now_s)
         self._messages.tokens -= messages
         self._bytes.tokens -= size_bytes
 
     def affordable(self, messages: int, each_bytes: float) -> int:
-        """How many of these messages the tokens cover."""
+        """Return how many of `messages`, of `each_bytes` each, the available tokens allow."""
         return int(min(messages, self._messages.tokens, self._bytes.tokens / each_bytes))

@@ -1,4 +1,4 @@
-"""A dispatch rate and the dispatchers that wait for it, served in turns."""
+"""Shares a dispatch rate among dispatchers, which take turns."""
 
 from __future__ import annotations
 
@@ -10,13 +10,16 @@ from broker.rates.rate import Limit, Rate
 from magnetar.runtime.clock import Clock
 
 MIN_PAUSE_S: Final = 0.02
-"""Lets tokens collect, so that a high rate is not delivered one message per frame."""
+"""The minimum wait for tokens, so that a high rate is not delivered as one message per frame."""
 
 Turn = Callable[[], None]
 
 
 class RateQueue:
-    """A dispatcher is identified by the function that runs its turn, and is queued at most once."""
+    """A rate, and the queue of dispatchers that wait for it.
+
+    A dispatcher is identified by the function that runs its turn, and is queued at most once.
+    """
 
     __slots__ = ("_clock", "_running", "_timer", "_waiting", "rate")
 
@@ -31,21 +34,27 @@ class RateQueue:
         return turn in self._waiting
 
     def follow(self, limit: Limit) -> None:
-        """A changed limit empties the queue: the caller must wake the dispatchers."""
+        """Apply a limit.
+
+        A change empties the queue, so the caller must then wake the dispatchers.
+        """
         if limit != self.rate.limit:
             self.rate = Rate(limit, self._clock.monotonic_s())
             for turn in list(self._waiting):
                 self.leave(turn)
 
     def admits(self, turn: Turn) -> bool:
-        """Whether the turn may run now. If not, it is called when it may."""
+        """Return whether the dispatcher may run now. If not, queue `turn` to be called later."""
         if (turn == self._running or not self._waiting) and not self._wait_s():
             return True
         self._join(turn)
         return False
 
     def spend(self, turn: Turn, messages: int, size_bytes: int) -> bool:
-        """Count a delivery. False: the tokens are used up, and the turn is called again later."""
+        """Take the tokens for a delivery, and return whether the dispatcher may continue.
+
+        If the tokens are used up, `turn` is queued to be called later.
+        """
         now_s = self._clock.monotonic_s()
         exhausted = self.rate.affordable(messages + 1, size_bytes / messages) <= messages
         self.rate.take(messages, size_bytes, now_s)

@@ -10,7 +10,10 @@ from magnetar.errors import ConnectionFailed
 from tenants.policies import TopicPolicies
 
 NAME_CHARACTERS: Final = 600
-"""Clients choose the names, which are kept after the consumer has left."""
+"""The number of characters kept of a consumer's description.
+
+Clients choose the names in it, and it stays in memory after the consumer has left.
+"""
 
 
 class SubscribeRate:
@@ -38,7 +41,10 @@ class SubscribeRate:
             self._held_until_s.clear()
 
     def admit(self, request: OpenConsumer, now_s: float) -> None:
-        """Raises ConnectionFailed, after which clients try again by themselves."""
+        """Count a connection, or raise ConnectionFailed if the consumer connects too often.
+
+        Clients retry that error automatically.
+        """
         if self._limit[0] <= 0:
             return
         consumer = _consumer(request)
@@ -55,7 +61,7 @@ class SubscribeRate:
         bucket.tokens -= 1
 
     def held(self, now_s: float) -> list[str]:
-        """Consumers that were turned away and may not connect yet."""
+        """Return the consumers that were refused and may not connect again yet."""
         return [consumer for consumer, until_s in self._held_until_s.items() if until_s > now_s]
 
 

@@ -1,4 +1,4 @@
-"""Whoever publishes is told why nothing can be stored, instead of waiting in silence."""
+"""A producer learns why its messages cannot be stored, instead of waiting in silence."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A producer above the publish rate is slowed down, and nobody else is."""
+"""A producer above the publish rate is slowed down, and no other client is."""
 
 from __future__ import annotations
 
