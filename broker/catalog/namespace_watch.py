@@ -24,10 +24,13 @@ from magnetar.topic import TopicName
 from metadata.store import Cancel
 
 MATCHES_PER_TURN: Final = 1_000
-"""Names to match before yielding to the event loop."""
+"""The number of names to match before yielding to the event loop."""
 NAMES_AT_ONCE: Final = 32
 LISTING_SHARE: Final = 0.25
-"""The pause after a read is its duration divided by this, up to `LONGEST_PAUSE_S`."""
+"""The fraction that determines the pause after a read.
+
+The pause is the read's duration divided by this value, at most `LONGEST_PAUSE_S`.
+"""
 LONGEST_PAUSE_S: Final = 1.0
 RETRY_S: Final = 0.5
 
@@ -59,7 +62,7 @@ class _Matching:
 
 @dataclass(eq=False, slots=True)
 class _Named:
-    """A topic watched by name; `partitions` is None while it does not exist."""
+    """A topic that is watched by name. `partitions` is None while the topic does not exist."""
 
     cancel: Cancel
     partitions: int | None = None
@@ -92,8 +95,11 @@ class NamespaceWatch:
         self.watchers: set[TopicWatcher] = set()
 
     def add(self, watcher: TopicWatcher) -> None:
-        """Add a watcher, which is notified after the next read. Raises InvalidArgument for a bad
-        pattern, and ConnectionFailed if too many names are watched."""
+        """Add a watcher, which is notified after the next read.
+
+        Raises InvalidArgument for an invalid pattern, or ConnectionFailed if too many topics are
+        watched by name.
+        """
         new_names = watcher.names - self._names.keys()
         if len(self._names) + len(new_names) > self._limits.watched_names:
             raise ConnectionFailed(
@@ -153,7 +159,7 @@ class NamespaceWatch:
             self.stop()
 
     def stop(self) -> None:
-        """End the task and every watch."""
+        """Cancel the reading task and all metadata watches."""
         if self._task is not None:
             self._task.cancel()
             self._task = None
@@ -271,8 +277,9 @@ class NamespaceWatch:
             if len(topics) > self._limits.topics_per_watch:
                 watcher.ended(
                     InvalidArgument(
-                        f"{watcher.pattern!r} matches {len(topics):,} topics, above"
-                        f" {self._limits.topics_per_watch:,} (setting topics_per_watch); narrow it"
+                        f"too many topics: {watcher.pattern!r} matches {len(topics):,}, and the"
+                        f" limit is {self._limits.topics_per_watch:,} (setting topics_per_watch);"
+                        " use a narrower pattern"
                     )
                 )
                 continue

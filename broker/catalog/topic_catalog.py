@@ -2,7 +2,7 @@
 
     T               plain: one log
     T               partitioned: no log, but partitions T-partition-0 .. T-partition-(n-1),
-                    each a log of its own that comes into being by its first use
+                    each with its own log, which is created on first use
 
 A name belongs to only one kind. The namespace's watchers are notified after each change.
 """
@@ -61,10 +61,10 @@ class TopicCatalog:
         self._creating: WeakValueDictionary[tuple[str, str], asyncio.Lock] = WeakValueDictionary()
 
     async def obtain(self, name: TopicName, *, must_exist: bool = False) -> AnyTopicRecord:
-        """Get the topic's record, creating it if the policy allows. With `must_exist`, only a
-        partition of an existing topic is created.
+        """Return the topic's record, creating the topic if the policy allows.
 
-        Raises TopicNotFound, also for a partition that the topic does not have.
+        With `must_exist`, only a partition of an existing topic is created. Raises TopicNotFound if
+        the topic does not exist and is not created, or if the partition number is out of range.
         """
         try:
             return await self._partitioned.read(name.full)
@@ -85,7 +85,10 @@ class TopicCatalog:
         return await self._existing(name)
 
     async def partitions_of(self, name: TopicName) -> int:
-        """The number of partitions; 0 for plain and non-persistent topics. Raises TopicNotFound."""
+        """Return the number of partitions, which is 0 for a plain or non-persistent topic.
+
+        Raises TopicNotFound.
+        """
         if not name.persistent:
             return 0
         record = await self._existing(name)
@@ -94,15 +97,18 @@ class TopicCatalog:
     async def create_topic(
         self, name: TopicName, partitions: int = 0, properties: Mapping[str, str] | None = None
     ) -> None:
-        """Create a plain topic, or a partitioned one. Raises ResourceExists when the name is
-        taken by either kind, NamespaceNotFound, InvalidArgument."""
+        """Create a plain topic, or a partitioned one if `partitions` is not 0.
+
+        Raises ResourceExists if a topic of either kind has the name, NamespaceNotFound or
+        InvalidArgument.
+        """
         if not name.persistent:
             raise InvalidArgument(
-                "non-persistent topics cannot be created; they exist while they are used"
+                "non-persistent topics cannot be created; they exist while they are in use"
             )
         if name.partition >= 0:
             raise InvalidArgument(
-                f"{name.full} is named as a partition; create {name.base.full} with partitions"
+                f"{name.full} is the name of a partition; create {name.base.full} with partitions"
             )
         if partitions:
             check_partitions(partitions)
@@ -113,8 +119,11 @@ class TopicCatalog:
             raise ResourceExists(await self._describe_existing(name)) from None
 
     async def grow_topic(self, name: TopicName, partitions: int) -> None:
-        """Give a partitioned topic more partitions. Raises InvalidArgument for fewer than it has
-        and for a plain topic, TopicNotFound."""
+        """Increase the number of partitions of a topic.
+
+        Raises TopicNotFound, or InvalidArgument if the topic is not partitioned or already has more
+        partitions.
+        """
         check_partitions(partitions)
         record = await self._existing(name)
         if isinstance(record, TopicRecord):
@@ -124,7 +133,7 @@ class TopicCatalog:
             async with self.within_topic_limit(name, partitions):
                 await self._partitioned.grow(name.full, partitions)
         except NotFound:
-            raise TopicNotFound(f"{name.full} was deleted meanwhile") from None
+            raise TopicNotFound(f"{name.full} was deleted during the request") from None
         await self.notify_changed(name)
 
     @contextlib.asynccontextmanager
@@ -134,10 +143,11 @@ class TopicCatalog:
         partitions: int = 0,
         unrecorded: Callable[[TopicName], int] = lambda _name: 0,
     ) -> AsyncIterator[None]:
-        """Create or grow the topic inside this block. Raises InvalidArgument if that would exceed
-        `max_topics_per_namespace`. `unrecorded` counts the namespace's topics without metadata.
+        """Check `max_topics_per_namespace` for a topic that the `async with` body creates or grows.
 
-        A broker does one at a time; brokers do not wait for each other.
+        Raises InvalidArgument if the limit would be exceeded. `unrecorded` counts the namespace's
+        topics that have no metadata. Each broker runs one such block per namespace at a time, but
+        brokers do not wait for each other.
         """
         limit = await self._resolver.max_topics(name.tenant, name.namespace)
         if limit <= 0:
@@ -157,10 +167,10 @@ class TopicCatalog:
             yield
 
     async def close_partitions(self, name: TopicName) -> list[TopicName]:
-        """Begin to delete a partitioned topic, so that no more partitions are created.
+        """Mark a partitioned topic as being deleted, so that no more partitions are created.
 
-        Returns the partitions that may exist; delete them, then call `forget_topic`. Raises
-        TopicNotFound, also for a plain topic.
+        Returns the partitions that may exist. The caller must delete them and then call
+        `forget_topic`. Raises TopicNotFound if the topic does not exist or is not partitioned.
         """
         try:
             record = await self._partitioned.mark_deleting(name.full)
@@ -170,8 +180,7 @@ class TopicCatalog:
         return [name.with_partition(number) for number in range(record.partitions)]
 
     async def is_deleting_or_gone(self, name: TopicName) -> bool:
-        """Whether the partitioned topic is being deleted, is gone, or was replaced by a plain
-        one."""
+        """Return whether a partitioned topic is being deleted, is gone, or is now a plain topic."""
         try:
             record = await self._partitioned.read(name.full)
         except NotFound:
@@ -192,8 +201,10 @@ class TopicCatalog:
     async def list_topics(
         self, tenant: str, namespace: str, pattern: str = ""
     ) -> list[CatalogTopic]:
-        """The namespace's topics sorted by name, without partitions. A `pattern` must match the
-        full name; an invalid one raises InvalidArgument."""
+        """Return the namespace's topics, sorted by name and without their partitions.
+
+        A `pattern` must match the whole full name. An invalid pattern raises InvalidArgument.
+        """
         wanted = TopicPattern(pattern) if pattern else None
         found = await self.partitions_by_topic(tenant, namespace)
         return [
@@ -203,7 +214,7 @@ class TopicCatalog:
         ]
 
     async def partitions_by_topic(self, tenant: str, namespace: str) -> dict[str, int]:
-        """How many partitions each of the namespace's topics has, by full name; 0: plain."""
+        """Return the number of partitions of each topic in a namespace. A plain topic has 0."""
         # The order matters: a partitioned topic enters the index before its name is listed.
         names = await self._topics.list(tenant, namespace)
         partitioned = await self._partitioned.list(tenant, namespace)
@@ -219,7 +230,7 @@ class TopicCatalog:
         return found
 
     async def find(self, name: TopicName) -> CatalogTopic | None:
-        """The topic as users name it; None when it does not exist, or is being deleted."""
+        """Return the topic's name and partitions, or None if it is missing or being deleted."""
         try:
             record = await self.existing(name)
         except TopicNotFound:
@@ -229,22 +240,26 @@ class TopicCatalog:
         return None if record.deleting else CatalogTopic(name.full, record.partitions)
 
     async def notify_changed(self, name: TopicName) -> None:
-        """Tell the watchers of the topic's namespace that it was created, deleted or grown."""
+        """Notify the watchers of the namespace that the topic was created, deleted or grown."""
         try:
             await self._generations.advance(name.tenant, name.namespace)
         except MetadataError as error:
             _log.warning("clients watching topics will see the change of %s late: %s", name, error)
 
     def watch_namespace(self, tenant: str, namespace: str, callback: Callable[[], None]) -> Cancel:
-        """Call back after topics of the namespace were created, deleted or grown."""
+        """Call `callback` whenever topics of the namespace are created, deleted or grown."""
         return self._generations.watch(tenant, namespace, callback)
 
     def watch_topic(self, name: TopicName, callback: Callable[[], None]) -> Cancel:
-        """Call back after changes of the topic's record."""
+        """Call `callback` whenever the topic's record changes."""
         return self._partitioned.watch(name.full, callback)
 
     async def existing(self, name: TopicName) -> AnyTopicRecord:
-        """The topic's record; raises TopicNotFound, also for a plain one that is being deleted."""
+        """Return the topic's record.
+
+        Raises TopicNotFound if the topic does not exist, or if it is a plain topic that is being
+        deleted.
+        """
         record = await self._existing(name)
         if isinstance(record, TopicRecord) and record.deleting:
             raise TopicNotFound(f"{name.full} is being deleted")
@@ -290,7 +305,7 @@ class TopicCatalog:
         try:
             return await self._topics.peek(name.full)
         except NotFound:
-            raise TopicNotFound(f"{base.full} was deleted meanwhile") from None
+            raise TopicNotFound(f"{base.full} was deleted during the request") from None
 
     async def _check_partition(
         self, name: TopicName, policies: TopicPolicies, must_exist: bool
@@ -302,16 +317,17 @@ class TopicCatalog:
             may_make = policies.auto_create_topics and not must_exist
             if not may_make or number >= policies.auto_create_partitions:
                 raise TopicNotFound(
-                    f"there is no partitioned topic {base.full}, so no {name.full}"
+                    f"{name.full} does not exist: there is no partitioned topic {base.full}"
                 ) from None
             record = await self.obtain(base)
         if isinstance(record, TopicRecord):
-            raise TopicNotFound(f"{base.full} is not partitioned, so there is no {name.full}")
+            raise TopicNotFound(f"{name.full} does not exist: {base.full} is not partitioned")
         if record.deleting:
             raise TopicNotFound(f"{base.full} is being deleted")
         if number >= record.partitions:
             raise TopicNotFound(
-                f"{base.full} has {record.partitions} partitions, numbered from 0: no {number}"
+                f"partition {number} is out of range: {base.full} has {record.partitions}"
+                " partitions, numbered from 0"
             )
 
     async def _describe_existing(self, name: TopicName) -> str:

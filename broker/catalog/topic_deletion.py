@@ -1,10 +1,10 @@
 """Deletes topics, and resumes interrupted deletions.
 
-    mark the record      from here on the topic is not there any more, whatever happens
-    fence                nobody's acknowledgement comes after this
-    delete ledgers       of messages, of state, of whatever else the record names
-    delete its settings  policies and grants; those of a partition belong to the whole topic
-    delete the record    a topic of the same name is a new one
+1. Mark the record. From now on the topic counts as deleted, even if a later step fails.
+2. Fence its ledgers, so that a former owner can confirm no more writes.
+3. Delete every ledger that the record names.
+4. Delete its policies and grants, unless it is a partition, which has none of its own.
+5. Delete the record. A later topic of the same name is a new topic.
 
 Each step is idempotent. Only the topic's owner deletes it: a broker that finds the mark first
 claims the record by compare-and-set, unless a live owner is already deleting it.
@@ -37,7 +37,7 @@ from metadata.topics import Owner, TopicRecord, TopicRepository
 from tenants.topic_settings import delete_topic_settings
 
 DELETED_AT_ONCE = 16
-"""Ledgers whose records are deleted at the same time."""
+"""The number of ledgers that are deleted concurrently."""
 
 MAX_MARK_ATTEMPTS = 5
 
@@ -45,7 +45,10 @@ _log = logging.getLogger(__name__)
 
 
 class TopicDeletion:
-    """Every method may raise MetadataError; the deletion must then be finished later."""
+    """Runs the deletions of one broker.
+
+    Every method may raise MetadataError, after which the deletion must be resumed later.
+    """
 
     def __init__(
         self,
@@ -64,7 +67,7 @@ class TopicDeletion:
         self._forced: set[str] = set()
 
     async def complete(self, name: str, mine: Owner) -> None:
-        """Complete a deletion after this broker, as the owner, marked the record and closed the
+        """Complete a deletion after this broker, as the owner, has marked the record and closed the
         log."""
         record, version = await self._topics.get(name)
         if record.deleting and record.owner == mine:
@@ -79,7 +82,9 @@ class TopicDeletion:
                 await self._topics.update(replace(record, deleting=True), version)
                 break
         else:
-            raise ConnectionFailed(f"{name} was not deleted, since it keeps changing; try again")
+            raise ConnectionFailed(
+                f"{name} was not deleted, because its record keeps changing; try again"
+            )
         self._forced.add(name)
         try:
             await self.finish(name)
@@ -97,13 +102,16 @@ class TopicDeletion:
         await asyncio.shield(task)
 
     async def stop(self) -> None:
-        """Cancel the running deletions; other brokers finish them."""
+        """Cancel the running deletions, and wait until they have stopped.
+
+        Other brokers finish them.
+        """
         tasks = [*self._finishing.values()]
         self.abandon()
         await asyncio.gather(*tasks, return_exceptions=True)
 
     def abandon(self) -> None:
-        """Like `stop`, without waiting."""
+        """Cancel the running deletions without waiting for them."""
         for task in self._finishing.values():
             task.cancel()
 

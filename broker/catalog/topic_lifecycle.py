@@ -1,6 +1,7 @@
 """Terminates, truncates and deletes topics.
 
-This runs at the topic's owner; elsewhere every method raises NotOwner, which names the owner.
+These operations run at the topic's owner. On any other broker they raise NotOwner, which names the
+owner.
 """
 
 from __future__ import annotations
@@ -23,12 +24,15 @@ from magnetar.errors import (
 from magnetar.topic import TopicName
 
 SHOWN_NAMES = 3
-"""Maximum number of subscriptions named when a deletion is refused."""
+"""The maximum number of subscriptions that are named when a deletion is refused."""
 
 
 class TopicLifecycle:
-    """Every method raises TopicNotFound for a missing topic, and InvalidArgument for a partitioned
-    one, which the caller must handle partition by partition."""
+    """Terminates, truncates and deletes plain topics and single partitions.
+
+    Every method raises TopicNotFound for a missing topic. It raises InvalidArgument for a
+    partitioned topic, which the caller must handle partition by partition.
+    """
 
     def __init__(
         self,
@@ -43,13 +47,18 @@ class TopicLifecycle:
         self._open_topic = open_topic
 
     async def terminate(self, topic: str) -> MessagePosition | None:
-        """Permanently reject new messages, and return the last one, if any. Consumers can still
-        read up to it. Idempotent. Raises ResourceInUse while the topic has delayed messages."""
+        """Permanently reject new messages, and return the position of the last one, if any.
+
+        Consumers can still read the stored messages. Repeating the call has no further effect.
+        Raises ResourceInUse while the topic has delayed messages.
+        """
         return await (await self._existing(topic)).terminate()
 
     async def truncate(self, topic: str) -> int:
-        """Delete all current messages, consumed or not, and return their number. Messages published
-        meanwhile may remain."""
+        """Delete all stored messages, consumed or not, and return their number.
+
+        Messages that are published during the call may remain.
+        """
         return await (await self._existing(topic)).truncate()
 
     async def delete(self, topic: str, *, force: bool = False) -> None:
@@ -69,7 +78,9 @@ class TopicLifecycle:
         name = TopicName.parse(topic)
         # Check after loading: a partition created later belongs to a recreated topic.
         if name.partition >= 0 and not await self._catalog.is_deleting_or_gone(name.base):
-            raise ResourceInUse(f"{name.full} is a partition, and goes with {name.base.full}")
+            raise ResourceInUse(
+                f"{name.full} is a partition and cannot be deleted alone; delete {name.base.full}"
+            )
         if not force:
             _refuse_if_used(found)
         task = self._registry.end(found, self._delete(found))
@@ -87,7 +98,7 @@ class TopicLifecycle:
         name = TopicName.parse(topic)
         if not name.persistent:
             raise InvalidArgument(
-                f"{name.full} is not persistent; it is deleted when nobody uses it"
+                f"{name.full} is not persistent; it is deleted when it is no longer in use"
             )
         if await self._catalog.partitions_of(name):
             raise InvalidArgument(f"{name.full} is partitioned; name one of its partitions")

@@ -1,8 +1,7 @@
 """Regular expressions for topic names, matched in linear time.
 
-Patterns come from clients, and the standard library's engine can be made to search for hours by
-a pattern of twenty characters. RE2 cannot: it has no backreferences and no look-around, and says
-so when one is asked for.
+Patterns come from clients, and a pattern of twenty characters can keep the standard library's
+engine busy for hours. RE2 avoids this by rejecting backreferences and look-around.
 """
 
 from __future__ import annotations
@@ -15,11 +14,14 @@ from magnetar.errors import InvalidArgument
 
 MAX_PATTERN_BYTES: Final = 4_096
 MAX_COMPILED_BYTES: Final = 1 << 20
-"""Memory that a pattern may take; RE2 refuses what needs more."""
+"""The memory limit of a compiled pattern. RE2 rejects patterns that need more."""
 
 
 class TopicPattern:
-    """A pattern that must match a topic's whole full name. Raises InvalidArgument if invalid."""
+    """A pattern that must match a topic's entire full name.
+
+    The constructor raises InvalidArgument if the pattern is invalid.
+    """
 
     __slots__ = ("_compiled", "text")
 
@@ -33,7 +35,7 @@ class TopicPattern:
             self._compiled = re2.compile(text, options)
         except re2.error as error:
             raise InvalidArgument(
-                f"the pattern {text!r} cannot be used: {_reason(error)} (RE2 syntax: no"
+                f"invalid pattern {text!r}: {_reason(error)} (RE2 syntax: no"
                 " backreferences, no look-around)"
             ) from None
         self.text = text

@@ -1,7 +1,7 @@
-"""Keeps a partition's subscriptions in line with those of its whole topic.
+"""Keeps the subscriptions of a partition consistent with those of its partitioned topic.
 
-A partition that was added later gets the topic's subscriptions when it loads, before it takes a
-message. A consumer that would create or change a subscription does so for all partitions.
+A partition that was added later gets the topic's subscriptions when it loads, before it accepts a
+message. A consumer that creates or changes a subscription does so for all partitions.
 """
 
 from __future__ import annotations
@@ -25,12 +25,15 @@ from metadata.store import MetadataStore
 from metadata.subscriptions import SubscriptionRecord, SubscriptionRepository
 
 Subscribe = Callable[[PartitionedTopicRecord, OpenConsumer, Callable[[], bool]], Awaitable[int]]
-"""Creates or changes a subscription in all partitions, as the consumer asks, unless the function
-says that this was done meanwhile. Returns how many stored messages a new one skips."""
+"""A function that creates or changes a subscription in all partitions, as a consumer requests.
+
+It does nothing if its third argument returns True, which means that the change was made
+concurrently. It returns the number of stored messages that a new subscription skips.
+"""
 
 
 class TopicSubscriptions:
-    """Every method may raise MetadataError."""
+    """Applies the subscriptions of partitioned topics. Every method may raise MetadataError."""
 
     def __init__(
         self, store: MetadataStore, catalog: TopicCatalog, level: Callable[[], int]
@@ -39,11 +42,14 @@ class TopicSubscriptions:
         self._catalog = catalog
         self._level = level
         self.subscribe: Subscribe | None = None
-        """Injected, because it involves other brokers."""
+        """Changes a subscription in all partitions.
+
+        Administration sets this, because it must call other brokers.
+        """
 
     @property
     def supported(self) -> bool:
-        """Whether all brokers know subscriptions of a whole topic."""
+        """Whether all brokers support subscriptions that span the partitions of a topic."""
         return self._level() >= TOPIC_SUBSCRIPTIONS
 
     async def base_of(self, name: TopicName) -> PartitionedTopicRecord | None:
@@ -78,8 +84,11 @@ class TopicSubscriptions:
         record: SubscriptionRecord,
         floor: int | None,
     ) -> None:
-        """Make the partition's subscription match the record. If it is missing, it starts at the
-        ordinal `floor`; None: at the first message."""
+        """Make the partition's subscription match the record.
+
+        A missing subscription is created at the ordinal `floor`, or at the first message if `floor`
+        is None.
+        """
         if floor is None:
             _, floor = await topic.log.locate(None, InitialPosition.EARLIEST, 0)
         subscription = await topic.obtain_subscription(
@@ -90,8 +99,9 @@ class TopicSubscriptions:
         await subscription.change_settings(record.settings)
 
     async def admit(self, topic: Topic, request: OpenConsumer) -> OpenConsumer:
-        """Create or change the topic's subscription if the consumer asks for that, and return the
-        request with which it joins this partition. Raises the errors of `agreed_settings`."""
+        """Create or change the subscription in all partitions, if the consumer's request needs
+        that. Return the request with which the consumer joins this partition. Raises the errors of
+        `agreed_settings`."""
         name = TopicName.parse(topic.name)
         lasting = name.persistent and request.durable and request.subscription
         if name.partition < 0 or not lasting or self.subscribe is None or not self.supported:
@@ -122,8 +132,10 @@ class TopicSubscriptions:
 
 
 def _fits(topic: Topic, name: str, request: OpenConsumer) -> bool:
-    """Whether the partition has the topic's subscription, and the consumer changes nothing in it.
-    Raises the errors of `agreed_settings`."""
+    """Return whether the partition already has the subscription exactly as the consumer wants it.
+
+    Raises the errors of `agreed_settings`.
+    """
     found = topic.state.subscriptions.get(name)
     if found is None or found.deleted:
         return False

@@ -1,4 +1,4 @@
-"""This broker's topic watchers, by namespace."""
+"""Tracks the clients that watch which topics exist, by namespace."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tenants.resolver import PolicyResolver
 
 
 class TopicWatches:
-    """Opens and closes watches; a namespace is read only while somebody watches it."""
+    """Opens and closes watches. A namespace is read only while a client watches it."""
 
     def __init__(
         self, catalog: TopicCatalog, resolver: PolicyResolver, clock: Clock, limits: BrokerLimits
@@ -36,15 +36,15 @@ class TopicWatches:
         on_topics: OnTopics,
         ended: OnEnded,
     ) -> TopicWatcher:
-        """Watch the topics of a namespace that are named or match the pattern.
+        """Watch the topics of a namespace that are listed in `topics` or match `pattern`.
 
-        Raises NamespaceNotFound, InvalidArgument for bad names or patterns, and NotServing at the
-        broker's limit of watchers.
+        Raises NamespaceNotFound, InvalidArgument for an invalid name or pattern, or NotServing if
+        the broker is stopping or has reached its limit of watchers.
         """
         tenant, local = namespace_of(namespace)
         names = self._checked(topics, tenant, local)
         if not pattern and not names:
-            raise InvalidArgument("name topics to watch, or give a pattern")
+            raise InvalidArgument("nothing to watch: give topic names or a pattern")
         await self._resolver.resolve(TopicName(True, tenant, local, "any"))
         if self._stopped:
             raise NotServing("this broker is leaving the cluster; try another")
@@ -83,7 +83,7 @@ class TopicWatches:
         names = frozenset(TopicName.parse(text) for text in topics)
         if len(names) > self._limits.topics_per_watch:
             raise InvalidArgument(
-                f"name at most {self._limits.topics_per_watch:,} topics to watch (setting"
+                f"too many topics to watch: name at most {self._limits.topics_per_watch:,} (setting"
                 " topics_per_watch)"
             )
         for name in names:
@@ -93,9 +93,9 @@ class TopicWatches:
 
 
 def namespace_of(text: str) -> tuple[str, str]:
-    """Tenant and local name. Raises InvalidTopicName."""
+    """Split "tenant/namespace" into its two parts. Raises InvalidTopicName if it is malformed."""
     tenant, separator, local = text.partition("/")
     if not separator:
-        raise InvalidTopicName(f"{text!r} is not a namespace; write tenant/namespace")
+        raise InvalidTopicName(f"{text!r} is not a valid namespace; write tenant/namespace")
     TopicName.parse(f"{tenant}/{local}/any")
     return tenant, local

@@ -48,7 +48,9 @@ async def test_a_partition_that_the_topic_does_not_have_is_not_found() -> None:
         node = await made.broker()
         await node.broker.catalog.create_topic(ORDERS, 3)
 
-        with pytest.raises(TopicNotFound, match="3 partitions, numbered from 0: no 3"):
+        with pytest.raises(
+            TopicNotFound, match=r"partition 3 is out of range: .* has 3 partitions"
+        ):
             await node.broker.lookup(SYSTEM, partition(3))
         with pytest.raises(TopicNotFound, match="no partitioned topic"):
             await node.broker.lookup(SYSTEM, "absent-partition-0")

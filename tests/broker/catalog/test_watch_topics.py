@@ -32,9 +32,9 @@ QUICK = BrokerLimits(listing_pause_s=0.0)
 
 @dataclass
 class Watching:
-    """What a watcher was told, in order."""
+    """The topic lists that a watcher received, in order."""
 
-    told: list[dict[str, int]] = field(default_factory=list)
+    reports: list[dict[str, int]] = field(default_factory=list)
     ended: list[MagnetarError] = field(default_factory=list)
     watcher: TopicWatcher = None  # type: ignore[assignment]
 
@@ -44,15 +44,15 @@ class Watching:
     ) -> Watching:
         made = cls()
         made.watcher = await node.broker.parts.topic_watches.open(
-            namespace, pattern, topics, made._told, made.ended.append
+            namespace, pattern, topics, made._record, made.ended.append
         )
         return made
 
-    def _told(self, topics: list[CatalogTopic]) -> None:
-        self.told.append({topic.name: topic.partitions for topic in topics})
+    def _record(self, topics: list[CatalogTopic]) -> None:
+        self.reports.append({topic.name: topic.partitions for topic in topics})
 
     async def sees(self, expected: dict[str, int]) -> None:
-        await until(lambda: bool(self.told) and self.told[-1] == expected)
+        await until(lambda: bool(self.reports) and self.reports[-1] == expected)
 
 
 def named(local: str) -> TopicName:
@@ -71,7 +71,7 @@ async def test_first_all_there_are_then_every_change() -> None:
 
         watching = await Watching.open(node, ANY)
         await watching.sees({ORDERS: 3, full("zebras"): 0})
-        assert len(watching.told) == 1
+        assert len(watching.reports) == 1
         await other.broker.lookup(SYSTEM, "by-use")
         await watching.sees({ORDERS: 3, full("zebras"): 0, full("by-use"): 0})
         await other.broker.catalog.grow_topic(named("orders"), 5)
@@ -94,7 +94,7 @@ async def test_partitions_that_come_into_being_are_no_news() -> None:
         await node.broker.lookup(SYSTEM, "orders-partition-1")
         await settle()
 
-        assert watching.told == [{ORDERS: 2}]
+        assert watching.reports == [{ORDERS: 2}]
 
 
 async def test_only_what_matches_is_told() -> None:
@@ -111,7 +111,7 @@ async def test_only_what_matches_is_told() -> None:
         await orders.sees({full("orders-us"): 0, full("orders-eu"): 0})
         await eu.sees({full("orders-eu"): 0})
 
-        assert eu.told == [{}, {full("orders-eu"): 0}]
+        assert eu.reports == [{}, {full("orders-eu"): 0}]
 
 
 async def test_topics_are_watched_by_name_without_listing() -> None:
@@ -188,7 +188,7 @@ async def test_what_cannot_be_read_leaves_the_view_as_it_was() -> None:
         await node.broker.catalog.create_topic(named("orders"))
         await watching.sees({ORDERS: 0})
 
-        assert (failures, watching.told) == (1, [{}, {ORDERS: 0}])
+        assert (failures, watching.reports) == (1, [{}, {ORDERS: 0}])
 
 
 async def test_nobody_left_leaves_no_watch_and_no_task() -> None:
@@ -213,7 +213,7 @@ async def test_nobody_left_leaves_no_watch_and_no_task() -> None:
         assert len(asyncio.all_tasks()) == before
         assert node.broker.parts.topic_watches.watchers == 0
         assert (watch._names, watch._patterns, watch._cancel_generation) == ({}, {}, None)
-        assert [one.told for one in watching] == [[{}], [{}], [{}]]
+        assert [one.reports for one in watching] == [[{}], [{}], [{}]]
 
 
 async def test_what_cannot_be_watched_is_refused() -> None:
@@ -245,7 +245,7 @@ async def test_what_cannot_be_watched_is_refused() -> None:
         await node.broker.lookup(SYSTEM, "a")
         await node.broker.lookup(SYSTEM, "b")
         await until(lambda: bool(wide.ended))
-        assert "matches 2 topics, above 1" in str(wide.ended[0])
+        assert "matches 2, and the limit is 1" in str(wide.ended[0])
 
 
 async def test_a_broker_that_leaves_sends_its_watchers_away() -> None:
@@ -302,7 +302,11 @@ async def test_a_stream_tells_what_there_is_and_leaves_nothing_behind() -> None:
     ("request_", "code", "said"),
     [
         (pb.WatchTopicsRequest(namespace=NAMESPACE, pattern="("), pb.INVALID_ARGUMENT, "missing )"),
-        (pb.WatchTopicsRequest(namespace="x", pattern=ANY), pb.INVALID_TOPIC_NAME, "a namespace"),
+        (
+            pb.WatchTopicsRequest(namespace="x", pattern=ANY),
+            pb.INVALID_TOPIC_NAME,
+            "a valid namespace",
+        ),
         (pb.WatchTopicsRequest(namespace="public/no", pattern=ANY), pb.TOPIC_NOT_FOUND, "create"),
     ],
 )
