@@ -1,7 +1,7 @@
-"""The new owner's side of a hand-off: read ahead, and load the topic once its record says so.
+"""The new owner's side of a hand-off: it reads ahead, and loads the topic once it owns it.
 
-It watches the record itself, so a topic with delayed messages and no client is loaded even if the
-old owner dies right after its compare-and-set.
+The new owner watches the topic's record itself. A topic with delayed messages and no client is
+therefore loaded even if the old owner dies right after its compare-and-set.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ from metadata.topics import TopicRepository
 from tenants.resolver import PolicyResolver
 
 KEPT_S: Final = 30.0
-"""What was read ahead is dropped if the topic has not come by then."""
+"""The time after which data read ahead is dropped if the topic has not arrived."""
 RETRY_S: Final = 1.0
 
 _log = logging.getLogger(__name__)
 
 
 class Arrivals:
-    """The topics that other brokers have announced; at most one task per topic."""
+    """The topics that other brokers are about to hand to this one, with at most one task each."""
 
     def __init__(
         self,
@@ -54,10 +54,15 @@ class Arrivals:
         self.tasks: dict[str, asyncio.Task[None]] = {}
 
     async def expect(self, name: str) -> None:
-        """Raises the errors of reading, so that a broker without bookies gets no topics."""
+        """Prepare to take over a topic, and load it once its record names this broker.
+
+        Read errors propagate, so that a broker that cannot reach the bookies receives no topics.
+        """
         self._registry.check_capacity()
         if self._registry.get(name) is not None or self._registry.is_busy_with(name):
-            raise ResourceInUse(f"{self._broker_id} is busy with {name}; try again")
+            raise ResourceInUse(
+                f"{self._broker_id} is already serving, loading or closing {name}; try again"
+            )
         # A load in the meantime takes the placeholder, and may use up the epoch.
         self._warm[name] = placeholder = WarmStart()
         try:
@@ -73,7 +78,10 @@ class Arrivals:
         )
 
     def take_warm_start(self, name: str) -> WarmStart | None:
-        """Every load of the topic must call this."""
+        """Remove and return the data that was read ahead for the topic, if any.
+
+        Every load of the topic must call this, because the data is stale after a load.
+        """
         return self._warm.pop(name, None)
 
     async def _prepare(self, name: str) -> tuple[Grant, WarmStart]:

@@ -1,4 +1,4 @@
-"""Connects the parts of this room, and is the `Peer` that other brokers and operators call."""
+"""Connects the components of load balancing, and serves calls from brokers and operators."""
 
 from __future__ import annotations
 
@@ -29,7 +29,10 @@ from metadata.levels import HAND_OFF
 
 POLL_INTERVAL_S: Final = 0.02
 LEAVING_PASSES: Final = 2
-"""The second is for topics that were refused, or were still arriving during the first."""
+"""The number of attempts to hand off topics before a stop.
+
+The second attempt covers topics that were refused, or were still arriving, during the first.
+"""
 
 _log = logging.getLogger(__name__)
 
@@ -83,11 +86,11 @@ class Balancer:
 
     @property
     def tasks(self) -> list[asyncio.Task[None]]:
-        """To be cancelled when the broker stops."""
+        """The tasks to cancel when the broker stops."""
         return [*self._loops, *self.arrivals.tasks.values(), *self.hand_offs.tasks.values()]
 
     async def leave(self) -> None:
-        """Before a stop, hand over the topics in use, for at most `stop_s`."""
+        """Hand off the topics in use before the broker stops, for at most `stop_s`."""
         for task in self._loops:
             task.cancel()
         if not self._limits.stop_s or not self._has_successor():
@@ -110,7 +113,11 @@ class Balancer:
             _log.warning("closing the topics without a hand-off: %s", error)
 
     def peer(self, broker_id: str) -> Peer:
-        """Raises ResourceNotFound, NotSupported."""
+        """Return the `Peer` for a broker id.
+
+        Raises ResourceNotFound if no live broker has the id, or NotSupported if the broker is too
+        old to move topics.
+        """
         return self if broker_id == self._broker_id else self._connect(self._named(broker_id))
 
     # --- Peer
@@ -127,12 +134,15 @@ class Balancer:
     async def hand_off(self, topic: str, target_id: str) -> None:
         found = self._registry.get(topic)
         if found is None or found.memory is not None:
-            raise NotOwner(f"{self._broker_id} owns no persistent topic {topic}")
+            raise NotOwner(f"{topic} is not a persistent topic that {self._broker_id} owns")
         if target_id != self._broker_id:
             await self.hand_offs.move(found, self._named(target_id))
 
     async def drain(self, draining: bool) -> int:
-        """Waits a moment for the topics to leave, so that callers can poll without a pause."""
+        """Start or stop draining, and return the number of topics that are still here.
+
+        The call waits briefly for the topics to leave, so that callers can poll without pausing.
+        """
         if draining and not self._has_successor():
             raise ResourceInUse(
                 f"no other broker can take the topics of {self._broker_id}; start, upgrade or"
@@ -157,7 +167,9 @@ class Balancer:
         found = self._directory.get(BrokerId(broker_id))
         if found is None:
             alive = ", ".join(one.broker_id for one in self._directory.all())
-            raise ResourceNotFound(f"no live broker has the id {broker_id!r}; there are: {alive}")
+            raise ResourceNotFound(
+                f"no live broker has the id {broker_id!r}; the live brokers are: {alive}"
+            )
         if found.level < HAND_OFF:
             raise NotSupported(f"{broker_id} runs a release that cannot move topics; upgrade it")
         return found

@@ -1,8 +1,9 @@
-"""Decides which topics to move so that brokers have similar loads. Pure: no I/O and no clock.
+"""Decides which topics to move so that brokers have similar loads. It does no I/O.
 
-Balancing starts when a broker has been above `start_ratio` times the mean for `trigger_delay_s`,
-and goes on until none is above `stop_ratio`. The mean is that of the brokers that may serve the
-topic, so isolated groups of brokers are balanced each on its own.
+Balancing starts when a broker has been above `start_ratio` times the mean load for
+`trigger_delay_s`, and continues until no broker is above `stop_ratio` times the mean. The mean
+covers only the brokers that may serve the topic, so each isolated group of brokers is balanced
+separately.
 """
 
 from __future__ import annotations
@@ -19,7 +20,10 @@ from magnetar.admin.values import BrokerLoad, TopicLoad
 
 MINUTE_S: Final = 60.0
 LARGEST_SHARE: Final = 0.75
-"""Of the difference between two brokers. Moving a larger topic would only swap their roles."""
+"""The largest load to move, as a fraction of the difference between two brokers' loads.
+
+Moving a larger topic would only swap the roles of the two brokers.
+"""
 
 Allowed = Mapping[str, frozenset[str]]
 """The brokers that may serve each movable topic."""
@@ -33,7 +37,7 @@ class Move(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class History:
-    """What one decision passes on to the next."""
+    """The state that one call of `decide` passes to the next."""
 
     uneven_since_s: float | None = None
     balancing: bool = False
@@ -47,7 +51,7 @@ def decide(
     now_s: float,
     limits: BalanceLimits,
 ) -> tuple[list[Move], History]:
-    """The moves to make now, in order."""
+    """Return the moves to make now, in order, and the history for the next call."""
     recent = tuple(at_s for at_s in history.moved_at_s if now_s - at_s < MINUTE_S)
     ratio = limits.stop_ratio if history.balancing else limits.start_ratio
     if not any(_moves(brokers, allowed, ratio, limits.min_load)):
@@ -63,7 +67,7 @@ def decide(
 def _moves(
     brokers: Sequence[BrokerLoad], allowed: Allowed, ratio: float, min_load: float
 ) -> Iterator[Move]:
-    """Relieve the busiest broker, one topic at a time, until no move helps."""
+    """Yield moves away from the busiest broker, one topic at a time, until no move helps."""
     loads = {one.broker_id: one.load for one in brokers}
     movable = {one.broker_id: list(one.movable) for one in brokers}
     while movable:
@@ -88,7 +92,7 @@ def _best_move(
     allowed: Allowed,
     ratio: float,
 ) -> tuple[TopicLoad, str] | None:
-    """The move that reduces the variance of the loads most."""
+    """Return the topic and target that reduce the variance of the loads most, or None."""
 
     @cache
     def target_among(brokers: frozenset[str]) -> str:

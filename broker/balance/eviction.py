@@ -1,5 +1,8 @@
-"""Moves away the topics that this broker must not keep: all of them while it drains, otherwise
-those that placement policies want elsewhere. It needs no leader."""
+"""Moves away the topics that this broker must not keep.
+
+A draining broker moves all of its topics. Other brokers move only the topics that placement
+policies forbid here. Eviction does not depend on the leader.
+"""
 
 from __future__ import annotations
 
@@ -21,15 +24,15 @@ from metadata.brokers import BrokerDirectory, hand_off_targets
 
 HEAD_START_S: Final = 1.0
 STARTING_SHARE: Final = 0.7
-"""The part of `stop_s` within which all moves should have started."""
+"""The fraction of `stop_s` within which all moves should have started."""
 MIN_TOPIC_LOAD: Final = 1.0
-"""What a quiet topic counts, so that quiet topics are spread too."""
+"""The load assumed for an idle topic, so that idle topics are also spread over the brokers."""
 
 _log = logging.getLogger(__name__)
 
 
 class Eviction:
-    """`unload` closes a topic and leaves it without an owner."""
+    """Hands topics in use to other brokers, and passes unused ones to `unload`."""
 
     def __init__(
         self,
@@ -53,17 +56,24 @@ class Eviction:
         self._clock = clock
         self._limits = limits
         self.moving = 0
-        """Includes topics that are closed, but whose records still name this broker."""
+        """The number of topics being moved, including closed ones whose records still name this
+        broker."""
 
     async def _misplaced(self, topics: Iterable[Topic]) -> list[Topic]:
-        """Those in use that may not be served here. Unused ones are unloaded in time anyway."""
+        """Return the topics in use that may not be served here.
+
+        Unused topics are left out, because maintenance unloads them anyway.
+        """
         placed = [one for one in topics if one.policies.restrict_brokers and one.needs_owner]
         allowed = await self._placement.allowed(topic.name for topic in placed)
         return [topic for topic in placed if self._broker_id not in allowed[topic.name]]
 
     async def evict(self, topics: Iterable[Topic]) -> None:
-        """Try once to move those of `topics` that must leave, the busiest first, each to the broker
-        with the least load. Non-persistent topics follow their hash instead."""
+        """Try once to move each of the topics that must leave this broker.
+
+        The busiest topic moves first, and each goes to the broker with the least load.
+        Non-persistent topics are skipped, because hashing places them.
+        """
         draining = self._membership.draining
         if not draining:
             topics = await self._misplaced(topics)
@@ -104,8 +114,11 @@ class Eviction:
     async def _staggered(
         self, move: Callable[[Topic], Coroutine[None, None, None]], topics: list[Topic]
     ) -> None:
-        """Moves that overlap lengthen each other's pause. So each gets a head start, which is
-        shorter the more topics there are."""
+        """Start the moves one after another, giving each a head start.
+
+        Overlapping moves lengthen each other's pause in publishing. The more topics there are, the
+        shorter the head start is.
+        """
         head_start_s = min(HEAD_START_S, STARTING_SHARE * self._limits.stop_s / len(topics))
         slots = asyncio.Semaphore(self._limits.max_concurrent_moves)
         async with asyncio.TaskGroup() as group:

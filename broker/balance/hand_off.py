@@ -1,10 +1,10 @@
 """The old owner's side of a hand-off (M16).
 
-    compact the state ─▶ the target reads ahead ─▶ consumers settle     producers go on
-      ─▶ drain ─▶ close ledgers ─▶ name the target ─▶ tell clients      producers wait
+    compact the state ─▶ the target reads ahead ─▶ consumers settle       producers continue
+      ─▶ drain ─▶ close ledgers ─▶ name the target ─▶ notify clients      producers wait
 
-A failure up to the target's answer leaves the topic here, undisturbed. After that the topic closes
-in any case, and whoever loads it next recovers it as after a crash.
+A failure before the target has responded leaves the topic here, undisturbed. After that, the topic
+closes even on a failure, and its next owner recovers it as after a crash.
 """
 
 from __future__ import annotations
@@ -25,16 +25,19 @@ from magnetar.runtime.clock import Clock
 from metadata.brokers import BrokerRegistration
 
 REPLAYED_BYTES: Final = 4 << 10
-"""A longer state log is compacted first, since producers wait while the target replays it."""
+"""The size above which the state log is compacted before a hand-off.
+
+Producers must wait while the target replays that log.
+"""
 ROUND_TRIPS_S: Final = 0.1
-"""Enough for a few round trips of a client."""
+"""The time that a client needs for a few round trips."""
 POLL_INTERVAL_S: Final = 0.01
 
 _log = logging.getLogger(__name__)
 
 
 class HandOffs:
-    """At most one task per topic."""
+    """Hands topics over to other brokers, with at most one task per topic."""
 
     def __init__(
         self, registry: TopicRegistry, connect: Connect, clock: Clock, limits: BalanceLimits
@@ -48,7 +51,10 @@ class HandOffs:
         self.failed = 0
 
     async def move(self, topic: Topic, target: BrokerRegistration) -> None:
-        """Hand the topic over, or join its hand-off. Cancelling the caller does not stop it."""
+        """Hand the topic over, or wait for its running hand-off.
+
+        Cancelling the caller does not stop the hand-off.
+        """
         if topic not in self.tasks:
             task = self.tasks[topic] = asyncio.create_task(
                 self._move(topic, target), name=f"hand-off of {topic.name}"
@@ -68,7 +74,7 @@ class HandOffs:
         if topic.guarded_dispatch_blocked():  # the target would not know that it has to wait (I17)
             raise ResourceInUse(f"another broker may still serve {topic.name}; try again")
         if topic.state.checkpoint_is_due:
-            topic.state.checkpoint(lambda _error: None)  # leaves little for the one at closing
+            topic.state.checkpoint(lambda _error: None)  # keeps the checkpoint at closing small
         if topic.state.outgrew(REPLAYED_BYTES):
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._limits.call_timeout_s):
@@ -85,8 +91,12 @@ class HandOffs:
         await self._clock.sleep(ROUND_TRIPS_S)  # let clients resume before the next move competes
 
     async def _settle(self, subscription: Subscription) -> None:
-        """The target could give a message that one consumer is working on to another. A sole
-        consumer drops what it gets twice, so it only gets the time to send what it has finished."""
+        """Wait briefly for the subscription's consumers to acknowledge their messages.
+
+        Otherwise the new owner could deliver a message to one consumer while another is still
+        processing it. A single consumer discards duplicates itself, so it only gets enough time to
+        send its pending acknowledgements.
+        """
         subscription.recall()
         shared = len(subscription.consumers) + len(subscription.absences) > 1
         with suppress(TimeoutError, MagnetarError):  # closing finds a failed log too

@@ -1,7 +1,8 @@
 """The leader collects the brokers' loads and proposes moves.
 
-Nothing waits for it, and it writes nothing. Two brokers that both believe they lead can cause
-needless moves, but no harm: each move is the owner's compare-and-set.
+No other work waits for the leader, and it writes no metadata. If two brokers both act as the
+leader, they may cause needless moves but no harm, because each move is a compare-and-set by the
+topic's owner.
 """
 
 from __future__ import annotations
@@ -18,13 +19,16 @@ from magnetar.runtime.clock import Clock
 from metadata.brokers import BrokerDirectory, hand_off_targets, leader_of
 
 MEASURED_TOPICS_PER_S: Final = 5_000
-"""Rounds slow down to this rate, since a broker looks at each of its topics to report its load."""
+"""The maximum rate at which a broker measures topics for its load reports.
+
+With many topics, the leader asks for reports less often.
+"""
 
 _log = logging.getLogger(__name__)
 
 
 class Leader:
-    """Runs on every broker, and acts on the elected one."""
+    """Balances the cluster's load. It runs on every broker, but acts only on the elected one."""
 
     def __init__(
         self,
@@ -50,7 +54,7 @@ class Leader:
         return leader is not None and leader.broker_id == self._broker_id
 
     async def run(self) -> None:
-        """Run rounds until cancelled."""
+        """Balance periodically until cancelled."""
         while self._limits.moves_per_minute:
             await self._clock.sleep(
                 max(self._limits.interval_s, self._max_topics / MEASURED_TOPICS_PER_S)
@@ -61,7 +65,7 @@ class Leader:
                 _log.exception("balancing failed")
 
     async def balance(self) -> None:
-        """Run one round."""
+        """Collect the loads, and make the moves that are due."""
         brokers = hand_off_targets(self._directory.all())
         loads = await loads_of(brokers, self._connect) if self.elected and len(brokers) > 1 else []
         self._max_topics = max((one.topics for one in loads), default=0)
@@ -74,7 +78,7 @@ class Leader:
         by_id = {str(one.broker_id): one for one in brokers}
         for move in moves:
             if hand_off_targets(self._directory.all()) != brokers:
-                return  # the plan is for other brokers
+                return  # the set of brokers has changed since the plan was made
             try:
                 await self._connect(by_id[move.source]).hand_off(move.topic, move.target)
             except MagnetarError as error:

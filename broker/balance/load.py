@@ -1,4 +1,4 @@
-"""Measures load: messages plus KiB per second, in and out, from counters that topics keep."""
+"""Measures load, which is messages per second plus KiB per second, in and out."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from magnetar.admin.values import BrokerLoad, TopicLoad
 from magnetar.runtime.clock import Clock, yield_to_loop
 
 MEASURED_AT_ONCE: Final = 500
-"""Topics between two turns of the event loop."""
+"""The number of topics to measure before yielding to the event loop."""
 
 
 async def busy_topics(topics: Sequence[Topic], clock: Clock, window_s: float) -> dict[Topic, float]:
-    """The topics that have a load, with that load."""
+    """Return the load of each topic whose load is not zero."""
     loads = {}
     for start in range(0, len(topics), MEASURED_AT_ONCE):
         now_s = clock.monotonic_s()
@@ -40,7 +40,7 @@ def _load_of(topic: Topic, now_s: float, window_s: float) -> float:
 async def report(
     broker_id: str, topics: Sequence[Topic], clock: Clock, limits: BalanceLimits
 ) -> BrokerLoad:
-    """Its size does not depend on the number of topics."""
+    """Return the broker's total load and its busiest movable topics, at most `reported_topics`."""
     loads = await busy_topics(topics, clock, limits.window_s)
     cooled_down_s = clock.monotonic_s() - limits.cooldown_s
     movable = (one for one in loads if one.loaded_s <= cooled_down_s and _moves_without_loss(one))
@@ -54,8 +54,11 @@ async def report(
 
 
 def _moves_without_loss(topic: Topic) -> bool:
-    """Non-persistent topics and non-durable subscriptions exist only in their owner's memory. So
-    does the precedence of shared producers over one that waits for exclusive access."""
+    """Return whether the topic has no state that a move would lose.
+
+    Non-persistent topics and non-durable subscriptions exist only in the owner's memory. So does
+    the precedence of shared producers over a producer that waits for exclusive access.
+    """
     state = topic.state
     if state.access.waiting and state.access.state is AccessState.SHARED:
         return False

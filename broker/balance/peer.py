@@ -1,4 +1,4 @@
-"""What brokers ask of each other to move topics."""
+"""The calls that brokers make to each other to move topics."""
 
 from __future__ import annotations
 
@@ -12,30 +12,30 @@ from metadata.brokers import BrokerRegistration
 
 
 class Peer(Protocol):
-    """A broker, this one or another. Calls to another have a timeout."""
+    """The load balancing interface of a broker. Calls to a remote broker have a timeout."""
 
     async def load(self) -> BrokerLoad: ...
 
     async def expect(self, topic: str) -> None:
-        """Prepare to become the topic's owner. An error refuses the topic."""
+        """Prepare to become the topic's owner. Raise an error to refuse the topic."""
 
     async def hand_off(self, topic: str, target_id: str) -> None:
-        """Move one of its topics to another broker."""
+        """Move one of this broker's topics to the broker `target_id`."""
 
     async def drain(self, draining: bool) -> int:
-        """Start or stop draining; returns the number of topics that it still has."""
+        """Start or stop draining, and return the number of topics that the broker still has."""
 
 
 Connect = Callable[[BrokerRegistration], Peer]
 
 
 def unreachable(broker: BrokerRegistration) -> Peer:
-    """The `Connect` of a broker without a transport."""
+    """Raise ConnectionFailed. This is the `Connect` function of a broker without a transport."""
     raise ConnectionFailed(f"this broker cannot call {broker.broker_id}")
 
 
 async def loads_of(brokers: Sequence[BrokerRegistration], connect: Connect) -> list[BrokerLoad]:
-    """The loads of those that answer."""
+    """Return the loads of the brokers, leaving out the brokers that do not respond."""
 
     async def load_of(broker: BrokerRegistration) -> BrokerLoad | None:
         try:

@@ -19,7 +19,11 @@ _log = logging.getLogger(__name__)
 
 
 class PeerDirectory:
-    """`refresh` once, then `run`. While the metadata do not answer, the last record holds."""
+    """A cached view of the registered peers.
+
+    Call `refresh` once, and then `run`. While the metadata store is unavailable, the last record
+    stays in use.
+    """
 
     def __init__(self, store: MetadataStore, clock: Clock) -> None:
         self._repository = PeerRepository(store)
@@ -34,7 +38,7 @@ class PeerDirectory:
 
     @property
     def names(self) -> Collection[str]:
-        """Those of the peers."""
+        """The names of the peers."""
         return self.record.peers.keys()
 
     def check_link(self, sender: str, receiver: str) -> None:
@@ -59,7 +63,7 @@ class PeerDirectory:
         return cancel
 
     async def refresh(self) -> None:
-        """Raises MetadataError."""
+        """Read the record, and run the callbacks if it has changed. Raises MetadataError."""
         async with self._reading:
             record, _ = await self._repository.get()
         if record != self.record:

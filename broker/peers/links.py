@@ -1,4 +1,4 @@
-"""Connections to peers, with their credentials, and only to their registered addresses."""
+"""Connections to other clusters. They use each peer's credentials and registered addresses only."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from metadata.peers import Peer
 from tenants.clusters import peer_of
 
 CALL_S: Final = 5.0
-"""A call to a peer fails after this time, well before the operator's own call does."""
+"""The timeout of a call to a peer. It is well below the timeout of the operator's own call."""
 
 
 class PeerLinks:
-    """A peer that names no TLS files of its own is reached with the broker's, `tls`."""
+    """Keeps the connections to each peer. `tls` applies to peers without their own TLS files."""
 
     def __init__(
         self, directory: PeerDirectory, clock: Clock, random: Random, tls: TlsSettings
@@ -42,19 +42,22 @@ class PeerLinks:
         return self._directory.own_name
 
     def connections(self, name: str) -> Connections:
-        """They are closed when the peer is changed or deleted, so ask again for each attempt.
-        Raises ResourceNotFound."""
+        """Return the connections to a peer.
+
+        Raises ResourceNotFound for an unknown peer. The connections are closed when the peer is
+        changed or deleted, so call this again for each attempt.
+        """
         peer = peer_of(self._directory.record, name)
         if name not in self._open:
             self._open[name] = peer, self._connect(name, peer)
         return self._open[name][1]
 
     def admin(self, name: str) -> Admin:
-        """Raises ResourceNotFound."""
+        """Return an admin client for a peer. Raises ResourceNotFound for an unknown peer."""
         return Admin(self.transport(name))
 
     def transport(self, name: str) -> AnyBroker:
-        """Raises ResourceNotFound."""
+        """Return a transport to any broker of a peer. Raises ResourceNotFound if it is unknown."""
         return AnyBroker(self.connections(name))
 
     async def close(self) -> None:
@@ -78,7 +81,7 @@ class PeerLinks:
     def _close_outdated(self) -> None:
         for name, (peer, connections) in [*self._open.items()]:
             now = self._directory.record.peers.get(name)
-            if now is not None and now.token and peer.token:  # renewed on the open links
+            if now is not None and now.token and peer.token:  # a new token needs no new connection
                 now = replace(now, token=peer.token)
             if now != peer:
                 del self._open[name]

@@ -1,7 +1,7 @@
-"""Keeps the tenants, namespaces and policies of replicated topics alike in all their clusters.
+"""Synchronizes the tenants, namespaces and policies of replicated topics between clusters.
 
-One broker of a cluster offers them to each peer in rounds and merges the answers. An exchange goes
-both ways and can be repeated, so it does no harm if two brokers do it for a while.
+One broker of a cluster periodically sends them to each peer and merges the responses. An exchange
+works in both directions and is idempotent, so it does no harm if two brokers run it for a while.
 """
 
 from __future__ import annotations
@@ -27,17 +27,20 @@ from tenants.shared_settings import CLUSTERS, POLICY, SharedSettings, Stamped, c
 
 INTERVAL_S: Final = 1.0
 PAUSE_FACTOR: Final = 5
-"""After reading the settings, a round rests this many times as long, to spare the metadata."""
+"""The pause after an exchange, as a multiple of the time spent reading the settings.
+
+It limits the load on the metadata store.
+"""
 _CLUSTERS: Final = "replication_clusters"
 
 Offers = dict[str, list[Stamped]]
-"""By name, each tenant before its namespaces and those before their topics."""
+"""Settings by resource name. A tenant precedes its namespaces, which precede their topics."""
 
 _log = logging.getLogger(__name__)
 
 
 class Sharing:
-    """`transport` reaches a peer by its name."""
+    """Exchanges settings with the peers. `transport` returns the transport to a named peer."""
 
     def __init__(
         self,
@@ -57,7 +60,10 @@ class Sharing:
         self._problems: dict[str, str] = {}
 
     async def run(self, is_responsible: Callable[[], bool]) -> None:
-        """Each peer has a round of its own, so that a silent one delays no other."""
+        """Exchange settings periodically while `is_responsible` returns True, until cancelled.
+
+        Each peer has its own task, so that an unresponsive peer does not delay the others.
+        """
         running: dict[str, asyncio.Task[None]] = {}
         async with asyncio.TaskGroup() as tasks:
             while True:
@@ -70,11 +76,11 @@ class Sharing:
                 await self._clock.sleep(INTERVAL_S)
 
     async def share(self, peer: str, tenant: str, namespace: str) -> None:
-        """Exchange the settings of one namespace now. Raises what went wrong."""
+        """Exchange the settings of one namespace with a peer now. Raises if the exchange fails."""
         await self._exchange(peer, await self._offers(peer, tenant, namespace))
 
     async def respond(self, request: pb.ShareSettingsRequest, reply: pb.ShareSettingsReply) -> None:
-        """The peer's side of an exchange."""
+        """Merge the settings that a peer has sent, and write the merged settings to `reply`."""
         own_name = self._directory.own_name
         if request.to_cluster != own_name:
             raise Unauthorized(
@@ -95,21 +101,25 @@ class Sharing:
         reply.settings.extend(_written(merged))
 
     async def _refuse_unrelated_tenant(self, tenant: str, peer: str) -> None:
-        """A tenant that was never shared becomes one with the peer's only if it may use the peer:
-        the merge gives the peer's administrators all of its namespaces."""
+        """Raise InvalidArgument if the peer's tenant may be unrelated to the local one of that
+        name. A merge gives the peer's administrators all namespaces of the local tenant. So a
+        tenant that was never shared is merged only if its allowed clusters permit the peer."""
         check_name(tenant, "tenant")
         with suppress(NotFound):
             record, _ = await self._tenants.get(tenant)
             allowed = record.allowed_clusters
             if allowed and peer not in allowed and STAMPS not in record.unknown_fields:
                 raise InvalidArgument(
-                    f"{self._directory.own_name} has a tenant {tenant} of its own; if it is the"
-                    f" same one, add {peer} to its allowed clusters there"
+                    f"{self._directory.own_name} already has a tenant {tenant} of its own; if it is"
+                    f" the same tenant, add {peer} to its allowed clusters there"
                 )
 
     async def _merge_for_single_topics(self, name: str, theirs: list[Stamped]) -> list[Stamped]:
-        """The namespace is not replicated as a whole. Its policies also govern topics that are
-        this cluster's alone, so they are taken only to create it."""
+        """Merge a namespace of which only individual topics are replicated.
+
+        The namespace's policies also apply to topics that exist only in this cluster. So the peer's
+        policies are adopted only if the namespace has to be created.
+        """
         own_name = self._directory.own_name
         try:
             return _no_policies(await self.settings.merge(own_name, name, _no_policies(theirs)))
@@ -118,7 +128,11 @@ class Sharing:
             return await self.settings.merge(own_name, name, first, create=True)
 
     async def _sync_with(self, peer: str) -> None:
-        """Stamps everything first, so that changes get their time while the peer is away too."""
+        """Exchange all shared settings with one peer, and then pause.
+
+        All settings are read and timestamped first, so that changes get their timestamps even while
+        the peer is unreachable.
+        """
         began_s, reading_s, problem = self._clock.monotonic_s(), 0.0, ""
         try:
             offers: Offers = {}
@@ -136,8 +150,11 @@ class Sharing:
         await self._clock.sleep(reading_s * PAUSE_FACTOR)
 
     async def _offers(self, peer: str, tenant: str, namespace: str) -> Offers:
-        """All topics' policies of a replicated namespace; in another, those of its replicated
-        topics."""
+        """Return the settings to send to a peer for one namespace.
+
+        They cover the tenant, the namespace and its topics. If the namespace is not replicated to
+        the peer as a whole, only the topics that are replicated there are included.
+        """
         record, _ = await self._namespaces.get(tenant, namespace)
         topics = await self._policies.topics(tenant, namespace)
         if peer not in cluster_names(record.policies.get(_CLUSTERS, "")):
@@ -157,8 +174,11 @@ class Sharing:
         }
 
     async def _exchange(self, peer: str, offers: Offers) -> None:
-        """A record that one side cannot take does not keep the others from crossing, except that a
-        tenant holds back its namespaces and topics."""
+        """Send each offer to the peer, and merge its response.
+
+        A refused record does not stop the others, except that a refused tenant stops its namespaces
+        and topics. The last refusal is raised at the end.
+        """
         own_name = self._directory.own_name
         refused: dict[str, MagnetarError] = {}
         for name, ours in offers.items():
@@ -183,7 +203,7 @@ class Sharing:
 
 
 def _is_for_single_topics(name: str, offered: Iterable[Stamped], receiver: str) -> bool:
-    """Whether this is a namespace that is not replicated as a whole to the receiver."""
+    """Return whether `name` is a namespace that is not replicated to the receiver as a whole."""
     listed = clusters_in(next((one for one in offered if one.key == CLUSTERS), None))
     return name.count("/") == 1 and receiver not in listed
 

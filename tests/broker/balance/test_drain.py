@@ -115,5 +115,5 @@ async def test_operators_drain_and_resume_by_command_and_by_rest() -> None:
         await command("resume", "b1")
         assert await roles() == [(True, False), (False, False)]
         assert (await command("load")).split()[-3:] == ["b2", "0", "0"]
-        with pytest.raises(ResourceNotFound, match="there are: b1, b2"):
+        with pytest.raises(ResourceNotFound, match="live brokers are: b1, b2"):
             await client.admin.brokers.drain("b3")
