@@ -1,6 +1,7 @@
-"""What an operator can set on a broker: every limit of its queues and caches, and every time.
+"""The settings of a broker: the limits of its queues and caches, and its timeouts.
 
-Errors about a limit that was reached name it as it is called here."""
+An error about a limit names the setting as it is called here.
+"""
 
 from __future__ import annotations
 
@@ -24,210 +25,250 @@ DEFAULT_LISTEN = Address("127.0.0.1", 6650)
 
 @dataclass(frozen=True, slots=True)
 class BlockLimits:
-    """Where a block of a schedule's run ends."""
+    """The size limits of one block in a sorted run of scheduled messages."""
 
     message_bytes: int = setting(
         64 * KIB,
         4 * KIB,
         4 * MIB,
-        "Bytes of scheduled messages in one block on disk; a larger message has its own block.",
+        "Maximum bytes of scheduled messages in one block on disk. A larger message gets its own"
+        " block.",
     )
-    messages: int = setting(512, 16, 4_096, "Scheduled messages in one block on disk.")
-    tombstones: int = setting(4_096, 16, 32_768, "Cancelled messages listed in one block on disk.")
-    names: int = setting(512, 16, 4_096, "Names of scheduled messages in one block on disk.")
+    messages: int = setting(
+        512, 16, 4_096, "Maximum number of scheduled messages in one block on disk."
+    )
+    tombstones: int = setting(
+        4_096, 16, 32_768, "Maximum number of cancelled messages listed in one block on disk."
+    )
+    names: int = setting(
+        512, 16, 4_096, "Maximum number of names of scheduled messages in one block on disk."
+    )
 
 
 @dataclass(frozen=True, slots=True)
 class ReplicationLimits:
-    """Sending topics to other clusters."""
+    """Limits for replicating topics to other clusters."""
 
     window_bytes: int = setting(
         32 * MIB,
         KIB,
         GIB,
-        "Bytes of a topic that may be on their way to one peer; at least the wanted rate times"
+        "Maximum unconfirmed bytes per topic and peer. Set it to at least the desired rate times"
         " the round-trip time.",
         section="Replication",
     )
-    frame_bytes: int = setting(MIB, 1, 8 * MIB, "Bytes of entries that are sent in one frame.")
+    frame_bytes: int = setting(
+        MIB, 1, 8 * MIB, "Maximum bytes of entries sent to a peer in one frame."
+    )
     acknowledgement_delay_s: float = setting(
-        0.05, 0.001, 60, "Acknowledgements are collected for this long before they are sent."
+        0.05, 0.001, 60, "How long acknowledgements are collected before they are sent to a peer."
     )
     heartbeat_s: float = setting(
         2.0,
         0.01,
         600,
-        "How often an idle topic tells each peer that it is complete; costs a write at both ends.",
+        "How often an idle topic reports to each peer that it has sent everything. Each report"
+        " costs a write in both clusters.",
     )
     timeout_s: float = setting(
-        30.0, 0.1, 3_600, "A link on which the peer confirms nothing for this long is replaced."
+        30.0, 0.1, 3_600, "How long a peer may confirm nothing before the link to it is replaced."
     )
-    retry_max_s: float = setting(2.0, 0.01, 600, "Longest pause between attempts to reach a peer.")
+    retry_max_s: float = setting(2.0, 0.01, 600, "Maximum pause between attempts to reach a peer.")
     origin_runs: int = setting(
         100_000,
         1,
         500_000,
-        "Runs of consecutive messages of one origin that a topic remembers, at about 300 bytes"
-        " each. Acknowledgements of older messages are not replicated.",
+        "Maximum number of runs (consecutive messages from one origin) that a topic remembers, at"
+        " about 300 bytes each. Acknowledgements of older messages are not replicated.",
     )
     held_chunks: int = setting(
         50_000,
         1,
         10_000_000,
-        "Bitmaps of 4,096 messages that a topic keeps of acknowledgements whose messages have not"
-        " arrived; further messages are delivered again.",
+        "Maximum number of bitmaps, each for 4,096 messages, in which a topic keeps"
+        " acknowledgements that arrived before their messages. Messages beyond the limit are"
+        " delivered again.",
     )
     scan_interval_s: float = setting(
-        10.0, 0.01, 3_600, "How often a broker looks for replicated topics without an owner."
+        10.0, 0.01, 3_600, "How often a broker scans for replicated topics that have no owner."
     )
-    scan_concurrency: int = setting(8, 1, 256, "Such topics that are loaded at a time.")
+    scan_concurrency: int = setting(
+        8, 1, 256, "Number of replicated topics that a scan loads at a time."
+    )
 
 
 @dataclass(frozen=True, slots=True)
 class ForwarderLimits:
-    """Publishing to topics of other brokers, for dead letters and redriving."""
+    """Limits for the producers that copy dead letters and redriven messages to other topics."""
 
     max_producers: int = setting(
         256,
         1,
         100_000,
-        "Producers open at a time to copy messages to other topics; further copies wait.",
+        "Maximum number of open producers that copy messages to other topics. Further copies wait.",
         section="Copies to other topics",
     )
     idle_timeout_s: float = setting(
-        30.0, 1, 3_600, "An unused producer for copies is closed after this."
+        30.0, 1, 3_600, "How long a producer that copies messages may be idle before it is closed."
     )
     open_timeout_s: float = setting(
-        10.0, 1, 600, "Timeout for opening a producer on the other topic."
+        10.0, 1, 600, "Timeout for opening a producer that copies messages to another topic."
     )
     send_timeout_s: float = setting(
-        15.0, 1, 600, "Timeout for publishing a copy; it is then retried, and stored once."
+        15.0,
+        1,
+        600,
+        "Timeout for publishing a copy. The copy is then retried, and is still stored only once.",
     )
-    close_timeout_s: float = setting(2.0, 0.1, 60, "Timeout for closing such a producer.")
+    close_timeout_s: float = setting(
+        2.0, 0.1, 60, "Timeout for closing a producer that copies messages."
+    )
 
 
 @dataclass(frozen=True, slots=True)
 class QueueLimits:
-    """Copies of one subscription on their way to one topic."""
+    """Limits for the queue of messages that one subscription copies to one topic."""
 
     max_batch_bytes: int = setting(
         256 * KIB,
         KIB,
         4 * MIB,
-        "Payload bytes copied to another topic in one batch; a larger message goes alone.",
+        "Maximum payload bytes copied to another topic in one batch. A larger message is sent"
+        " alone.",
     )
     max_batch_messages: int = setting(
-        1_000, 1, 10_000, "Messages copied to another topic in one batch."
+        1_000, 1, 10_000, "Maximum number of messages copied to another topic in one batch."
     )
     kept_bytes: int = setting(
         MIB,
         0,
         GIB,
-        "Bytes kept in memory while they wait to be copied; the rest is read again from storage.",
+        "Maximum bytes that one queue keeps in memory while they wait to be copied. The rest is"
+        " read again from storage.",
     )
     retry_min_s: float = setting(
-        1.0, 0.01, 3_600, "Pause before the first retry of a failed copy; doubles each time."
+        1.0,
+        0.01,
+        3_600,
+        "Pause before the first retry of a failed copy. It doubles with each retry.",
     )
     retry_max_s: float = setting(
         60.0,
         0.01,
         86_400,
-        "Longest pause between retries of a failed copy.",
+        "Maximum pause between retries of a failed copy.",
         at_least="retry_min_s",
     )
 
 
 @dataclass(frozen=True, slots=True)
 class MetricLimits:
-    """How many series `/metrics` has."""
+    """Limits on the number of series in `/metrics`."""
 
     namespaces: int = setting(
         200,
         0,
         10_000,
-        "Namespaces with metrics of their own; the others are summed under an empty label.",
+        "Maximum number of namespaces with their own metrics. The others are summed under an"
+        " empty label.",
         section="Metrics",
     )
     topics: int = setting(
         0,
         0,
         10_000,
-        "Topics with metrics of their own, in the order of loading; the others are summed by"
-        " namespace. 0 turns metrics by topic and subscription off.",
+        "Maximum number of topics with their own metrics, in the order of loading. The others are"
+        " summed by namespace. 0 turns off metrics by topic and subscription.",
     )
     subscriptions: int = setting(
         1_000,
         0,
         100_000,
-        "Subscriptions of those topics with metrics of their own, largest backlog first.",
+        "Maximum number of subscriptions with their own metrics, largest backlog first. Only"
+        " topics with their own metrics count.",
     )
 
 
 @dataclass(frozen=True, slots=True)
 class PullLimits:
-    """Consumers of one topic that ask call by call."""
+    """Limits for the pull consumers of one topic."""
 
     sessions: int = setting(
-        10_000, 1, 10_000_000, "Pull consumers per topic.", section="Pull consumers"
+        10_000,
+        1,
+        10_000_000,
+        "Maximum number of pull consumers per topic.",
+        section="Pull consumers",
     )
-    calls: int = setting(10_000, 1, 10_000_000, "Pull calls waiting at a time, per topic.")
-    messages: int = setting(10_000, 1, 100_000, "Messages returned by one pull call.")
-    response_bytes: int = setting(4 * MIB, KIB, 32 * MIB, "Bytes returned by one pull call.")
-    wait_s: float = setting(60.0, 0, 3_600, "Longest time a pull call may wait for messages.")
+    calls: int = setting(10_000, 1, 10_000_000, "Maximum number of waiting pull calls per topic.")
+    messages: int = setting(
+        10_000, 1, 100_000, "Maximum number of messages returned by one pull call."
+    )
+    response_bytes: int = setting(
+        4 * MIB, KIB, 32 * MIB, "Maximum bytes returned by one pull call."
+    )
+    wait_s: float = setting(60.0, 0, 3_600, "Maximum time that a pull call may wait for messages.")
     lease_s: float = setting(
         30.0,
         0.1,
         86_400,
-        "Time to acknowledge pulled messages before they are redelivered, if the call sets none.",
+        "Default lease: the time to acknowledge pulled messages before they are redelivered.",
     )
     longest_lease_s: float = setting(
         12 * 3600.0,
         1,
         7 * 86_400,
-        "Longest such time that a pull call may set.",
+        "Maximum lease that a pull call may request.",
         at_least="lease_s",
     )
     idle_s: float = setting(
         10.0,
         0.1,
         3_600,
-        "An idle pull consumer without unacknowledged messages is removed after this.",
+        "How long a pull consumer without unacknowledged messages may be idle before it is"
+        " removed.",
     )
 
 
 @dataclass(frozen=True, slots=True)
 class AdministrationLimits:
-    """Calls of operators' commands, programs and browsers."""
+    """Limits for administration calls."""
 
     calls: int = setting(
         256,
         1,
         100_000,
-        "Administration calls in progress, over all protocols together; further ones are refused.",
+        "Maximum number of administration calls in progress, over all protocols together. Further"
+        " calls are refused.",
         section="Administration",
     )
-    timeout_s: float = setting(60.0, 1, 3_600, "Longest time an administration call may take.")
+    timeout_s: float = setting(60.0, 1, 3_600, "Timeout for an administration call.")
 
 
 @dataclass(frozen=True, slots=True)
 class BalanceLimits:
-    """Moving topics between live brokers."""
+    """Settings for moving topics between live brokers."""
 
     moves_per_minute: int = setting(
         120,
         0,
         10_000,
-        "Topics that the leader moves per minute; 0 turns balancing off.",
+        "Maximum number of topics that the leader moves per minute. 0 turns balancing off.",
         section="Balancing and draining",
     )
     min_load: float = setting(
         2_000.0,
         0,
         1e9,
-        "A broker with less load (messages plus KiB per second, in and out) keeps its topics.",
+        "Load (messages plus KiB per second, in and out) below which a broker keeps all its"
+        " topics.",
     )
     window_s: float = setting(
-        20.0, 1, 60, "Load is measured over this time, less up to one `maintenance_interval_s`."
+        20.0,
+        1,
+        60,
+        "Time over which load is measured. The actual window may be up to one"
+        " `maintenance_interval_s` shorter.",
     )
     start_ratio: float = setting(
         1.2,
@@ -249,7 +290,10 @@ class BalanceLimits:
         2.0, 0.1, 3_600, "Pause between two checks of load and placement policies."
     )
     reported_topics: int = setting(
-        256, 1, 10_000, "Busiest topics of each broker from which the leader chooses."
+        256,
+        1,
+        10_000,
+        "Number of busiest topics that each broker reports to the leader as candidates for a move.",
     )
     settle_s: float = setting(
         2.0,
@@ -262,7 +306,7 @@ class BalanceLimits:
         10.0, 0, 3_600, "How long a stopping broker hands topics over before it closes the rest."
     )
     max_concurrent_moves: int = setting(
-        32, 1, 1_000, "Topics that a draining broker moves at a time."
+        32, 1, 1_000, "Maximum number of topics that a draining broker moves at a time."
     )
     call_timeout_s: float = setting(
         2.0, 0.1, 600, "Timeout for another broker to report its load or to prepare for a topic."
@@ -271,61 +315,67 @@ class BalanceLimits:
 
 @dataclass(frozen=True, slots=True)
 class BrokerLimits:
-    """Named bounds; each queue, cache, batch and retry in this room has its own."""
+    """The limits of the broker's queues, caches, batches and retries."""
 
     tail_cache_bytes: int = setting(
         64 * MIB,
         MIB,
         TIB,
-        "Cache of the newest messages of all topics, for consumers that keep up.",
+        "Size of the cache of the newest messages of all topics. It serves consumers that keep up.",
         section="Memory",
     )
     pending_publish_bytes: int = setting(
         32 * MIB,
         64 * KIB,
         64 * GIB,
-        "Bytes of one topic being written to bookies; above it, its producers wait.",
+        "Maximum bytes per topic that are being written to bookies. Above it, the topic's"
+        " producers wait.",
     )
     read_ahead_bytes: int = setting(
-        MIB, 64 * KIB, 64 * MIB, "Bytes a subscription reads ahead of its consumers."
+        MIB, 64 * KIB, 64 * MIB, "Maximum bytes that a subscription reads ahead of its consumers."
     )
     read_ahead_entries: int = setting(
-        1_000, 1, 100_000, "Entries (stored batches) a subscription reads ahead of its consumers."
+        1_000,
+        1,
+        100_000,
+        "Maximum number of entries (stored batches) that a subscription reads ahead of its"
+        " consumers.",
     )
     frame_bytes: int = setting(
         256 * KIB,
         4 * KIB,
         16 * MIB,
-        "Messages for a consumer are sent together in frames of about this size.",
+        "Approximate size of the frames in which messages are sent to a consumer.",
     )
     consumer_backlog_bytes: int = setting(
         MIB,
         64 * KIB,
         GIB,
-        "Bytes queued on a consumer's connection; above it, dispatch to this consumer waits.",
+        "Maximum bytes queued on a consumer's connection. Above it, dispatch to that consumer"
+        " pauses.",
     )
     forwarding_bytes: int = setting(
         32 * MIB,
         MIB,
         64 * GIB,
-        "Bytes of messages being copied to other topics, such as dead-letter topics.",
+        "Maximum bytes of messages being copied to other topics, such as dead-letter topics.",
     )
 
     in_flight_entries: int = setting(
         100_000,
         100,
         10_000_000,
-        "Entries of a subscription that have unacknowledged messages; at the limit it delivers"
-        " nothing new. An exclusive subscription without a limit on unacknowledged messages goes"
-        " on, and redelivers from its cursor after a reconnect.",
+        "Maximum number of entries with unacknowledged messages per subscription. At the limit,"
+        " no new messages are delivered. An exclusive subscription without a limit on"
+        " unacknowledged messages continues, and redelivers from its cursor after a reconnect.",
         section="Subscriptions",
     )
     look_ahead_messages: int = setting(
         50_000,
         100,
         10_000_000,
-        "Messages a subscription sets aside while their key or consumer is busy, to deliver those"
-        " behind them.",
+        "Maximum number of messages that a subscription sets aside while their key or consumer is"
+        " busy, so that it can deliver later messages.",
     )
     failover_drain_s: float = setting(
         10.0,
@@ -338,72 +388,86 @@ class BrokerLimits:
         2.0,
         0.1,
         3_600,
-        "A Key_Shared consumer that accepts no messages loses its keys to others after this, if"
-        " nothing is unacknowledged.",
+        "How long a Key_Shared consumer may accept no messages before other consumers get its"
+        " keys. This applies only while no message is unacknowledged.",
     )
     state_stall_s: float = setting(
-        10.0, 1, 3_600, "Delivery stops when acknowledgements could not be stored for this long."
+        10.0, 1, 3_600, "How long storing acknowledgements may be blocked before delivery stops."
     )
     acknowledge_positions: int = setting(
-        100_000, 10_000, 1_000_000, "Messages in one acknowledgement or redelivery request."
+        100_000,
+        10_000,
+        1_000_000,
+        "Maximum number of message ids in one acknowledgement. A longer redelivery request is"
+        " processed in chunks of this size.",
     )
 
     remembered_batches: int = setting(
         1_024,
         1_024,
         10_000,
-        "Newest batches remembered per producer; a batch sent again gets its original message ids.",
+        "Number of recent batches remembered per producer. If one of them is sent again, it gets"
+        " its original message ids.",
         section="Deduplication and the stored state of a topic",
     )
     automatic_sources: int = setting(
-        10_000, 100, 1_000_000, "Producers without a name of their own remembered per topic."
+        10_000,
+        100,
+        1_000_000,
+        "Maximum number of producers with generated names that a topic remembers.",
     )
     automatic_source_idle_ms: int = setting(
         6 * 3_600_000,
         60_000,
         366 * DAY_MS,
-        "How long a producer without a name of its own is remembered after its last use.",
+        "How long a producer with a generated name is remembered after its last use.",
     )
     checkpoint_entries: int = setting(
-        2_000, 10, 1_000_000, "Entries between two saves of a topic's deduplication state."
+        2_000,
+        10,
+        1_000_000,
+        "Number of stored entries after which a topic saves its deduplication state.",
     )
     checkpoint_bytes: int = setting(
-        32 * MIB, MIB, 64 * GIB, "Bytes between two saves of a topic's deduplication state."
+        32 * MIB, MIB, 64 * GIB, "Stored bytes after which a topic saves its deduplication state."
     )
     state_compaction_bytes: int = setting(
         8 * MIB,
         64 * KIB,
         GIB,
-        "A topic's state ledger of this size is replaced by a snapshot, if that saves space.",
+        "Size at which a topic's state ledger is replaced by a snapshot, if that saves space.",
     )
     state_ledgers: int = setting(
-        8, 1, 100, "State ledgers of a topic before a snapshot replaces them."
+        8, 1, 100, "Maximum number of state ledgers per topic before a snapshot replaces them."
     )
     topic_page_ledgers: int = setting(
         PAGE_LEDGERS,
         10,
         1_000,
-        "Ledgers in one metadata node; a topic with more than twice as many uses several nodes.",
+        "Number of ledgers listed in one metadata node. A topic with more than twice as many uses"
+        " several nodes.",
     )
 
     schedule_memory_bytes: int = setting(
         24 * MIB,
         MIB,
         64 * GIB,
-        "Bytes of scheduled messages in memory, over all topics; the rest is on disk. Above twice"
-        " this, producers of delayed messages wait.",
+        "Bytes of scheduled messages kept in memory, over all topics. The rest is on disk. Above"
+        " twice this value, producers of delayed messages wait.",
         section="Scheduled messages",
     )
     schedule_ledger_bytes: int = setting(
         64 * MIB,
         MIB,
         64 * GIB,
-        "Size of a schedule's log, beyond twice the bytes in memory, at which it is sorted"
-        " into runs.",
+        "A schedule's log is sorted into runs when its size exceeds this value plus twice the"
+        " schedule's bytes in memory.",
     )
-    schedule_runs: int = setting(32, 2, 1_000, "Sorted runs per schedule; more are merged.")
+    schedule_runs: int = setting(
+        32, 2, 1_000, "Number of sorted runs per schedule above which runs are merged."
+    )
     schedule_runs_merged: int = setting(
-        16, 2, 1_000, "Runs merged at once when a schedule has too many."
+        16, 2, 1_000, "Number of runs merged at once when a schedule has too many."
     )
     schedule_garbage_bytes: int = setting(
         64 * MIB,
@@ -412,28 +476,34 @@ class BrokerLimits:
         "Bytes of delivered and cancelled messages that may stay in runs before a merge.",
     )
     schedule_merge_bytes: int = setting(
-        GIB, MIB, TIB, "Bytes written by one merge of runs, unless there are too many runs."
+        GIB,
+        MIB,
+        TIB,
+        "Maximum bytes written by one merge of runs, unless the schedule has too many runs.",
     )
     schedule_blocks: BlockLimits = group(BlockLimits, "schedule_blocks")
     schedule_entry_messages: int = setting(
-        512, 1, 10_000, "Due messages appended to the topic in one entry."
+        512, 1, 10_000, "Maximum number of due messages appended to the topic in one entry."
     )
     schedule_entry_bytes: int = setting(
-        128 * KIB, 4 * KIB, 4 * MIB, "Bytes of due messages appended to the topic in one entry."
+        128 * KIB,
+        4 * KIB,
+        4 * MIB,
+        "Maximum bytes of due messages appended to the topic in one entry.",
     )
     schedule_entries_in_flight: int = setting(
-        4, 1, 1_000, "Entries of due messages of one topic being written at a time."
+        4, 1, 1_000, "Maximum number of entries of due messages that one topic writes at a time."
     )
     schedule_entry_pause_ms: float = setting(
-        5.0, 0, 1_000, "Pause in which due messages are collected for the next entry."
+        5.0, 0, 1_000, "How long due messages are collected for the next entry."
     )
 
     memory_bytes: int = setting(
         256 * MIB,
         MIB,
         TIB,
-        "Bytes of messages in all non-persistent topics; above it the oldest are dropped, from the"
-        " least active topic first.",
+        "Maximum bytes of messages in all non-persistent topics. Above it, the oldest messages"
+        " are dropped, starting with the least active topic.",
         at_least="memory_topic_bytes",
         section="Non-persistent topics",
     )
@@ -441,11 +511,15 @@ class BrokerLimits:
         32 * MIB,
         64 * KIB,
         TIB,
-        "Bytes of messages in one non-persistent topic; above it its oldest are dropped.",
+        "Maximum bytes of messages in one non-persistent topic. Above it, the topic's oldest"
+        " messages are dropped.",
         at_least="memory_segment_bytes",
     )
     memory_tail_bytes: int = setting(
-        16 * MIB, 64 * KIB, TIB, "Cache of the newest messages of all non-persistent topics."
+        16 * MIB,
+        64 * KIB,
+        TIB,
+        "Size of the cache of the newest messages of all non-persistent topics.",
     )
     memory_segment_bytes: int = setting(
         MIB, 4 * KIB, GIB, "Bytes dropped at a time from a non-persistent topic."
@@ -454,34 +528,48 @@ class BrokerLimits:
         1.0,
         0.1,
         60,
-        "Least time between two checks whether the broker of a non-persistent topic is alive.",
+        "Minimum time between two probes that check whether the broker of a non-persistent topic"
+        " is alive.",
     )
     presumed_dead_s: float = setting(
         15.0,
         1,
         3_600,
-        "How long a broker that failed such a check gets no non-persistent topics, unless it"
-        " restarts.",
+        "How long a broker that failed a probe gets no non-persistent topics, unless it restarts.",
     )
 
     topics: int = setting(
-        100_000, 1, 10_000_000, "Topics loaded per broker.", section="Numbers of topics and clients"
+        100_000,
+        1,
+        10_000_000,
+        "Maximum number of loaded topics per broker.",
+        section="Numbers of topics and clients",
     )
-    producers_per_topic: int = setting(10_000, 1, 10_000_000, "Producers per topic.")
+    producers_per_topic: int = setting(
+        10_000, 1, 10_000_000, "Maximum number of producers per topic."
+    )
     waiting_producers_per_topic: int = setting(
-        1_000, 1, 1_000_000, "Producers waiting for exclusive access, per topic."
+        1_000, 1, 1_000_000, "Maximum number of producers waiting for exclusive access, per topic."
     )
-    subscriptions_per_topic: int = setting(10_000, 1, 10_000_000, "Subscriptions per topic.")
-    consumers_per_subscription: int = setting(10_000, 1, 10_000_000, "Consumers per subscription.")
+    subscriptions_per_topic: int = setting(
+        10_000, 1, 10_000_000, "Maximum number of subscriptions per topic."
+    )
+    consumers_per_subscription: int = setting(
+        10_000, 1, 10_000_000, "Maximum number of consumers per subscription."
+    )
     relays: int = setting(
-        1_000, 0, 1_000_000, "Streams passed on to brokers that clients cannot reach themselves."
+        1_000,
+        0,
+        1_000_000,
+        "Maximum number of streams relayed to brokers that clients cannot reach directly.",
     )
     exclusive_return_s: float = setting(
         10.0,
         1,
         3_600,
         "How long an exclusive producer may take to reconnect after the topic moved to another"
-        " broker, or its credentials ended; until then only fencing takes its place.",
+        " broker or its credentials ended. During this time, only a producer that uses fencing can"
+        " replace it.",
     )
 
     pull: PullLimits = group(PullLimits, "pull")
@@ -490,18 +578,26 @@ class BrokerLimits:
         10_000,
         1,
         10_000_000,
-        "Clients watching for new and deleted topics, per broker.",
+        "Maximum number of clients that watch for new and deleted topics, per broker.",
         section="Clients that watch which topics exist",
     )
     topics_per_watch: int = setting(
-        100_000, 1, 10_000_000, "Topics that one such client may name or match by a pattern."
+        100_000,
+        1,
+        10_000_000,
+        "Maximum number of topics that one watching client may name or match with a pattern.",
     )
-    watched_names: int = setting(100_000, 1, 10_000_000, "Topics watched by name, per namespace.")
+    watched_names: int = setting(
+        100_000, 1, 10_000_000, "Maximum number of topics watched by name, per namespace."
+    )
     listing_pause_s: float = setting(
-        0.2, 0.01, 60, "Least time between two listings of a watched namespace."
+        0.2, 0.01, 60, "Minimum time between two listings of a watched namespace."
     )
     relist_interval_s: float = setting(
-        60.0, 1, 86_400, "A watched namespace is listed again after this, even if unchanged."
+        60.0,
+        1,
+        86_400,
+        "How often a watched namespace is listed again even if no change was reported.",
     )
 
     administration: AdministrationLimits = group(AdministrationLimits, "administration")
@@ -514,21 +610,27 @@ class BrokerLimits:
         1,
         3_600,
         "Timeout for loading a topic.",
-        section="Loading, moving and visiting topics",
+        section="Loading, moving and scanning topics",
     )
     drain_timeout_s: float = setting(
-        10.0, 0, 3_600, "How long closing a topic waits for messages being written."
+        10.0, 0, 3_600, "How long a closing topic waits for its pending writes."
     )
     close_grace_s: float = setting(
-        2.0, 0, 600, "How long a stopping broker waits for its last answers to be sent."
+        2.0, 0, 600, "How long a stopping broker waits for its last responses to be sent."
     )
     read_retry_s: float = setting(0.2, 0.01, 60, "Pause before a failed read is retried.")
-    idle_unload_s: float = setting(300.0, 1, 30 * 86_400, "An unused topic is unloaded after this.")
+    idle_unload_s: float = setting(
+        300.0, 1, 30 * 86_400, "How long a topic may be unused before it is unloaded."
+    )
     maintenance_interval_s: float = setting(
         10.0, 0.1, 3_600, "Pause between two checks of each loaded topic for retention and expiry."
     )
     maintained_unused_topics: int = setting(
-        5_000, 1, 10_000_000, "Loaded topics without clients checked each time; more take turns."
+        5_000,
+        1,
+        10_000_000,
+        "Maximum number of loaded topics without clients that one maintenance run checks. If"
+        " there are more, they take turns.",
     )
     probe_timeout_s: float = setting(
         0.3, 0.01, 60, "Timeout for checking whether another broker is alive."
@@ -537,71 +639,88 @@ class BrokerLimits:
         200.0,
         1,
         100_000,
-        "Topics taken over per second from a broker that does not answer; others wait until its"
-        " metadata session ends.",
+        "Maximum number of topics per second that are taken over from an unresponsive broker. The"
+        " remaining topics wait until its metadata session ends.",
     )
     takeover_pause_s: float = setting(
-        5.0, 0.1, 3_600, "Least time between two such takeovers of the same topic."
+        5.0, 0.1, 3_600, "Minimum time between two takeovers of the same topic."
     )
     topic_scan_interval_s: float = setting(
         300.0,
         1,
         30 * 86_400,
-        "Pause between two rounds over unused topics, which apply retention and expiry.",
+        "Pause between two scans that apply retention and expiry to unloaded topics.",
     )
     topic_scan_reads_per_second: float = setting(
-        50.0, 0.1, 100_000, "Topic records read per second in such a round."
+        50.0, 0.1, 100_000, "Topic records read per second by the scan of unloaded topics."
     )
     topic_scan_loads_per_second: float = setting(
-        5.0, 0.1, 10_000, "Topics loaded per second in such a round."
+        5.0, 0.1, 10_000, "Topics loaded per second by the scan of unloaded topics."
     )
     schedule_scan_interval_s: float = setting(
         5.0,
         0.1,
         3_600,
-        "Pause between two rounds that look for topics with scheduled messages and no broker.",
+        "Pause between two scans for topics that have scheduled messages but no owner.",
     )
     schedule_scan_reads_per_second: float = setting(
-        200.0, 1, 100_000, "Topic records read per second in such a round."
+        200.0, 1, 100_000, "Topic records read per second by the scan for scheduled messages."
     )
     schedule_scan_concurrency: int = setting(
-        8, 1, 1_000, "Topics loaded at a time in such a round."
+        8, 1, 1_000, "Number of topics that the scan for scheduled messages loads at a time."
     )
 
 
 @dataclass(frozen=True, slots=True)
 class AuthenticationLimits:
-    """What finding out who a client is may cost."""
+    """Limits on the time and memory that authentication may use."""
 
     cache_s: float = setting(
         30.0,
         1,
         3_600,
-        "Accepted credentials are checked again after this; on open streams, within twice this.",
+        "How long accepted credentials are cached. The credentials of open streams are checked"
+        " again within twice this time.",
         section="Authentication",
     )
     cached: int = setting(
-        10_000, 1, 1_000_000, "Accepted credentials that are cached, and as many refused ones."
+        10_000,
+        1,
+        1_000_000,
+        "Maximum number of accepted credentials in the cache. The same limit applies to refused"
+        " ones.",
     )
     pending: int = setting(
-        256, 1, 100_000, "Checks in progress per provider; further clients are told to try again."
+        256,
+        1,
+        100_000,
+        "Maximum number of checks in progress per provider. Further clients get a retryable error.",
     )
     timeout_s: float = setting(4.0, 0.1, 60, "Timeout for one check by one provider.")
     hashing_threads: int = setting(
-        2, 1, 64, "Passwords of the users file that are checked at a time; each takes 64 MiB."
+        2,
+        1,
+        64,
+        "Number of passwords that are checked against the users file at a time. Each check uses"
+        " 64 MiB.",
     )
-    ldap_threads: int = setting(8, 1, 256, "Connections to the LDAP directory at a time.")
+    ldap_threads: int = setting(
+        8, 1, 256, "Maximum number of concurrent connections to the LDAP directory."
+    )
     jwks_refresh_s: float = setting(
-        300.0, 1, 86_400, "The keys of an OpenID Connect provider are downloaded again after this."
+        300.0, 1, 86_400, "How often the keys of an OpenID Connect provider are downloaded again."
     )
     refused_s: float = setting(
-        30.0, 0, 600, "A refused password is refused again without a check for this long; 0: off."
+        30.0,
+        0,
+        600,
+        "How long a refused password is refused again without a new check. 0 turns this off.",
     )
 
 
 @dataclass(frozen=True, slots=True)
 class OidcSettings:
-    """The options `--oidc-…`."""
+    """The values of the `--oidc-…` options."""
 
     issuers: tuple[str, ...] = ()
     audience: str = ""
@@ -614,7 +733,7 @@ class OidcSettings:
 
 @dataclass(frozen=True, slots=True)
 class LdapSettings:
-    """The options `--ldap-…`."""
+    """The values of the `--ldap-…` options."""
 
     urls: tuple[str, ...] = ()
     base: str = ""
@@ -627,7 +746,7 @@ class LdapSettings:
 
 @dataclass(frozen=True, slots=True)
 class AccessSettings:
-    """`magnetar.cli.operating.access_options` explains them."""
+    """The access control options. `magnetar.cli.operating.access_options` describes each one."""
 
     mode: AccessControlMode = AccessControlMode.OFF
     token_key: str = ""
@@ -648,19 +767,19 @@ class AccessSettings:
 
 @dataclass(frozen=True, slots=True)
 class BrokerSettings:
-    """`advertised` is what lookup answers with, port 0 in it the one listened on; None: the
-    address listened on."""
+    """All settings of one broker."""
 
     broker_id: BrokerId
     listen: Address = DEFAULT_LISTEN
     advertised: Address | None = None
+    """The address that lookups return. None means `listen`. Port 0 means the port of `listen`."""
     admin_listen: Address | None = None
     tls_port: int | None = None
-    """The port for gRPC over TLS, if it is not that of `listen`."""
+    """The port for gRPC over TLS, if it differs from the port of `listen`."""
     listeners: Mapping[str, Address] = field(default_factory=dict, hash=False)
-    """What lookup answers to clients that name a listener."""
+    """The address that lookups return to the clients of each named listener."""
     machine: str = ""
-    """Tells this running system from others with the same name and addresses."""
+    """The machine's boot id. It distinguishes machines that have the same name and addresses."""
     limits: BrokerLimits = group(BrokerLimits)
     metrics: MetricLimits = group(MetricLimits, "metrics")
     forwarding: ForwarderLimits = group(ForwarderLimits, "forwarding")
