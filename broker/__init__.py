@@ -1,9 +1,47 @@
-"""Brokers: topics, subscriptions, dispatch and ownership, and the doors in front of them.
+"""The broker: topics, subscriptions, dispatch, ownership, and the protocol handlers in front.
 
-The room guards three promises: a receipt is sent only for what Qa bookies hold, an acknowledged
-message is never delivered again and an unacknowledged one never skipped, and no client reaches a
-ledger that is not its topic's. Start reading at `broker` (the transport-free core that a simulator
-can drive), then `topic.topic`, `publishing.publishing` and `subscriptions.subscription`; `rpc` puts
-gRPC in front, `node` makes it a process. ARCHITECTURE.md lists the rooms inside from top to bottom:
-each imports only those below it.
+A broker makes three guarantees. It sends a receipt only for a batch that the ack quorum (Qa) of
+bookies has stored. It never redelivers an acknowledged message, and never skips an unacknowledged
+one. It never lets a client read a ledger of another topic.
+
+Modules, in reading order:
+
+- `api`: the requests and responses, independent of any protocol.
+- `broker`: the methods that protocol handlers call.
+- `topic_locator`: finds the owner of a topic, and opens the topic.
+- `topic_loader`: claims and recovers a topic.
+- `context`: the dependencies that a broker is given.
+- `parts`: creates and connects the components.
+- `runner`: starts and stops them.
+- `maintenance`: periodic work on the loaded topics.
+- `redrives`: limits and runs redrives.
+- `node`: a complete broker process.
+- `protocol_handler`: the interface of a protocol handler.
+- `settings`: every limit and timeout.
+- `request_limits`: limits on names, properties and error texts.
+- `health`, `lag_report`: the broker's health and its replication lag.
+- `meters`, `traffic`: counters for metrics and load balancing.
+- `on_done`: turns a completion callback into an awaitable.
+
+Subpackages, each of which imports only those listed after it:
+
+- `http`, `rpc`: the handlers for HTTP and gRPC.
+- `administration`: the operations of the admin API.
+- `balance`: moves topics between brokers.
+- `catalog`: creates, lists, watches and deletes topics.
+- `ownership`: decides which broker serves a topic.
+- `topic`: one loaded topic.
+- `replication`: copies topics to other clusters.
+- `forwarding`: copies dead letters to other topics.
+- `publishing`: stores the batches of producers.
+- `pulling`: serves consumers that pull messages.
+- `schedule`: keeps delayed messages until they are due.
+- `subscriptions`: cursors, consumers and their options.
+- `dispatch`: delivers messages to consumers.
+- `log`: a topic's log in terms of messages.
+- `state`: the durable state of a topic.
+- `access`: authentication and authorization.
+- `peers`: the other clusters.
+- `rates`: rate limits.
+- `selector`: message filters.
 """

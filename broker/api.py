@@ -1,4 +1,4 @@
-"""Requests that clients make to a broker, and its answers, independent of the protocol."""
+"""The requests, responses and callbacks of a broker, independent of any protocol."""
 
 from __future__ import annotations
 
@@ -21,15 +21,15 @@ from magnetar.runtime.network import Address
 
 REDRIVE_TIMEOUT_S = 30.0
 WHOLE_ENTRY = -1
-"""As a batch index: all messages of the entry."""
+"""The batch index that selects all messages of an entry."""
 
 
 class ChecksumMismatch(InvalidFrame):
-    """A batch was damaged in transit; send it again."""
+    """A batch was damaged in transit. The producer should send it again."""
 
 
 class NotServing(ConnectionFailed):
-    """This broker is joining or leaving the cluster, or has no session: ask another one."""
+    """The broker is starting, stopping or has no metadata session. Clients should try another."""
 
 
 class NotPermitted(Unauthorized):
@@ -37,8 +37,11 @@ class NotPermitted(Unauthorized):
 
 
 class CredentialsEnded(ConnectionFailed):
-    """A stream's credentials expired, were revoked or changed. Its producer or consumer keeps its
-    place for a moment, since the client may reconnect with new ones."""
+    """The credentials of a stream have expired, been revoked or changed.
+
+    The stream's producer or consumer keeps its place briefly, so that the client can reconnect with
+    new credentials.
+    """
 
 
 @dataclass(eq=False, slots=True)
@@ -49,7 +52,7 @@ class Login:
     ended: bool = False
     on_end: list[OnEnded] = field(default_factory=list)
     renew_at_owner: Callable[[], Awaitable[None]] | None = None
-    """Renews a relayed stream at the topic's owner too."""
+    """Renews the credentials at the topic's owner too. Set only while the stream is relayed."""
 
     def end(self, error: CredentialsEnded) -> None:
         self.ended = True
@@ -59,22 +62,28 @@ class Login:
 
 @dataclass(frozen=True, slots=True)
 class Principal:
-    """Who asks, and from where. `problem` says why nobody knows who it is; empty, the role counts
-    until `ends_ms`, in milliseconds since 1970, if it ends. Where nobody has to log in there is
-    only the peer."""
+    """The identity and network address of a caller.
+
+    Without authentication, only `peer` is known.
+    """
 
     peer: str
     role: str = ""
     ends_ms: float | None = None
+    """When the credentials expire, in milliseconds since 1970. None means never."""
     problem: str = ""
+    """The reason why authentication failed. Empty if it succeeded."""
     is_broker: bool = False
-    """Asks for the cluster's own work, and may do everything."""
+    """True if the caller is a broker doing the cluster's own work. It has every permission."""
     via: str = ""
-    """The broker that passed the request on, if one did."""
+    """The broker that forwarded the request. Empty for a direct request."""
     groups: tuple[str, ...] = ()
     token_id: str = ""
     credentials: Credentials | None = None
-    """Kept to check them again while a stream is open; never passed on."""
+    """The caller's credentials, kept to recheck them while a stream is open.
+
+    They are never forwarded.
+    """
     login: Login | None = field(default=None, compare=False, repr=False)
 
     @property
@@ -84,19 +93,19 @@ class Principal:
 
     @property
     def roles(self) -> tuple[str, ...]:
-        """The caller's role and groups; the permissions of all apply."""
+        """The caller's role and groups. The caller has the permissions of all of them."""
         return (self.role, *self.groups) if self.role else ()
 
     @property
     def host(self) -> str:
-        """The peer without its port: gRPC has `ipv4:HOST:PORT` or `ipv6:%5BHOST%5D:PORT`."""
+        """The caller's host, parsed from gRPC's `ipv4:HOST:PORT` or `ipv6:%5BHOST%5D:PORT`."""
         scheme, _, address = self.peer.partition(":")
         if scheme not in ("ipv4", "ipv6"):
             return self.peer
         return unquote(address).rpartition(":")[0].strip("[]")
 
     def __str__(self) -> str:
-        who = self.role or ("a broker" if self.is_broker else "nobody known")
+        who = self.role or ("a broker" if self.is_broker else "an unknown client")
         token = f" with token {self.token_id}" if self.token_id else ""
         return f"{who} from {self.peer}{token}{f' by way of {self.via}' if self.via else ''}"
 
@@ -106,7 +115,7 @@ SYSTEM = Principal("this broker", is_broker=True)
 
 
 class SubscriptionKind(IntEnum):
-    """How consumers share a subscription."""
+    """The way in which the consumers of a subscription share its messages."""
 
     EXCLUSIVE = 0
     SHARED = 1
@@ -124,27 +133,31 @@ class HoldFailedKeys(IntEnum):
 
 
 class ConsumerEvent(Enum):
-    """Notifications to a consumer, besides its messages."""
+    """A notification that the broker sends to a consumer."""
 
-    BECAME_ACTIVE = "it is the one that is served"
-    STANDS_BY = "another one is served"
+    BECAME_ACTIVE = "the consumer is now the active one"
+    STANDS_BY = "another consumer is now the active one"
     END_OF_TOPIC = "the topic is terminated, and everything was delivered"
-    ACKNOWLEDGE_AT_ONCE = "messages wait for what it acknowledges"
+    ACKNOWLEDGE_AT_ONCE = "other messages are waiting for the consumer's acknowledgements"
 
 
 class Joining(IntEnum):
-    """Whether a consumer may change the filter and the options of its subscription."""
+    """The way in which a consumer joins a subscription.
+
+    It determines whether the consumer may change the subscription's filter and options.
+    """
 
     NEW = 0
     RECONNECTING = 1
     MOVED = 2
-    """It reconnects at another site, or to a topic in memory: the subscription may be new there."""
+    """The consumer reconnects at another site or to a non-persistent topic, where its subscription
+    may not exist yet."""
     AGREED = 3
-    """It is new, and its settings were already decided for all partitions."""
+    """The consumer is new, and its settings were already applied to all partitions."""
 
 
 class InitialPosition(IntEnum):
-    """Where a new subscription starts."""
+    """The position at which a new subscription starts."""
 
     LATEST = 0
     EARLIEST = 1
@@ -161,10 +174,10 @@ class AccessMode(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class MessagePosition:
-    """Messages of an entry as clients name them.
+    """A reference to one, several or all messages of an entry.
 
-    `batch_index` -1 is the whole entry; a `batch_mask` other than 0 takes the place of the index
-    and has a bit for every message that is meant.
+    A `batch_index` of -1 selects the whole entry. A non-zero `batch_mask` overrides the index, and
+    has one bit set for each selected message.
     """
 
     ledger_id: int
@@ -172,10 +185,13 @@ class MessagePosition:
     batch_index: int = WHOLE_ENTRY
     batch_mask: int = 0
     epoch: int | None = None
-    """The subscription's epoch when the message was delivered, if the client says."""
+    """The subscription's epoch when the message was delivered. None if the client omits it."""
 
     def mask_of(self, count: int) -> int:
-        """The messages meant of an entry with `count`; raises InvalidArgument beyond them."""
+        """Return a bitmap of the selected messages in an entry of `count` messages.
+
+        Raises InvalidArgument if a selected message is out of range.
+        """
         if self.batch_mask:
             if self.batch_mask.bit_length() <= count:
                 return self.batch_mask
@@ -183,11 +199,14 @@ class MessagePosition:
             return (1 << count) - 1
         elif 0 <= self.batch_index < count:
             return 1 << self.batch_index
-        raise InvalidArgument(f"entry {self.ledger_id}:{self.entry_id} has only {count} messages")
+        raise InvalidArgument(
+            f"batch index is out of range: entry {self.ledger_id}:{self.entry_id} has only {count}"
+            " messages"
+        )
 
 
 def masks_by_entry(positions: Sequence[MessagePosition]) -> dict[tuple[int, int], int]:
-    """Bitmap of the messages that a consumer still holds, by entry; -1: all of them."""
+    """Merge positions into one bitmap per (ledger id, entry id). -1 selects the whole entry."""
     found: dict[tuple[int, int], int] = {}
     for position in positions:
         key = (position.ledger_id, position.entry_id)
@@ -200,10 +219,12 @@ def masks_by_entry(positions: Sequence[MessagePosition]) -> dict[tuple[int, int]
 
 @dataclass(slots=True)
 class Receipt:
-    """The result of publishing one batch. `entry_id` -1 without an error: it was stored earlier,
-    and its id is no longer known.
+    """The result of publishing one batch.
 
-    `scheduled`: the messages are delayed, and the ids are their places in the schedule."""
+    An `entry_id` of -1 without an error means that the batch was stored earlier and its id is no
+    longer known. If `scheduled` is true, the messages are delayed, and the ids refer to the topic's
+    schedule instead of its log.
+    """
 
     first_sequence_id: int
     count: int
@@ -213,14 +234,18 @@ class Receipt:
     settled: bool = False
     scheduled: bool = False
     request_id: str = ""
-    """Set if the result is to be logged."""
+    """The id under which the result is logged. Empty unless debug logging is on."""
     parts: tuple[tuple[int, int, int, int], ...] = ()
-    """For a repeated batch that was batched differently before: the entries with consecutive
-    sequence ids that hold its messages, as (first sequence id, count, ledger, entry)."""
+    """The entries that hold the messages of a resent batch, if they were first stored in different
+    batches.
+
+    Each part is (first sequence id, count, ledger id, entry id). Only entries with consecutive
+    sequence ids are listed.
+    """
 
 
 class Pace(NamedTuple):
-    """A topic's publish rate (0: no limit), and whether it holds one producer back."""
+    """A topic's publish rate limits, and whether a producer is throttled. 0 means no limit."""
 
     messages_per_s: int = 0
     bytes_per_s: int = 0
@@ -228,9 +253,10 @@ class Pace(NamedTuple):
 
 
 class Delivery(NamedTuple):
-    """An entry for a consumer, as stored. `skip`: bitmap of batch indexes that are not meant.
+    """A stored entry that is being delivered to a consumer.
 
-    With `picked` the entry was cut, and holds the messages of that bitmap only.
+    `skip` is a bitmap of the batch indexes that the consumer must ignore. If `picked` is not empty,
+    the broker has reduced the entry to the messages in that bitmap.
     """
 
     ledger_id: int
@@ -241,21 +267,22 @@ class Delivery(NamedTuple):
     epoch: int
     picked: bytes = b""
     suspects: bytes = b""
-    """Bitmap of the messages that a consumer held when its connection was lost."""
+    """A bitmap of the messages that an earlier consumer held when its connection was lost."""
     last_chance: bool = False
-    """The suspects are given up if another consumer is lost with them."""
+    """True if this is the last delivery that `max_deliveries` allows for the `suspects`."""
 
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """What a producer asks for. `topic_epoch` is the one it was told before, 0 if never;
-    `waiting` is called when it has to wait for its turn. `partitions` is the number that a named
-    producer knows the topic to have."""
+    """The access to a topic that a producer requests."""
 
     mode: AccessMode = AccessMode.SHARED
     topic_epoch: int = 0
+    """The epoch that a reconnecting exclusive producer received earlier. Otherwise 0."""
     waiting: Callable[[], None] = lambda: None
+    """Called if the producer has to wait for exclusive access."""
     partitions: int = 0
+    """The topic's number of partitions, as known to a producer that has its own name."""
 
 
 SHARED_ACCESS = Access()
@@ -263,7 +290,7 @@ SHARED_ACCESS = Access()
 
 @dataclass(frozen=True, slots=True)
 class OpenConsumer:
-    """How a consumer opens. An empty `subscription` makes it a reader, which keeps no cursor."""
+    """A request to open a consumer, or a reader if `subscription` is empty."""
 
     topic: str
     subscription: str
@@ -275,54 +302,61 @@ class OpenConsumer:
     start_inclusive: bool = False
     filter: MessageFilter | None = None
     start_time_ms: int = 0
-    """A new subscription begins with the first message stored then or later; 0 does not count."""
+    """A new subscription starts at the first message stored at or after this time. 0 means
+    unset."""
     hold_failed_keys: HoldFailedKeys = HoldFailedKeys.DEFAULT
     max_deliveries: int = 0
-    """Deliveries after which a message goes to the dead-letter topic; 0: unlimited."""
+    """The number of deliveries after which a message is dead-lettered. 0 means no limit."""
     dead_letter_topic: str = ""
-    """Empty: the default one."""
+    """The topic for dead letters. Empty means the default dead-letter topic."""
     must_exist: bool = False
-    """Do not create the topic; see TopicCatalog.obtain."""
+    """If true, a missing topic is not created, except for a partition of an existing topic."""
     reports_begun: bool = False
-    """The consumer tells when its application gets a suspect, and may reconnect for its
-    messages."""
+    """True if the consumer reports when its application starts on a message that may have crashed
+    another consumer.
+
+    Such a consumer can also reconnect and keep its unacknowledged messages.
+    """
     return_token: str = ""
-    """The token from its previous connection."""
+    """The token that the consumer received on its previous connection."""
     unacknowledged: Sequence[MessagePosition] = ()
-    """Messages of that connection that its application still has."""
+    """The messages from the previous connection that the application is still processing."""
     replicated: bool = False
-    """Mark the subscription as replicated."""
+    """If true, the subscription is marked as replicated."""
     roles: tuple[str, ...] = ()
-    """The roles of the client that names `dead_letter_topic`; set by the broker."""
+    """The roles of the client that named `dead_letter_topic`. The broker sets this field."""
     host: str = ""
-    """Where the client is; the broker fills it in."""
+    """The client's host. The broker sets this field."""
     peer: str = ""
-    """Its connection; see `Principal`."""
+    """The client's connection, as in `Principal.peer`. The broker sets this field."""
     joining: Joining = Joining.NEW
     whole_topic: bool = False
-    """The consumer subscribes to all partitions, of which `topic` is one."""
+    """True if the consumer subscribes to all partitions, of which `topic` is one."""
     subscribed_ms: int = 0
-    """When the consumer's pattern subscription began; 0 without a pattern."""
+    """The time at which the consumer's pattern subscription began. 0 if it uses no pattern."""
     skipped_messages: int = 0
-    """What the subscription skipped in all partitions, if this request created it; the broker fills
-    it in."""
+    """The number of stored messages, over all partitions, that the subscription skipped when this
+    request created it.
+
+    The broker sets this field.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class PullRequest:
-    """Limits of one pull call."""
+    """The limits of one pull call."""
 
     max_messages: int
     max_bytes: int
     wait_s: float
     lease_s: float
     subscribe_only: bool = False
-    """Create the subscription if it is missing, and return no messages."""
+    """If true, the call only creates a missing subscription, and returns no messages."""
 
 
 @dataclass(frozen=True, slots=True)
 class Failed:
-    """Failed messages, to be redelivered after a delay and counted as failed."""
+    """Negatively acknowledged messages. They count as failed, and are redelivered after a delay."""
 
     positions: Sequence[MessagePosition]
     delay_ms: int = 0
@@ -331,7 +365,7 @@ class Failed:
 
 @dataclass(frozen=True, slots=True)
 class Settlement:
-    """What a pulling client did with the messages it received."""
+    """A pull consumer's acknowledgements, returned messages and lease extensions."""
 
     subscription: str
     consumer_name: str
@@ -339,17 +373,21 @@ class Settlement:
     cumulative: MessagePosition | None = None
     negative: Sequence[Failed] = ()
     unused: Sequence[MessagePosition] = ()
-    """Returned unprocessed: redelivered without counting as failed."""
+    """Unprocessed messages. They are redelivered without counting as failed."""
     extend: Sequence[MessagePosition] = ()
     lease_s: float = 0.0
     close: bool = False
-    """The client is done; messages that it still holds are returned as `unused`."""
+    """If true, the consumer closes, and the messages that it still holds are treated as
+    `unused`."""
 
 
 @dataclass(frozen=True, slots=True)
 class RedriveRequest:
-    """Move dead letters to the topic `to`, or back to their original topics if it is empty.
-    `max_messages` 0: all that exist now."""
+    """A request to move dead letters to the topic `to`, or to their original topics if `to` is
+    empty.
+
+    A `max_messages` of 0 means all messages that exist when the redrive starts.
+    """
 
     topic: str
     subscription: str
@@ -361,7 +399,7 @@ class RedriveRequest:
 
 @dataclass(slots=True)
 class RedriveProgress:
-    """Counts of messages."""
+    """The message counts of a running or finished redrive."""
 
     moved: int = 0
     unwanted: int = 0
@@ -374,7 +412,7 @@ class RedriveProgress:
 
 @dataclass(frozen=True, slots=True, order=True)
 class CatalogTopic:
-    """A topic as users see it. `partitions` 0: it is not partitioned."""
+    """A topic's name and its number of partitions, which is 0 if it is not partitioned."""
 
     name: str
     partitions: int = 0
@@ -382,21 +420,27 @@ class CatalogTopic:
 
 @dataclass(frozen=True, slots=True)
 class HeldUp:
-    """The next messages of a consumer cannot be read."""
+    """A notification that the consumer's next messages cannot be read."""
 
     reason: str
 
 
 @dataclass(frozen=True, slots=True)
 class Withdrawn:
-    """The messages up to and including this one were skipped; prefetched ones are to be dropped."""
+    """A notification that the messages up to and including `through` were skipped.
+
+    The consumer must drop any that it has prefetched.
+    """
 
     through: MessagePosition
 
 
 @dataclass(frozen=True, slots=True)
 class Repositioned:
-    """The subscription was moved by a seek; deliveries of earlier epochs are to be dropped."""
+    """A notification that a seek has moved the subscription.
+
+    The consumer must drop deliveries of earlier epochs.
+    """
 
     epoch: int
 
@@ -406,38 +450,43 @@ Notification = ConsumerEvent | HeldUp | Withdrawn | Repositioned
 
 @dataclass(frozen=True, slots=True)
 class LookupResult:
-    """`here`: this broker is the owner, and serves the client where it asked. `relay`: the owner
-    lives but the client cannot reach it; open here and ask for a relay.
-
-    With `partitions` there is no owner: each partition is to be looked up.
-    """
+    """The result of looking up a topic."""
 
     owner_address: str
     topic: str
     relay: bool = False
+    """True if the client cannot reach the owner, and should ask this broker to relay streams."""
     partitions: int = 0
+    """If not 0, the topic has no single owner, and the client must look up each partition."""
     here: bool = False
+    """True if this broker is the owner. The client should keep using the same address."""
 
 
 def found_here(address: Address, topic: str, unreachable_address: str) -> LookupResult:
-    """Clients of release 0.1.0 do not know `here`. One that could not reach this broker under the
-    address told before asks for a relay instead, where it asked: it ends at this broker."""
+    """Return the lookup result for a topic that this broker owns.
+
+    Clients of release 0.1.0 ignore `here`. If the client could not reach this broker's advertised
+    address, `relay` is set too, so that the client keeps using the address that works.
+    """
     own = str(address)
     return LookupResult(own, topic, relay=own == unreachable_address, here=True)
 
 
 OnReceipts = Callable[[list[Receipt]], None]
-"""Takes receipts in the order of the batches, several at a time."""
+"""A callback that receives one or more receipts, in the order of their batches."""
 
 OnDeliveries = Callable[[list[Delivery]], None]
-"""Takes the deliveries of one frame."""
+"""A callback that receives the deliveries of one frame."""
 
 OnEvent = Callable[[Notification], None]
 
 OnEnded = Callable[[MagnetarError], None]
-"""The broker ends the session; called at most once, and never after the client's own close."""
+"""A callback that receives the error with which the broker ends a session.
+
+It is called at most once, and never after the client has closed the session.
+"""
 
 OnProgress = Callable[[RedriveProgress], None]
 
 OnTopics = Callable[[list[CatalogTopic]], None]
-"""Takes everything that a watcher is to see, by name."""
+"""A callback that receives all topics that match a watch, sorted by name."""

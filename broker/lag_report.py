@@ -17,7 +17,7 @@ INTERVAL_S: Final = 5.0
 async def report_lag(
     reports: LagReports, broker_id: BrokerId, registry: TopicRegistry, clock: Clock
 ) -> None:
-    """Runs until it is cancelled. A broker that replicates nothing writes nothing."""
+    """Write the lag periodically until cancelled. Write nothing if no topic is replicated."""
     written: list[PeerLag] = []
     while True:
         await clock.sleep(INTERVAL_S)

@@ -1,5 +1,8 @@
-"""What a broker does with its loaded topics by itself: maintenance, new policies, and waking
-dispatch when the metadata session is heard of again."""
+"""Background work on a broker's loaded topics.
+
+It runs periodic maintenance, applies changed policies, and wakes dispatch when the metadata store
+responds again.
+"""
 
 from __future__ import annotations
 
@@ -24,14 +27,16 @@ from tenants.policies import TopicPolicies
 from tenants.resolver import PolicyResolver
 
 SILENCE_SHARE: Final = 2 / 3
-"""Share of the session timeout in silence after which exclusive dispatch stops."""
+"""The fraction of the session timeout after which exclusive dispatch stops if the metadata store is
+silent."""
 MAINTAINED_AT_ONCE: Final = 64
 
 _log = logging.getLogger(__name__)
 
 
 class SessionGate:
-    """Open while this broker's session was heard of recently enough, on the monotonic clock."""
+    """A gate that allows exclusive dispatch only while the metadata store has responded
+    recently."""
 
     __slots__ = ("_store",)
 
@@ -51,7 +56,7 @@ class SessionGate:
 
 
 class Maintenance:
-    """`unload` closes a topic that nobody uses and gives it up."""
+    """Maintains the loaded topics, and passes idle ones to `unload`."""
 
     def __init__(
         self,
@@ -89,12 +94,12 @@ class Maintenance:
 
     @property
     def tasks(self) -> list[asyncio.Task[None]]:
-        """To be cancelled when the broker stops."""
+        """The tasks to cancel when the broker stops."""
         policies = [] if self._policies_task is None else [self._policies_task]
         return [*self._running, *self._maintaining.values(), *policies]
 
     def wake_all(self) -> None:
-        """Dispatch looks at the gate only when it runs."""
+        """Wake the dispatchers of all topics, so that they check the session gate again."""
         for topic in self._registry.all():
             topic.wake_dispatch()
 
@@ -103,17 +108,17 @@ class Maintenance:
         self.follow_policies()
 
     def follow_policies(self) -> None:
-        """Bring the loaded topics' policies up to date soon."""
+        """Schedule an update of the policies of all loaded topics."""
         if self._policies_task is None or self._policies_task.done():
             self._policies_task = asyncio.get_running_loop().create_task(self._follow_policies())
         else:
             self._policies_stale = True
 
     async def maintain(self, topic: Topic) -> None:
-        """Unload it if nobody uses it, otherwise do what is due in it."""
+        """Unload the topic if it is idle or has entered standby. Otherwise run its maintenance."""
         try:
             if topic.closing:
-                return  # and released by whoever ends it
+                return  # the task that is closing the topic also releases it
             idle_s = self._clock.monotonic_s() - topic.last_used_s
             unused = not topic.needs_owner and idle_s >= self._limits.idle_unload_s
             if unused or self._enters_standby(topic):
@@ -147,7 +152,10 @@ class Maintenance:
             was_open = now_open
 
     async def _follow_policies(self) -> None:
-        """What cannot be read stays as it was."""
+        """Apply the current policies to all topics.
+
+        A topic keeps its old ones if the read fails.
+        """
         self._policies_stale = True
         while self._policies_stale:
             self._policies_stale = False
@@ -160,7 +168,7 @@ class Maintenance:
                     policies = await self._resolver.resolve(TopicName.parse(topic.name))
                 except MagnetarError as error:
                     _log.warning(
-                        "%s: policies could not be read and stay as they were: %s",
+                        "%s: cannot read the policies, keeping the old ones: %s",
                         topic.name,
                         error,
                     )
@@ -171,18 +179,22 @@ class Maintenance:
                         self._maintain_soon(topic)
 
     def _enters_standby(self, topic: Topic) -> bool:
-        """Then it is unloaded: publishes in flight get their receipts, and clients look it up."""
+        """Return whether the topic's cluster has gone on standby since the topic was loaded.
+
+        Such a topic is unloaded, so that pending publishes get their receipts and clients look it
+        up again.
+        """
         return not topic.standby and bool(topic.policies.standby(self._peers.own_name))
 
     def _maintain_soon(self, topic: Topic) -> None:
-        """In its own task: a topic that waits for bookies must not keep the others waiting."""
+        """Maintain the topic in its own task, so that slow bookies do not delay other topics."""
         if topic.name not in self._maintaining:
             task = asyncio.get_running_loop().create_task(self.maintain(topic))
             self._maintaining[topic.name] = task
 
 
 def log_policy(policies: TopicPolicies) -> LogPolicy:
-    """The part of a topic's policies that its log follows."""
+    """Return the part of a topic's policies that applies to its log."""
     return LogPolicy(
         Quorums(policies.ensemble_size, policies.write_quorum, policies.ack_quorum),
         policies.max_ledger_bytes,

@@ -1,8 +1,8 @@
-"""What topics count for the metrics, and under which labels.
+"""The per-topic counters behind the metrics, and their labels.
 
-A topic gets its `Meters` when it is loaded, so the path of a message looks up no label. Topics
-beyond the bounds share one, with an empty label: every topic is counted exactly once, and sums over
-the series are right whatever the bounds are.
+A topic gets its `Meters` when it is loaded, so no label is looked up per message. Topics beyond the
+configured limits share a `Meters` with an empty label. Every topic is therefore counted exactly
+once, and sums over the series are correct for any limits.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from serverlib.histogram import BYTES, SECONDS, Histogram
 
 
 class Meters:
-    """The counters of one series."""
+    """The counters of one metric series."""
 
     __slots__ = (
         "batch_bytes",
@@ -37,16 +37,16 @@ class Meters:
         self.incoming = TrafficCounter(now_s)
         self.outgoing = TrafficCounter(now_s)
         self.replicated = TrafficCounter(now_s)
-        """Sent to other clusters."""
+        """The traffic sent to other clusters."""
         self.copied = TrafficCounter(now_s)
-        """Received from other clusters."""
+        """The traffic received from other clusters."""
         self.publish_seconds = Histogram(SECONDS, now_s)
         self.end_to_end_seconds = Histogram(SECONDS, now_s)
         self.batch_bytes = Histogram(BYTES, now_s)
 
 
 class MeterRegistry:
-    """A series lives as long as one of its topics is loaded."""
+    """Assigns `Meters` to topics. A series exists as long as one of its topics is loaded."""
 
     def __init__(self, limits: MetricLimits, clock: Clock) -> None:
         self._limits = limits

@@ -1,9 +1,8 @@
-"""A whole broker process: ledgers, core, and the doors where it serves clients.
+"""A complete broker process: the ledger client, the `Broker` and its protocol handlers.
 
-    bookies known -> ports taken -> doors serve -> registered
-
-Stopping is the reverse: no more publishes, what is in flight settles, state is flushed, ledgers
-are closed, ownership is given up, clients are told, then the ports close.
+A node reads the list of bookies, binds its ports, starts its handlers, and then registers in the
+cluster. To stop, it refuses new publishes, completes pending ones, flushes state, closes ledgers,
+releases its topics, notifies clients, and finally closes its ports.
 """
 
 from __future__ import annotations
@@ -56,7 +55,11 @@ _log = logging.getLogger(__name__)
 
 
 class BrokerNode:
-    """Start it, read `address`, stop it. `defaults` are the policies where nothing is stored."""
+    """A broker with its ports and connections.
+
+    `defaults` are the policies that apply where none are stored. `on_replaced` is called when
+    another broker has taken this broker's id, after which the process should exit.
+    """
 
     def __init__(
         self,
@@ -70,7 +73,6 @@ class BrokerNode:
         on_replaced: Callable[[MagnetarError], None] = lambda _error: None,
         tls: Tls | None = None,
     ) -> None:
-        """`on_replaced`: another broker has this one's id; the process may as well end."""
         self.settings = settings
         self.keys = ClusterKeys()
         self._store = store
@@ -103,11 +105,10 @@ class BrokerNode:
         self._health = BrokerHealth(store, self._resolver, self._bookies, self._warning)
         self._handlers = self._make_handlers()
         self._listening: dict[str, Address] = {}
-        """Addresses of the open doors, by protocol."""
+        """The addresses that the handlers listen on, by protocol."""
         self.broker: Broker | None = None
 
     def _make_handlers(self) -> list[ProtocolHandler]:
-        """Each with limits of its own."""
         settings = self.settings
         handlers: list[ProtocolHandler] = [self._grpc]
         if settings.admin_listen is not None:
@@ -124,21 +125,25 @@ class BrokerNode:
 
     @property
     def address(self) -> Address:
-        """Where clients reach it."""
+        """The advertised gRPC address."""
         return self._announced(GRPC)
 
     @property
     def tls_address(self) -> Address | None:
-        """Where clients reach it with TLS, if they can."""
+        """The advertised address of gRPC over TLS, or None if TLS is off."""
         return self._announced(GRPC_TLS) if GRPC_TLS in self._listening else None
 
     @property
     def admin_address(self) -> Address | None:
-        """Where HTTP is served, if it is."""
+        """The address of the HTTP port, or None if it is not open."""
         return self._listening.get(HTTP)
 
     async def start(self) -> None:
-        """Raises NotFound (no cluster yet), OSError (a port is taken), MetadataError."""
+        """Open the ports and join the cluster.
+
+        Raises NotFound if the cluster is not initialized, OSError if a port is in use, or
+        MetadataError.
+        """
         cluster = await read_cluster(self._store)
         self.keys.update(cluster)
         self._access = access_control(
@@ -208,8 +213,8 @@ class BrokerNode:
         handler_context = HandlerContext(
             cluster.cluster_id, self.broker, administration, self._handlers
         )
-        # The doors answer before the broker is registered, so that nobody is sent to a closed
-        # one; until then every request is told to come back.
+        # The handlers start before the broker registers, so that no client is sent to a closed
+        # port. Until then, requests fail with a retryable error.
         for handler in self._handlers:
             await handler.serve(handler_context)
         await self.broker.start(
@@ -232,23 +237,26 @@ class BrokerNode:
         return ClientTls(files.trust_certs, *files.client_pair, self.address.host)
 
     def _authentication(self, principal: Principal) -> Authentication | None:
-        """For what this broker does as a client, for itself or for somebody else."""
+        """Return the credentials with which this broker calls brokers on behalf of `principal`."""
         return OnBehalf(self._access, principal)
 
     def add_metrics(self, collector: Collector) -> None:
-        """Show the metrics of another part of this process too."""
+        """Add the metrics of another component of this process to `/metrics`."""
         for handler in self._handlers:
             if isinstance(handler, BrokerHttp):
                 handler.collectors.append(collector)
 
     async def open_admin(self) -> None:
-        """Answer health checks, before `start` if that has to wait. Raises OSError."""
+        """Open the HTTP port before `start`, so that health checks work while the process waits.
+
+        Raises OSError if the port is in use.
+        """
         for handler in self._handlers:
             if handler.protocol == HTTP:
                 await self._open(handler)
 
     async def close_admin(self) -> None:
-        """Also done by `stop`."""
+        """Close the HTTP port. `stop` does this too."""
         for handler in self._handlers:
             if handler.protocol == HTTP:
                 await handler.close(None)
@@ -258,8 +266,11 @@ class BrokerNode:
             self._listening[handler.protocol] = await handler.open()
 
     def _announced(self, protocol: str) -> Address:
-        """What others are told. The advertised port stands for that of `listen`; the other
-        ports are reached on the same host."""
+        """Return the advertised address of a protocol.
+
+        The configured advertised port replaces only the port of `listen`. Other ports keep their
+        numbers and use the advertised host.
+        """
         listening, advertised = self._listening[protocol], self.settings.advertised
         on_tls_port = self.settings.tls_port is not None and listening == self._grpc.tls_address
         if advertised is not None and (protocol not in (GRPC, GRPC_TLS) or on_tls_port):
@@ -267,7 +278,7 @@ class BrokerNode:
         return announced(listening, advertised)
 
     async def stop(self) -> None:
-        """Leave in good order; safe on a node whose start failed."""
+        """Stop gracefully. This is safe to call after a failed `start`."""
         if self.broker is not None:
             await self.broker.stop()
         if self._forwarder is not None:
@@ -284,7 +295,7 @@ class BrokerNode:
         await self._bookies.stop()
 
     async def abort(self) -> None:
-        """Stop at once, without closing anything in order: for tests of failures."""
+        """Stop at once, without closing any topic. Tests use this to simulate a crash."""
         if self.broker is not None:
             self.broker.crash()
         if self._forwarder is not None:

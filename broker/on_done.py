@@ -1,4 +1,4 @@
-"""Work that ends in a callback, and how to wait for it."""
+"""Turns an operation with a completion callback into an awaitable."""
 
 from __future__ import annotations
 
@@ -8,11 +8,14 @@ from collections.abc import Callable
 from magnetar.errors import MagnetarError
 
 OnDone = Callable[[MagnetarError | None], None]
-"""Called once: with None when the work is done, otherwise with what prevented it."""
+"""A callback that is called once, with None on success or with the error on failure."""
 
 
 async def done(begin: Callable[[OnDone], None]) -> None:
-    """Begin the work and wait for its end. Raises what prevented it."""
+    """Start an operation by calling `begin`, and wait until it completes.
+
+    Raise its error, if any.
+    """
     ended: asyncio.Future[MagnetarError | None] = asyncio.get_running_loop().create_future()
 
     def on_done(error: MagnetarError | None) -> None:

@@ -1,4 +1,4 @@
-"""Limits on what clients send beside messages, and on how much of it an error repeats."""
+"""Size limits for consumer names, producer properties and error texts."""
 
 from __future__ import annotations
 
@@ -13,15 +13,16 @@ MAX_ERROR_CHARACTERS: Final = 4_000
 
 
 def check_consumer_name(name: str) -> None:
-    """Statistics and logs repeat it. Raises InvalidArgument."""
+    """Raise InvalidArgument if the name is too long. Statistics and logs repeat the name."""
     if (size := len(name.encode())) > MAX_CONSUMER_NAME_BYTES:
         raise InvalidArgument(
-            f"the consumer name has {size:,} bytes; use at most {MAX_CONSUMER_NAME_BYTES:,}"
+            f"the consumer name is too long: it has {size:,} bytes; use at most"
+            f" {MAX_CONSUMER_NAME_BYTES:,}"
         )
 
 
 def check_producer_properties(properties: Mapping[str, str]) -> None:
-    """They stay in memory while the producer is open. Raises InvalidArgument."""
+    """Raise InvalidArgument if the properties are too large to keep in memory for each producer."""
     size = 0
     for name in properties:
         size += len(name.encode()) + len(properties[name].encode())
@@ -33,8 +34,10 @@ def check_producer_properties(properties: Mapping[str, str]) -> None:
 
 
 def shortened(error: str) -> str:
-    """Cut the middle out of a long error text, where it quotes the request. The problem at its
-    start and the remedy at its end remain."""
+    """Shorten a long error text by removing its middle, which usually quotes the request.
+
+    The problem at the start and the remedy at the end remain.
+    """
     if len(error) <= MAX_ERROR_CHARACTERS:
         return error
     half = MAX_ERROR_CHARACTERS // 2

@@ -87,9 +87,8 @@ class BrokerRunner:
                 await task
         if not await run_while_reachable(store, self._close_topics()):
             _log.warning(
-                "the metadata store does not answer; leaving %d topics without"
-                " closing them, for other brokers to take over when this broker's"
-                " session ends",
+                "the metadata store does not respond; leaving %d topics without closing them, for"
+                " other brokers to take over when this broker's session ends",
                 len(parts.registry),
             )
             parts.registry.abandon_all()

@@ -78,9 +78,9 @@ class LogOpener:
         except LedgerFenced as error:
             raise NotOwner(f"another broker took {name}: {error}; look it up again") from error
         except NotFound as error:
-            raise NotOwner(f"{name} was deleted meanwhile; look it up again") from error
+            raise NotOwner(f"{name} was deleted while it was loading; look it up again") from error
         if log.record.deleting:
-            log.abandon("it is being deleted")
+            log.abandon("the topic is being deleted")
             raise NotOwner(f"{name} is being deleted; look it up again")
         return TopicLog(log, self.cache, self.clock)
 

@@ -1,7 +1,7 @@
-"""Counts messages and bytes, and tells how many of them came in the last minute.
+"""Counts messages and bytes, and computes their rates over the last minute.
 
-Counting is two additions. Someone takes a sample from time to time; a rate is the difference to
-the oldest sample that is not older than the window, so it costs nothing until it is asked for.
+Counting costs two additions. Maintenance takes a sample periodically. A rate is computed only on
+demand, from the oldest sample within the window.
 """
 
 from __future__ import annotations
@@ -12,11 +12,14 @@ from magnetar.admin.topic_values import Traffic
 
 WINDOW_S = 60.0
 SAMPLES = 64
-"""Samples kept at most: with one every `maintenance_interval_s`, far more than a window has."""
+"""The maximum number of samples. At the default maintenance interval, a window needs far fewer."""
 
 
 class TrafficCounter:
-    """`now_s` is on the monotonic clock."""
+    """A counter of messages and bytes.
+
+    All `now_s` arguments are readings of the monotonic clock.
+    """
 
     __slots__ = ("_samples", "bytes", "messages")
 
@@ -26,19 +29,18 @@ class TrafficCounter:
         self._samples: deque[tuple[float, int, int]] = deque([(now_s, 0, 0)], SAMPLES)
 
     def count(self, messages: int, size_bytes: int) -> None:
-        """So many more."""
         self.messages += messages
         self.bytes += size_bytes
 
     def sample(self, now_s: float) -> None:
-        """Remember where the counters stand."""
+        """Record the current totals, for computing rates later."""
         samples = self._samples
         samples.append((now_s, self.messages, self.bytes))
         while len(samples) > 1 and samples[1][0] <= now_s - WINDOW_S:
             samples.popleft()
 
     def read(self, now_s: float) -> Traffic:
-        """The counters, and their growth a second over the last minute."""
+        """Return the totals, and the rates per second over the last minute."""
         return Traffic(self.messages, self.bytes, *self.rates(now_s, WINDOW_S))
 
     @property
@@ -47,7 +49,7 @@ class TrafficCounter:
         return self.messages != self._samples[0][1]
 
     def rates(self, now_s: float, window_s: float) -> tuple[float, float]:
-        """Messages and bytes per second."""
+        """Return the messages per second and the bytes per second over the last `window_s`."""
         then_s, messages, size_bytes = self._samples[0]
         for sample in self._samples:
             then_s, messages, size_bytes = sample

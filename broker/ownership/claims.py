@@ -1,7 +1,7 @@
-"""Tracks the topics whose records may name this broker, and releases them.
+"""Tracks the topics whose records may name this broker as the owner, and releases them.
 
-A record also names this broker after the topic failed here, or did not load or close. Lookups send
-its clients here for as long as it does, so a draining broker must release those topics too.
+A record keeps naming this broker after the topic has failed here, or has failed to load or close.
+Lookups send clients here until that changes, so a draining broker must release those topics too.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from metadata.topics import Owner, TopicRepository
 RELEASED: Final = ""
 """The owner's incarnation in the record of a topic that was closed cleanly."""
 ABANDONED: Final = "abandoned"
-"""An incarnation that never lives, so other brokers resume the topic's work as after a crash."""
+"""An incarnation that is never alive. Other brokers treat the topic as if its owner had crashed."""
 RELEASED_AT_ONCE: Final = 64
 
 
@@ -38,7 +38,10 @@ class Claims:
         self._registry = registry
         self._on_abandoned = on_abandoned
         self.names: set[str] = set()
-        """Other brokers skip these topics while their records name this one."""
+        """The topics whose records may name this broker.
+
+        The scanners of other brokers skip them.
+        """
 
     async def unload(self, topic: Topic) -> None:
         """Close the topic gracefully and release it, so that any broker may load it."""
@@ -47,8 +50,10 @@ class Claims:
             await self.release(topic.name, topic.log.managed.owner)
 
     async def release(self, name: str, mine: Owner) -> None:
-        """Release a cleanly closed topic, so that its next owner need not wait for this session to
-        end. The epoch stays, and the next owner raises it."""
+        """Release a cleanly closed topic, so that another broker can load it at once.
+
+        The epoch is unchanged. The next owner increments it.
+        """
 
         def released(owner: Owner) -> Owner | None:
             is_closed = owner == mine and self._registry.get(name) is None
@@ -58,7 +63,7 @@ class Claims:
             await self._replace_owner(name, released)
 
     async def release_unloaded(self) -> None:
-        """Raises MetadataError, NotServing."""
+        """Release the claimed topics that are not loaded. Raises MetadataError or NotServing."""
 
         async def release(name: str) -> None:
             await self._abandon(name, self._is_unused)
@@ -68,8 +73,11 @@ class Claims:
             await all_done(map(release, names[start : start + RELEASED_AT_ONCE]))
 
     async def release_before_load(self, name: str) -> bool:
-        """Return whether an earlier load had left the record naming this broker. Clients that retry
-        can keep a topic loading all the time, so `release_unloaded` may never reach it."""
+        """Release a topic whose record still names this broker from an earlier load.
+
+        Return whether it was released. Clients that retry can keep a topic loading all the time, in
+        which case `release_unloaded` never reaches it.
+        """
         return name in self.names and await self._abandon(name, lambda _name: True)
 
     def _is_unused(self, name: str) -> bool:

@@ -1,8 +1,8 @@
-"""Notices that this broker alone has lost the metadata store (M8).
+"""Detects that this broker, but not the others, has lost the metadata store (M8).
 
-A broker learns that its session has ended only when it reconnects. Until then its clients would
-wait at topics that no longer dispatch, although other brokers could take them. If no broker reaches
-the store, nobody could take them, so they stay.
+A broker learns that its session has ended only when it reconnects. Until then, its clients would
+wait at topics that no longer dispatch, although other brokers could take those topics. If no broker
+can reach the store, no broker can take the topics, so this broker keeps them.
 """
 
 from __future__ import annotations
@@ -24,8 +24,11 @@ _log = logging.getLogger(__name__)
 
 
 class CutOffWatch:
-    """Calls `give_up` once others have reached the store for a whole session timeout and this
-    broker has not. By then its session has ended, even if a returning quorum extended it."""
+    """Calls `give_up` when only other brokers have reached the store for a whole session timeout.
+
+    By then this broker's session has ended, even if the store extended it after regaining its
+    quorum.
+    """
 
     def __init__(
         self,
@@ -57,14 +60,14 @@ class CutOffWatch:
         self._checks_alone = self._checks_alone + 1 if await self._is_alone() else 0
         if self._checks_alone == CHECKS_PER_TIMEOUT + 1:
             _log.error(
-                "other brokers reach the metadata store and this one does not, so it leaves its"
-                " topics to them; check its network"
+                "this broker cannot reach the metadata store although other brokers can, so it"
+                " leaves its topics to them; check its network"
             )
             self._give_up()
 
     async def _is_alone(self) -> bool:
         if self._store.state is SessionState.SUSPENDED:
-            brokers = self._brokers()  # this one among them, which is not ready
+            brokers = self._brokers()  # includes this broker, which is not ready
             for other in self._random.sample(brokers, min(len(brokers), MAX_PROBED_BROKERS)):
                 if await self._probe.is_ready(other.address, self._interval_s):
                     return self._store.state is SessionState.SUSPENDED

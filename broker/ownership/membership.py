@@ -1,8 +1,8 @@
 """Registers this broker in the cluster, and makes sure that no other broker has its id.
 
-A second broker with the same id must not replace the first. But a restarted broker may replace its
-own former registration, whose session may not have ended yet: it has the same address on the same
-machine.
+A second broker with the same id must not replace the first. A restarted broker, however, may
+replace its own former registration before that session has ended. It is recognised by having the
+same address on the same machine.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from metadata.brokers import HTTP, BrokerRegistration, BrokerRepository
 from metadata.store import MetadataStore, SessionState
 
 ID_WAIT_SESSIONS: Final = 2.0
-"""How many session timeouts to wait for the session of another holder of the id to end."""
+"""The number of session timeouts to wait for another broker with the same id to disappear."""
 POLL_INTERVAL_S: Final = 0.25
 RETRY_S: Final = 0.2
 
@@ -32,8 +32,11 @@ _log = logging.getLogger(__name__)
 
 
 class Membership:
-    """`registration` is None while the broker is not registered. `on_replaced` is called when
-    another broker has taken its id."""
+    """This broker's registration in the cluster.
+
+    `registration` is None while the broker is not registered. `on_replaced` is called when another
+    broker has taken its id.
+    """
 
     def __init__(
         self,
@@ -60,11 +63,11 @@ class Membership:
         self.stopping = False
         """True once the broker has begun to stop, or another broker has taken its id."""
         self.draining = False
-        """Outlasts a session, but not the process."""
+        """Whether the broker is draining. This survives a new session, but not a restart."""
         self._unreachable_bookies: tuple[str, ...] = ()
         self._changing = asyncio.Lock()
         self.task: asyncio.Task[None] | None = None
-        """Joins again, or finds out whether this broker was replaced."""
+        """The task that registers again, or that checks whether this broker was replaced."""
 
     @property
     def serving(self) -> bool:
@@ -77,13 +80,16 @@ class Membership:
             raise NotServing("this broker is joining or leaving the cluster; try another")
 
     def me(self) -> BrokerRegistration:
-        """Raises NotServing."""
+        """Return the current registration. Raises NotServing if there is none."""
         if self.registration is None:
             raise NotServing("this broker has no metadata session; try another broker")
         return self.registration
 
     async def join(self) -> None:
-        """Register. Raises ResourceInUse if another live broker has the id."""
+        """Register under a new incarnation.
+
+        Raises ResourceInUse if a live broker has the same id.
+        """
         registration = BrokerRegistration(
             self._settings.broker_id,
             f"{self._random.getrandbits(64):016x}",
@@ -100,13 +106,16 @@ class Membership:
         self.registration = registration
 
     async def set_draining(self, draining: bool) -> None:
-        """Tell the other brokers. Raises NotServing, MetadataError."""
+        """Set the draining flag in the registration. Raises NotServing or MetadataError."""
         async with self._changing:
             await self.brokers.set_draining(self.me(), draining)
         self.draining = draining
 
     async def set_unreachable_bookies(self, bookies: tuple[str, ...]) -> None:
-        """Record them for `cluster health`. Raises NotServing, MetadataError."""
+        """Publish the bookies that this broker cannot reach, for `cluster health`.
+
+        Raises NotServing or MetadataError.
+        """
         async with self._changing:
             await self.brokers.set_unreachable_bookies(self.me(), bookies)
         self._unreachable_bookies = bookies
@@ -119,8 +128,11 @@ class Membership:
             self._begin(self._join_again, "register")
 
     def check_registration(self, seen: BrokerRegistration | None) -> None:
-        """Check the registration under this id that the directory shows: it may be out of date, or
-        another broker took the id."""
+        """Check whether another broker has taken this broker's id.
+
+        `seen` is the directory's entry for the id. The entry may be stale, so a mismatch is
+        confirmed in the store.
+        """
         mine = self.registration
         if seen is not None and mine is not None and seen.incarnation != mine.incarnation:
             self._begin(self._leave_if_replaced, "replaced")
@@ -153,7 +165,7 @@ class Membership:
                 )
 
     async def _wait_for_id(self, mine: BrokerRegistration) -> None:
-        """Wait until the id is free; a dead broker may hold it until its session ends."""
+        """Wait until the id is free. A dead broker holds its id until its session ends."""
         timeout_s = ID_WAIT_SESSIONS * self._store.session_timeout_s
         give_up_s = self._clock.monotonic_s() + timeout_s
         logged = False
@@ -174,7 +186,7 @@ class Membership:
             await self._clock.sleep(POLL_INTERVAL_S)
 
     async def _other_holder(self, mine: BrokerRegistration) -> BrokerRegistration | None:
-        """The other broker that holds the id, unless it is known to have stopped."""
+        """Return the other broker that holds the id, or None if there is none or it has stopped."""
         try:
             found = await self.brokers.get(mine.broker_id)
         except NotFound:

@@ -29,8 +29,11 @@ class Brokers(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """The broker that serves a topic; None for this one. With `relay`, the client cannot reach it,
-    so this broker relays."""
+    """The broker that serves a topic, where None means this broker.
+
+    `relay` is true if the client cannot reach that broker, so that this broker must relay its
+    streams.
+    """
 
     broker: BrokerRegistration | None
     relay: bool = False
@@ -48,7 +51,7 @@ class _Probed:
 
 
 class MemoryOwnership:
-    """Decides where topics are served; does not load them."""
+    """Decides which broker serves a non-persistent topic. It does not load topics."""
 
     def __init__(
         self,
@@ -69,8 +72,7 @@ class MemoryOwnership:
         self._probing = asyncio.Lock()
 
     def known(self, topic: str) -> BrokerRegistration | None:
-        """The topic's owner according to the current view, without probing; None for this
-        broker."""
+        """Return the topic's owner without probing any broker. None means this broker."""
         me = self._me()
         # The directory's copy says whether this broker is draining.
         me = next((one for one in self._brokers.all() if one.incarnation == me.incarnation), me)
@@ -87,7 +89,10 @@ class MemoryOwnership:
         return None if found is None or found is me else found
 
     async def for_lookup(self, topic: str, unreachable_address: str) -> Place:
-        """A client looks the topic up. It could not connect to `unreachable_address`, if given."""
+        """Decide where a client that looks up the topic should go.
+
+        `unreachable_address` is an address to which the client failed to connect, or "".
+        """
         await self._placement.refresh(topic)
         while (target := self.known(topic)) is not None:
             if str(target.address) != unreachable_address and not self._is_doubtful(target):
@@ -97,8 +102,11 @@ class MemoryOwnership:
         return HERE
 
     async def for_opening(self, topic: str) -> BrokerRegistration | None:
-        """The owner of a topic that a client opens here; None for this broker. Other candidates are
-        probed, since the broker that sent the client here may have seen them fail."""
+        """Return the owner of a topic that a client is opening here.
+
+        None means this broker. Other candidates are probed first, because the broker that sent the
+        client here may have seen them fail.
+        """
         await self._placement.refresh(topic)
         while (target := self.known(topic)) is not None:
             if await self._responds(target):
@@ -106,7 +114,7 @@ class MemoryOwnership:
         return None
 
     async def still_mine(self, topic: str) -> bool:
-        """Whether this broker still owns the topic; a broker that was skipped may be back."""
+        """Return whether this broker still owns the topic. A skipped broker may have recovered."""
         await self._placement.refresh(topic)
         while (target := self.known(topic)) is not None:
             if not self._is_doubtful(target) or await self._responds(target):
@@ -127,12 +135,12 @@ class MemoryOwnership:
         return self._clock.monotonic_s() - probed.at_s < passed_over_s
 
     def _is_doubtful(self, broker: BrokerRegistration) -> bool:
-        """Whether the broker failed its last probe."""
+        """Return whether the broker failed its last probe."""
         probed = self._probed.get(broker.incarnation)
         return probed is not None and not probed.alive
 
     async def _responds(self, broker: BrokerRegistration) -> bool:
-        """Whether the broker responds; a recent probe result is reused."""
+        """Return whether the broker responds, reusing a recent probe result if there is one."""
         async with self._probing:
             probed = self._probed.get(broker.incarnation)
             if probed is not None and (

@@ -35,14 +35,16 @@ from tenants.policies import TopicPolicies
 from tenants.resolver import PolicyResolver
 
 ID_SHIFT = 20
-"""Segment ids start at the time in milliseconds shifted by this many bits, so that they do not
-repeat those of earlier instances of the topic."""
+"""The first segment id is the time in milliseconds, shifted left by this many bits.
+
+This keeps ids from repeating those of earlier instances of the topic.
+"""
 
 MakeTopic = Callable[[str, TopicLog, TopicPolicies], Topic]
 
 
 class MemoryTopics:
-    """`make` builds a `Topic` on a log."""
+    """The non-persistent topics of one broker. `make` creates a `Topic` on a log."""
 
     def __init__(
         self,
@@ -71,8 +73,10 @@ class MemoryTopics:
     async def lookup(
         self, name: TopicName, unreachable_address: str, *, create: bool
     ) -> LookupResult:
-        """Find the topic's owner, and load the topic if that is this broker. Raises
-        TopicNotFound."""
+        """Find the topic's owner, and load the topic if this broker is the owner.
+
+        Raises TopicNotFound if the topic does not exist and may not be created.
+        """
         place = await self._ownership.for_lookup(name.full, unreachable_address)
         if place.broker is not None:
             return LookupResult(str(place.broker.address), name.full, place.relay)
@@ -80,12 +84,16 @@ class MemoryTopics:
         return found_here(self._me().address, name.full, unreachable_address)
 
     async def owner_address(self, name: TopicName) -> Address | None:
-        """The owner's address to relay to; None if this broker is the owner."""
+        """Return the address of the topic's owner, or None if this broker is the owner."""
         target = await self._ownership.for_opening(name.full)
         return None if target is None else target.address
 
     async def topic(self, name: TopicName, *, create: bool = True) -> Topic:
-        """The open topic. Raises NotOwner when another broker serves it, TopicNotFound."""
+        """Return the topic, loading it if necessary.
+
+        Raises NotOwner if another broker serves it, or TopicNotFound if it does not exist and may
+        not be created.
+        """
         target = await self._ownership.for_opening(name.full)
         if target is not None:
             raise NotOwner(f"{name.full} is served by {target.address}; look it up again")
@@ -97,15 +105,18 @@ class MemoryTopics:
             return found
         if not create:
             raise TopicNotFound(
-                f"{name.full} does not exist now; a non-persistent topic exists while it is used"
+                f"{name.full} does not exist; a non-persistent topic exists only while it is in use"
             )
         return await self._registry.obtain(name.full)
 
     async def load(
         self, name: TopicName, log_policy: Callable[[TopicPolicies], LogPolicy]
     ) -> Topic:
-        """Create an empty topic. Raises TopicNotFound if automatic creation is off, unless it is a
-        client's reply topic, which nobody could create beforehand."""
+        """Create an empty topic.
+
+        Raises TopicNotFound if automatic creation is off. A client's reply topic is always created,
+        because its name is not known in advance.
+        """
         me = self._me()
         created_ms = await self._resolver.namespace_created_ms(name.tenant, name.namespace)
         policies = await self._resolver.resolve(name)
@@ -141,7 +152,7 @@ class MemoryTopics:
         return topic
 
     def count_in_namespace(self, name: TopicName) -> int:
-        """How many non-persistent topics this broker has in the namespace of this one."""
+        """Return how many non-persistent topics of `name`'s namespace are loaded here."""
         prefix = name.full.removesuffix(name.local)
         return sum(topic.name.startswith(prefix) for topic in self._registry.all())
 
@@ -153,8 +164,11 @@ class MemoryTopics:
                 topic.abandon()
 
     async def keep_or_drop(self, topic: Topic) -> bool:
-        """Drop a non-persistent topic and return False if its namespace was deleted, even if there
-        is a new one of that name."""
+        """Drop a non-persistent topic if its namespace was deleted, and return whether it was kept.
+
+        A new namespace of the same name does not keep the topic alive. A persistent topic is always
+        kept.
+        """
         if topic.memory is None:
             return True
         name = TopicName.parse(topic.name)
@@ -165,7 +179,7 @@ class MemoryTopics:
         return not topic.closing
 
     async def keep_or_leave(self, topic: Topic) -> bool:
-        """Periodic check: drop the topic and return False if it belongs to another broker now."""
+        """Drop the topic if it now belongs to another broker, and return whether it was kept."""
         if await self._ownership.still_mine(topic.name):
             return True
         topic.abandon()

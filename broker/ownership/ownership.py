@@ -1,9 +1,9 @@
-"""Decides who serves a topic: the owner in its record, as long as that incarnation lives.
+"""Decides which broker serves a topic: the owner in its record, while that incarnation is alive.
 
-This only routes clients; safety comes from the log's fencing and compare-and-set. If a client
-cannot reach the owner, the broker that it asks probes the owner, so that one client's bad network
-moves no topic. If the owner responds, the client's streams are relayed. Otherwise the asked broker
-takes the topic over, at a limited rate.
+This only routes clients. Safety comes from the log's fencing and compare-and-set. If a client
+cannot reach the owner, the broker that handles its lookup probes the owner, so that one client's
+bad network moves no topic. If the owner responds, the client's streams are relayed. Otherwise the
+probing broker takes the topic over, at a limited rate.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from metadata.topics import Owner
 
 
 class ProbeResult(Enum):
-    """Result of connecting to another broker's port."""
+    """The result of connecting to another broker's port."""
 
     ALIVE = "alive"
     REFUSED = "refused"
@@ -39,11 +39,11 @@ class Probe(Protocol):
     async def probe(self, address: Address, timeout_s: float) -> ProbeResult: ...
 
     async def is_ready(self, address: Address, timeout_s: float) -> bool:
-        """Whether it says that it serves and reaches the metadata store."""
+        """Return whether the broker reports that it is serving and reaches the metadata store."""
 
 
 class Verdict(Enum):
-    """Where a topic is to be served."""
+    """The way in which a topic is served: by this broker, by another, or through a relay."""
 
     HERE = "here"
     ELSEWHERE = "elsewhere"
@@ -52,8 +52,12 @@ class Verdict(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """`former` is set if the topic is taken from a broker that is still registered. Unless its port
-    refused the probe, exclusive dispatch waits until it lets go or a session timeout passes."""
+    """The outcome of deciding which broker serves a topic.
+
+    `former` is set if this broker takes the topic from a broker that is still registered.
+    `hold_back` is then true unless that broker's port refused the probe. It makes exclusive
+    dispatch wait until the former owner is gone or a session timeout has passed.
+    """
 
     verdict: Verdict
     broker: BrokerRegistration | None = None
@@ -75,7 +79,7 @@ class TakeoverLimiter:
         self._last_s: dict[str, float] = {}
 
     def allow(self, topic: str) -> bool:
-        """Use a token; False when none is left for this topic."""
+        """Take a token for a takeover of the topic. Return False if either limit forbids it."""
         now_s = self._clock.monotonic_s()
         rate = self._limits.takeovers_per_second
         self._tokens = min(rate, self._tokens + (now_s - self._filled_s) * rate)
@@ -93,9 +97,12 @@ class TakeoverLimiter:
 def preferred(
     topic: str, brokers: tuple[BrokerRegistration, ...], level: int | None = None
 ) -> BrokerRegistration | None:
-    """The broker for an unowned topic, by rendezvous hashing: all brokers agree on it, and few
-    topics move when a broker joins or leaves. If `brokers` are only some of the cluster's, pass
-    the common `level` of all, since the others must agree too."""
+    """Choose the broker for an unowned topic by rendezvous hashing.
+
+    All brokers make the same choice, and few topics move when a broker joins or leaves. If
+    `brokers` is a subset of the cluster, pass the common `level` of the whole cluster, because the
+    level selects the hash function.
+    """
     level = common_level(brokers) if level is None else level
     weight = _blake2 if level >= EVEN_PLACEMENT else zlib.crc32
     return max(
@@ -106,12 +113,12 @@ def preferred(
 
 
 def _blake2(data: bytes) -> int:
-    """CRC32 is linear, so with similar names it prefers some brokers far more often."""
+    """Return a 64-bit hash. Unlike CRC32, it spreads similar names evenly over the brokers."""
     return int.from_bytes(blake2b(data, digest_size=8).digest(), "big")
 
 
 class Ownership:
-    """Decides where topics are served; does not touch their records."""
+    """Decides which broker serves a persistent topic. It does not change topic records."""
 
     def __init__(
         self,
@@ -133,8 +140,10 @@ class Ownership:
         self.takeovers_total = 0
 
     async def owner_alive(self, owner: Owner) -> BrokerRegistration | None:
-        """The owner's registration, if that incarnation is alive. A miss in the cached view is
-        confirmed in the store, since the cache may lag."""
+        """Return the owner's registration, or None if that incarnation is not alive.
+
+        A miss in the cached directory is confirmed in the store, because the cache may lag.
+        """
         cached = self._directory.get(owner.broker_id)
         if cached is not None and cached.incarnation == owner.incarnation:
             return cached
@@ -145,7 +154,7 @@ class Ownership:
         return current if current.incarnation == owner.incarnation else None
 
     async def for_opening(self, owner: Owner | None) -> Decision:
-        """A client opens the topic here: this broker takes it if it has no owner."""
+        """Decide about a topic that a client opens here. It is taken unless its owner is alive."""
         if owner is None or self._is_me(owner):
             return HERE
         alive = await self.owner_alive(owner)
@@ -154,7 +163,10 @@ class Ownership:
     async def for_lookup(
         self, topic: str, owner: Owner | None, unreachable_address: str
     ) -> Decision:
-        """A client looks the topic up. It could not connect to `unreachable_address`, if given."""
+        """Decide where a client that looks up the topic should go.
+
+        `unreachable_address` is an address to which the client failed to connect, or "".
+        """
         if owner is not None and self._is_me(owner):
             return HERE
         target = None if owner is None else await self.owner_alive(owner)

@@ -1,4 +1,4 @@
-"""Which brokers may serve a namespace, given its isolation and anti-affinity policies.
+"""Selects the brokers that may serve a namespace, given its isolation and anti-affinity policies.
 
 All brokers compute the same result from the same policies and registrations. Availability comes
 first: a restriction that leaves no broker is ignored.
@@ -23,7 +23,7 @@ from metadata.tenants import NamespaceRepository
 from tenants.resolver import PolicyResolver
 
 GROUP_KEPT_S: Final = 5.0
-"""How long the members of an anti-affinity group are cached."""
+"""The time for which the members of an anti-affinity group are cached."""
 
 Brokers = tuple[BrokerRegistration, ...]
 
@@ -32,7 +32,7 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """The placement policies of a namespace; `group` has all members of its anti-affinity group."""
+    """The placement policies of a namespace. `group` lists its whole anti-affinity group."""
 
     primary: str = ""
     secondary: str = ""
@@ -40,7 +40,7 @@ class Rule:
 
 
 def eligible(namespace: str, rule: Rule, brokers: Brokers) -> Brokers:
-    """The brokers that may serve the namespace; empty only if `brokers` is."""
+    """Return the brokers that may serve the namespace. The result is empty only if `brokers` is."""
     if common_level(brokers) < HAND_OFF:
         return brokers  # an older broker would disagree, and send clients back
     brokers = not_draining(brokers)
@@ -49,7 +49,11 @@ def eligible(namespace: str, rule: Rule, brokers: Brokers) -> Brokers:
 
 
 def _matching(patterns: str, brokers: Brokers) -> Brokers:
-    """Patterns that begin with `!` exclude; alone, they exclude from all brokers."""
+    """Return the brokers whose ids match the patterns.
+
+    A pattern that begins with `!` excludes brokers. If all patterns exclude, every other broker
+    matches.
+    """
     parts = patterns.replace(",", " ").split()
     unwanted = [part[1:] for part in parts if part.startswith("!")]
     wanted = [part for part in parts if not part.startswith("!")] or (["*"] if unwanted else [])
@@ -62,8 +66,11 @@ def _matching(patterns: str, brokers: Brokers) -> Brokers:
 
 
 def _share(namespace: str, group: Sequence[str], brokers: Brokers) -> Brokers:
-    """The members take turns to pick a broker, by a hash, so that most picks survive a change of
-    brokers. They share brokers only if there are too few."""
+    """Return the namespace's share of the brokers within its anti-affinity group.
+
+    The namespaces of the group take turns to pick a broker by hash, so most picks survive a change
+    of brokers. Two namespaces share a broker only if there are too few brokers.
+    """
     share, left = [], list(brokers)
     for member, _ in zip(cycle(group), range(max(len(group), len(brokers)))):
         left = left or list(brokers)
@@ -79,7 +86,7 @@ def _namespace_of(topic: str) -> str:
 
 
 class Placement:
-    """Reads the rules. Topics are given by their full names."""
+    """Reads and applies the placement rules of namespaces. Methods take full topic names."""
 
     def __init__(
         self,
@@ -93,13 +100,13 @@ class Placement:
         self._directory = directory
         self._clock = clock
         self._rules: dict[str, Rule] = {}
-        """Only of namespaces that restrict their brokers."""
+        """The cached rules, only for namespaces that restrict their brokers."""
         self._groups: dict[tuple[str, str], tuple[str, ...]] = {}
         self._groups_read_s = clock.monotonic_s()
         resolver.on_change(self._groups.clear)
 
     def narrow(self, topic: str, brokers: Brokers) -> Brokers:
-        """Those of `brokers` that may serve the topic, by the rule as it was last read."""
+        """Return the subset of `brokers` that may serve the topic, according to the cached rule."""
         namespace = _namespace_of(topic)
         return eligible(namespace, self._rules.get(namespace, Rule()), brokers)
 
@@ -108,7 +115,8 @@ class Placement:
         return self.narrow(topic, self._directory.all())
 
     async def allowed(self, topics: Iterable[str], leaving: str = "") -> dict[str, frozenset[str]]:
-        """The ids of the brokers that may serve each topic, once the broker `leaving` is gone."""
+        """Return the ids of the brokers that may serve each topic, ignoring the broker
+        `leaving`."""
         brokers = tuple(one for one in self._directory.all() if one.broker_id != leaving)
         by_namespace: dict[str, frozenset[str]] = {}
         found = {}
@@ -123,7 +131,7 @@ class Placement:
         return found
 
     async def refresh(self, topic: str) -> None:
-        """Read the topic's rule; if that fails, the last one stays."""
+        """Read the rule of the topic's namespace. Keep the cached rule if the read fails."""
         namespace = _namespace_of(topic)
         tenant, _, local = namespace.partition("/")
         try:

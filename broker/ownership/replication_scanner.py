@@ -1,7 +1,7 @@
 """Loads the replicated topics that have no owner.
 
-Only an owner sends a topic's backlog and tells peers how complete they are, and no client may ask
-for the topic again. A cluster without peers does nothing here.
+Only an owner sends a topic's backlog and heartbeats to other clusters, and it is possible that no
+client will ever open the topic again. In a cluster without peers, the scanner does nothing.
 """
 
 from __future__ import annotations
@@ -24,8 +24,11 @@ _log = logging.getLogger(__name__)
 
 
 class ReplicationScanner:
-    """`list_topics` gives the partitions of each topic in a namespace, and `is_candidate` whether
-    a topic is in this broker's share and not loaded here."""
+    """Scans all namespaces for replicated topics to load.
+
+    `list_topics` returns the number of partitions of each topic in a namespace. `is_candidate`
+    returns whether this broker is responsible for a topic and has not loaded it.
+    """
 
     def __init__(
         self,
@@ -46,11 +49,11 @@ class ReplicationScanner:
         self._soon = asyncio.Event()
 
     def scan_soon(self) -> None:
-        """Start a round now, because brokers, peers or policies have changed."""
+        """Start a scan now, because brokers, peers or policies have changed."""
         self._soon.set()
 
     async def run(self) -> None:
-        """Run rounds until cancelled."""
+        """Scan periodically until cancelled."""
         while True:
             self._soon.clear()
             if not self._site.peers.names:
@@ -59,7 +62,7 @@ class ReplicationScanner:
             try:
                 await self._scan()
             except MagnetarError as error:
-                _log.info("looking for replicated topics was postponed: %s", error)
+                _log.info("scanning for replicated topics was postponed: %s", error)
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._site.limits.replication.scan_interval_s):
                     await self._soon.wait()
@@ -91,7 +94,7 @@ class ReplicationScanner:
             return
         except Exception as error:
             _log.info(
-                "%s was not loaded for replication; trying again in the next round: %s",
+                "%s was not loaded for replication; trying again in the next scan: %s",
                 name,
                 error,
                 exc_info=not isinstance(error, MagnetarError),

@@ -1,9 +1,9 @@
 """Loads topics that have delayed messages but no owner.
 
-Only a topic's owner fires messages, and after it dies or unloads the topic, no client may ever ask
-for it again. So each broker scans its share of the topics marked as having a schedule, periodically
-and whenever a broker leaves. Topics whose last known owner is gone come first; the others are
-checked slowly.
+Only a topic's owner delivers delayed messages. After the owner dies or unloads the topic, it is
+possible that no client will ever open it again. So each broker scans its share of the topics marked
+as having a schedule, periodically and whenever a broker joins or leaves. Topics whose last known
+owner is gone come first. The others are checked slowly.
 """
 
 from __future__ import annotations
@@ -49,27 +49,30 @@ class ScheduleScanner:
         self._clock = clock
         self._limits = limits
         self._left: set[str] = set()
-        """Topics that closed here with pending messages; checked until they have an owner again."""
+        """The topics that closed here with delayed messages.
+
+        Each is checked until it has an owner.
+        """
         self._owners: dict[str, Owner] = {}
         """The last known owners of the topics in this broker's share that are loaded elsewhere."""
         self._soon = asyncio.Event()
         self.visits = 0
-        """Number of topics loaded for their delayed messages."""
+        """The number of topics loaded for their delayed messages."""
 
     def released(self, name: str) -> None:
-        """Leave a topic that was closed here to the broker in whose share it is."""
+        """Stop tracking a topic that closed here, and leave it to its preferred broker."""
         self._left.discard(name)
 
     def scan_soon(self) -> None:
-        """Start a round now, because a broker joined or left."""
+        """Start a scan now, because a broker joined or left."""
         self._soon.set()
 
     def left(self, name: str) -> None:
-        """Record that a topic closed here with pending messages."""
+        """Record that a topic closed here with delayed messages."""
         self._left.add(name)
 
     async def run(self) -> None:
-        """Run rounds until cancelled."""
+        """Scan periodically until cancelled."""
         while True:
             self._soon.clear()
             try:
@@ -86,7 +89,7 @@ class ScheduleScanner:
                 continue
 
     async def scan(self) -> None:
-        """Run one round; `scan_soon` cuts its slow part short. Metadata errors propagate."""
+        """Scan once. `scan_soon` interrupts the slow part of the scan. Raises MetadataError."""
         orphaned: list[tuple[str, list[LedgerId]]] = []
         others: list[tuple[str, list[LedgerId]]] = []
         owners: dict[str, Owner] = {}
@@ -138,7 +141,7 @@ class ScheduleScanner:
             await self._check(name, marks)
         except MagnetarError as error:
             _log.info(
-                "%s was not loaded for its delayed messages; trying again in the next round: %s",
+                "%s was not loaded for its delayed messages; trying again in the next scan: %s",
                 name,
                 error,
             )

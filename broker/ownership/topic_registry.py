@@ -17,7 +17,7 @@ Load = Callable[[str, Decision], Awaitable[Topic]]
 
 
 class TopicRegistry:
-    """`obtain` returns an open topic; concurrent requests load it only once."""
+    """The loaded topics of one broker. Concurrent requests for a topic load it only once."""
 
     def __init__(self, load: Load, limits: BrokerLimits) -> None:
         self._load = load
@@ -31,27 +31,27 @@ class TopicRegistry:
         return len(self._topics)
 
     def all(self) -> list[Topic]:
-        """All loaded topics, in the order of loading."""
+        """Return all loaded topics, in the order in which they were loaded."""
         return list(self._topics.values())
 
     def get(self, name: str) -> Topic | None:
-        """The topic, if it is loaded and open."""
+        """Return the topic if it is loaded and not closing, otherwise None."""
         topic = self._topics.get(name)
         return None if topic is None or topic.closing else topic
 
     def is_busy_with(self, name: str) -> bool:
-        """Whether the topic is being loaded, closed or deleted."""
+        """Return whether the topic is being loaded, closed or deleted."""
         return name in self._loading or name in self._closing
 
     def check_capacity(self) -> None:
-        """Raises ConnectionFailed if no further topic may be loaded."""
+        """Raise ConnectionFailed if the broker has reached its limit of loaded topics."""
         if len(self._topics) + len(self._loading) >= self._limits.topics:
             raise ConnectionFailed(
                 f"topic limit reached ({self._limits.topics:,} per broker; setting topics)"
             )
 
     async def obtain(self, name: str, decision: Decision = HERE) -> Topic:
-        """The open topic, loaded if necessary. Raises what loading raises."""
+        """Return the topic, loading it if necessary. Raises the error of a failed load."""
         topic = self.get(name)
         if topic is not None:
             return topic
@@ -82,13 +82,13 @@ class TopicRegistry:
         return topic
 
     async def until_closed(self, name: str) -> None:
-        """If the topic is closing, wait until it has closed."""
+        """Wait until the topic has closed, if it is closing."""
         closing = self._closing.get(name)
         if closing is not None:
             await asyncio.wait([closing])
 
     async def until_handed_over(self, name: str) -> None:
-        """If the topic is closing for a successor, wait until its record says so."""
+        """Wait until the topic has closed, if it is being handed off to another broker."""
         topic = self._topics.get(name)
         if topic is not None and topic.successor is not None:
             await self.until_closed(name)
@@ -104,8 +104,11 @@ class TopicRegistry:
             del self._topics[topic.name]
 
     async def unload(self, topic: Topic, successor: BrokerRegistration | None = None) -> None:
-        """Close a topic gracefully; loading it again waits for that. The topic is closed even if
-        this raises."""
+        """Close a topic gracefully.
+
+        The topic is closed even if this method raises. A new load of the topic waits until the
+        close has finished.
+        """
         if topic.closing or topic.name in self._closing:
             return
         topic.successor = successor
@@ -126,8 +129,10 @@ class TopicRegistry:
             task.exception()  # mark it as retrieved, since all waiters may be gone
 
     def end(self, topic: Topic, work: Coroutine[Any, Any, None]) -> asyncio.Task[None] | None:
-        """Run `work`, which closes the topic, in its own task; loading the topic again waits for
-        it. Returns None if the topic is already closing."""
+        """Run `work`, which must close the topic, in a new task, and return the task.
+
+        A new load of the topic waits for the task. Return None if the topic is already closing.
+        """
         if topic.closing:
             work.close()
             return None
@@ -148,8 +153,11 @@ class TopicRegistry:
             topic.abandon()
 
     async def unload_all(self) -> list[MagnetarError]:
-        """Close all topics gracefully, and return the errors. Tasks started by `end` get
-        `drain_timeout_s`; then they are cancelled and left to another broker."""
+        """Close all topics gracefully, and return the errors.
+
+        Tasks started by `end` get `drain_timeout_s` to finish. They are then cancelled, and another
+        broker completes their work.
+        """
         for task in list(self._loading.values()):
             task.cancel()
         if self._ending:

@@ -28,12 +28,12 @@ from tenants.policies import UNLIMITED, BacklogQuotaPolicy, TopicPolicies
 from tenants.resolver import PolicyResolver
 
 REVISIT_MS = 24 * 3_600_000
-"""If a visit freed nothing, the topic is visited again after this time at the latest."""
+"""The time after which a topic is loaded again if loading it freed no space."""
 
 _log = logging.getLogger(__name__)
 
 Visit = Callable[[str], Awaitable[object]]
-"""Loads a topic of that full name here, or finishes its deletion."""
+"""A function that takes a full topic name, and loads the topic or finishes its deletion."""
 
 
 class TopicScanner:
@@ -66,10 +66,10 @@ class TopicScanner:
         self._claims = claims
         self._partitioned = PartitionedTopicRepository(store)
         self._ending: set[str] = set()
-        """Partitioned topics whose deletion was under way in the last round."""
+        """The partitioned topics that were being deleted during the last scan."""
         self._visited: OrderedDict[str, tuple[int, int]] = OrderedDict()
         self.visits = 0
-        """Number of topics loaded only for maintenance."""
+        """The number of topics loaded only for maintenance."""
 
     async def run(self, finish_partitioned: Visit | None) -> None:
         """Scan periodically until cancelled."""
@@ -96,18 +96,19 @@ class TopicScanner:
                 await self._finish_if_ending(name, finish_partitioned, is_stuck=name.full in seen)
                 continue  # its partitions are listed separately
             except MagnetarError as error:
-                _log.info("%s was not checked; trying again in the next round: %s", name, error)
+                _log.info("%s was not checked; trying again in the next scan: %s", name, error)
                 continue
             try:
                 if await self._is_due(name, record):
                     await self._visit(name, record)
             except MagnetarError as error:
-                _log.info("%s was not loaded; trying again in the next round: %s", name, error)
+                _log.info("%s was not loaded; trying again in the next scan: %s", name, error)
 
     async def _finish_if_ending(
         self, name: TopicName, finish: Visit | None, *, is_stuck: bool
     ) -> None:
-        """Resume the deletion of a partitioned topic if it was already unfinished a round ago."""
+        """Resume the deletion of a partitioned topic if the previous scan also found it
+        unfinished."""
         try:
             record = await self._partitioned.read(name.full)
             if not isinstance(record, PartitionedTopicRecord) or not record.deleting:
@@ -120,7 +121,7 @@ class TopicScanner:
             _log.info("the deletion of %s was postponed: %s", name, error)
 
     async def _mine(self) -> AsyncIterator[TopicName]:
-        """The unloaded topics that are in this broker's share or were claimed by it."""
+        """Yield the unloaded topics that are in this broker's share or were claimed by it."""
         gone = set(self._claims.names)
         for tenant in await self._tenants.list():
             for namespace in await self._namespaces.list(tenant):
@@ -144,7 +145,7 @@ class TopicScanner:
         has_ledgers = record.pages or record.every_ledger
         alive = None if owner is None else await self._ownership.owner_alive(owner)
         if alive is not None and alive.broker_id == self._broker_id:
-            # It failed here, or could not be released: nobody else looks after it.
+            # The topic failed here or could not be released, so other brokers skip it.
             return bool(record.deleting or has_ledgers)
         self._claims.names.discard(name.full)
         if alive is not None or not self._is_preferred(name.full):
@@ -175,7 +176,7 @@ class TopicScanner:
 
 
 def dues_ms_of(record: TopicRecord, policies: TopicPolicies) -> list[int]:
-    """The times at which a visit may free space in an unused topic.
+    """Return the times at which a visit may free space in an unused topic.
 
     The topic freed what it could before it was unloaded, so only elapsed time and changed policies
     matter.

@@ -69,7 +69,7 @@ class TestClock(SystemClock):
 
 
 class ScriptedProbe:
-    """Answers what it was told to."""
+    """A probe that returns the results that a test has set."""
 
     def __init__(self) -> None:
         self.result = ProbeResult.ALIVE

@@ -232,7 +232,7 @@ async def test_a_broker_whose_metadata_are_gone_gives_its_topics_up(
             await node.broker.stop()
 
         assert publisher.ended
-        assert "does not answer; leaving 1 topics" in caplog.text
+        assert "does not respond; leaving 1 topics" in caplog.text
         assert "still registered" in caplog.text
         node.session.resume()
 

@@ -1,4 +1,4 @@
-"""Scheduled messages become due though nobody has their topic loaded: a broker finds it."""
+"""A broker finds and loads a topic whose scheduled messages are due while it is unloaded."""
 
 from __future__ import annotations
 

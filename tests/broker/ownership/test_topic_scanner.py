@@ -1,4 +1,4 @@
-"""Topics that nobody uses are visited when something is due, and left alone otherwise."""
+"""Unused topics are loaded when maintenance is due, and are left alone otherwise."""
 
 from __future__ import annotations
 
