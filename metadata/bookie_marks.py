@@ -1,8 +1,11 @@
-"""The position up to which each bookie's log is synced, recorded every second (R17).
+"""Stores each bookie's mark: the position up to which its log is synced (R17).
 
-A disk that was restored from an older snapshot has the right cookie and an intact log. Only a
-record outside the disk can show that something is missing. The disk in turn stores the last mark
-that was written, which shows whether the metadata was restored (R19).
+The bookie updates its mark in the metadata every second, and also keeps the last mark on its disk.
+Comparing the two sides detects a restore from a backup:
+
+- If the log ends before the mark in the metadata, the disk was restored. Nothing else shows this,
+  because a restored disk has the right cookie and an intact log.
+- If the mark in the metadata is older than the one on disk, the metadata was restored (R19).
 """
 
 from __future__ import annotations
@@ -21,10 +24,10 @@ from metadata.store import MetadataStore
 
 @dataclass(frozen=True, slots=True, order=True)
 class BookieMark:
-    """The end of a bookie's last synced commit.
+    """The position (log file number and byte offset) up to which a bookie's log is synced.
 
-    File numbers grow and are never reused, so a later mark is greater. As far as the bookie knew,
-    all ledgers had ids below `next_ledger`.
+    A later position compares greater, because file numbers only grow. `next_ledger` is higher than
+    all ledger ids that the bookie knew of at that time.
     """
 
     file: int
@@ -43,7 +46,7 @@ def encode_mark(mark: BookieMark) -> bytes:
 
 
 def decode_mark(value: bytes) -> BookieMark:
-    """Decode a stored mark.
+    """Decode a bookie's stored log position.
 
     Raises InvalidFrame if it is malformed, and NotSupported if its format is newer.
     """
@@ -57,24 +60,27 @@ def decode_mark(value: bytes) -> BookieMark:
 
 
 class BookieMarks:
-    """Reads and writes the mark of one bookie. Only that bookie writes it."""
+    """Stores the position up to which one bookie's log is synced. Only that bookie writes it."""
 
     def __init__(self, store: MetadataStore, bookie_id: BookieId) -> None:
         self._store = store
         self._path = paths.bookie_mark(bookie_id)
 
     async def read(self) -> BookieMark | None:
-        """Return the mark, or None if the bookie has never written one, as in release 0.1.0."""
+        """Return the bookie's synced log position, or None if none is stored. Release 0.1.0 stores
+        none.
+        """
         try:
             return decode_mark((await self._store.get(self._path)).value)
         except NotFound:
             return None
 
     async def is_current(self, mark: BookieMark | None, next_ledger: int) -> bool:
-        """Return whether `mark` is the mark that the metadata currently holds.
+        """Return whether the log position `mark` is the one that the metadata currently stores.
 
-        This is checked with a write, because a read may come from a replica that lags behind.
-        Raises ConnectionLoss or SessionExpired.
+        The check is a compare-and-set, because a plain read may come from a stale replica. If
+        `mark` is None and nothing is stored, a first position is created with `next_ledger`. Raises
+        ConnectionLoss or SessionExpired.
         """
         try:
             if mark is None:
@@ -90,7 +96,10 @@ class BookieMarks:
         return True
 
     async def write(self, mark: BookieMark) -> None:
-        """Store a mark unless the stored one is later. Raises ConnectionLoss or SessionExpired."""
+        """Store the bookie's synced log position, unless a later one is already stored.
+
+        Raises ConnectionLoss or SessionExpired.
+        """
         for _ in range(MAX_ATTEMPTS):
             try:
                 record = await self._store.get(self._path)

@@ -23,9 +23,10 @@ from metadata.store import Cancel, MetadataStore, child_names
 class BookieRegistration:
     """The registration of a running bookie.
 
-    `incarnation` differs for each start, and `level` says which formats the bookie reads. A
-    read-only bookie gives the reason in `read_only_because`, and sets `takes_state` if it still has
-    space for the state ledgers of topics.
+    `incarnation` is an id that changes at each restart. `level` is the newest format version that
+    the bookie can read. A read-only bookie gives the reason in `read_only_because`. It sets
+    `takes_state` if it still has space for state ledgers, which store the acknowledgements of
+    topics.
     """
 
     bookie_id: BookieId
@@ -39,7 +40,7 @@ class BookieRegistration:
     takes_state: bool = False
     unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
     limbo: bool = False
-    """Whether the bookie has lost data that is not restored yet."""
+    """Whether the bookie has lost data that has not yet been copied back from other bookies."""
     free_bytes: int = 0
     """The approximate free space on the bookie's disk, or 0 if unknown."""
 
@@ -100,8 +101,7 @@ def _read_only_fields(registration: BookieRegistration) -> dict[str, str | bool]
 def _unbracketed(address: Address) -> str:
     """Format a bookie's address without brackets around an IPv6 host.
 
-    Release 0.1.0, which may run at the same time, expects brackets for brokers and clients, but not
-    for bookies.
+    During a rolling upgrade, processes of release 0.1.0 read this address and expect no brackets.
     """
     return f"{address.host}:{address.port}"
 
@@ -176,7 +176,9 @@ class BookieRepository:
         return await self._ids_in(paths.LEAVING_BOOKIES)
 
     async def begin_leaving(self, bookie_id: BookieId) -> None:
-        """Start decommissioning a bookie, which stops its writes and moves its copies."""
+        """Start decommissioning a bookie. It gets no new entries, and its data is copied to other
+        bookies.
+        """
         with suppress(AlreadyExists):
             await create_settled(self._store, paths.leaving_bookie(bookie_id), encode_record({}))
 
@@ -233,7 +235,8 @@ class BookieDirectory:
     def writable(self, *, state: bool = False) -> tuple[BookieRegistration, ...]:
         """Return the bookies that accept entries, sorted by id.
 
-        With `state`, include read-only bookies that still accept the state ledgers of topics.
+        If `state` is true, also include read-only bookies that still accept state ledgers, which
+        store the acknowledgements of topics.
         """
         return tuple(
             bookie

@@ -1,4 +1,4 @@
-"""The registrations of running brokers, with their incarnations and addresses."""
+"""The registrations of running brokers."""
 
 from __future__ import annotations
 
@@ -27,9 +27,9 @@ HTTP: Final = "http"
 class BrokerRegistration:
     """The registration of a running broker.
 
-    `address` is for gRPC and `admin_address` for HTTP, as release 0.1.0 expects. `more_addresses`
-    has the addresses of other protocols, by name. `level` says which formats the broker reads, and
-    `machine` is the boot id of its host.
+    `address` is for gRPC and `admin_address` for HTTP. `more_addresses` has the addresses of other
+    protocols, by protocol name. `incarnation` is an id that changes at each restart. `level` is the
+    newest format version that the broker can read, and `machine` is the boot id of its host.
     """
 
     broker_id: BrokerId
@@ -78,10 +78,10 @@ def hand_off_targets(brokers: Iterable[BrokerRegistration]) -> tuple[BrokerRegis
 
 
 def not_draining(brokers: tuple[BrokerRegistration, ...]) -> tuple[BrokerRegistration, ...]:
-    """Return the brokers that may be given topics, normally those that are not draining.
+    """Return the brokers that may be assigned topics, normally those that are not draining.
 
-    All brokers are returned if all are draining, or if one is too old to know about draining, since
-    every broker must compute the same list.
+    If all brokers are draining, all are returned. All are also returned if any broker runs an older
+    release that ignores draining, because every broker must compute the same list.
     """
     return brokers if common_level(brokers) < HAND_OFF else hand_off_targets(brokers) or brokers
 
@@ -143,7 +143,7 @@ def decode_broker(value: bytes) -> BrokerRegistration:
 class BrokerRepository:
     """Stores the registrations of brokers.
 
-    A broker owns its topics only while its incarnation is registered.
+    A broker loses its topics when its registration is removed, or is replaced after a restart.
     """
 
     def __init__(self, store: MetadataStore) -> None:
@@ -151,10 +151,10 @@ class BrokerRepository:
         self._registrations = Registrations(store)
 
     async def register(self, registration: BrokerRegistration) -> None:
-        """Register the broker until this session ends.
+        """Register the broker until this metadata session ends.
 
-        This replaces, and thereby ends, any earlier incarnation. Call it again when a new session
-        follows a lost one.
+        Any earlier registration with the same broker id is replaced, and its process loses its
+        topics. Register again in the new session after a session has expired.
         """
         await self._registrations.announce(
             paths.broker(registration.broker_id),
@@ -162,15 +162,18 @@ class BrokerRepository:
         )
 
     async def set_draining(self, registration: BrokerRegistration, draining: bool) -> None:
-        """Set the registration's `draining` flag. Raises NotFound if the incarnation has ended."""
+        """Set the registration's `draining` flag.
+
+        Raises NotFound if the registration is gone, or now belongs to another process.
+        """
         await self._change(registration, lambda stored: replace(stored, draining=draining))
 
     async def set_unreachable_bookies(
         self, registration: BrokerRegistration, bookies: tuple[str, ...]
     ) -> None:
-        """Set the registration's unreachable bookies.
+        """Store in the broker's registration which bookies it cannot reach.
 
-        Raises NotFound if the incarnation has ended.
+        Raises NotFound if the registration is gone, or now belongs to another process.
         """
         await self._change(
             registration, lambda stored: replace(stored, unreachable_bookies=bookies)
@@ -185,7 +188,7 @@ class BrokerRepository:
         record = await self._store.get(path)
         stored = decode_broker(record.value)
         if stored.incarnation != registration.incarnation:
-            raise NotFound(f"another broker has the id {registration.broker_id}")
+            raise NotFound(f"another broker has registered with the id {registration.broker_id}")
         if (changed := change(stored)) != stored:
             value = encode_broker(changed, self._store.session_id)
             await put_settled(self._store, path, value, record.version)

@@ -86,8 +86,10 @@ class Watches:
         self._due.clear()
 
     def changed(self, path: str) -> None:
-        """Schedule a path's callbacks for a later turn of the loop, once for all changes until
-        then."""
+        """Schedule the callbacks that watch `path` for a later iteration of the event loop.
+
+        Further changes before then cause no extra calls.
+        """
         if path not in self._by_path:
             return
         if not self._due:

@@ -1,9 +1,10 @@
-"""Writes that find out their outcome after a lost response, by reading the node again.
+"""Compare-and-set writes that find out whether they were applied when the response is lost.
 
-After ConnectionLoss a compare-and-set may have been applied. It was applied if the node has our
-value at the version that our write would have created. It was not applied if repeating it with the
-same expected version succeeds. Each function tries several times, and raises ConnectionLoss if the
-outcome stays unknown.
+A write that fails with ConnectionLoss may still have been applied, so it is retried with the same
+expected version. If the retry conflicts, the node is read. The first attempt was applied if the
+node has our value at the version that our write would have created.
+
+Each function tries several times, and raises ConnectionLoss if the outcome stays unknown.
 """
 
 from __future__ import annotations

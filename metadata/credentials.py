@@ -1,4 +1,6 @@
-"""The logins with which a process reaches ZooKeeper or the served store."""
+"""The logins with which a process authenticates to ZooKeeper or to the `magnetar metadata`
+server.
+"""
 
 from __future__ import annotations
 
@@ -31,15 +33,19 @@ class Subject:
 
 
 Logins = tuple[Login, ...]
-"""The logins that have access.
+"""The logins that may access the metadata.
 
-A process logs in with the first, and the others allow a password to be rotated.
+A process logs in with the first one. The others are also accepted, so that a password can be
+rotated.
 """
 ZooKeeperLogins = tuple[Login | Subject, ...]
 
 
 def passwords_only(logins: ZooKeeperLogins) -> Logins:
-    """Return the logins for the served store. Raises InvalidArgument for a certificate."""
+    """Return the logins for the `magnetar metadata` server, which accepts only passwords.
+
+    Raises InvalidArgument if a login is a certificate.
+    """
     passwords = tuple(login for login in logins if isinstance(login, Login))
     if passwords != logins:
         raise InvalidArgument(

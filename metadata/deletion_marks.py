@@ -1,8 +1,9 @@
-"""Records which topics were deleted, in a cluster that has or had peers.
+"""Stores deletion marks: tombstones for deleted topics in a cluster that has used geo-replication.
 
-A peer may still have the messages and policies of such a topic. The mark keeps them out of a later
-topic of the same name, and distinguishes a deleted topic from one that was lost with its disks.
-Tenants and namespaces whose settings were shared with a peer get a mark too.
+A peer cluster may still have the messages and policies of a deleted topic. The tombstone keeps them
+from being replicated into a new topic with the same name. It also distinguishes a deleted topic
+from one that was lost in a disk failure. Deleted tenants and namespaces get a tombstone too, if
+their settings were shared with a peer.
 """
 
 from __future__ import annotations
@@ -24,20 +25,24 @@ ATTEMPTS: Final = 8
 
 
 class DeletionMark(NamedTuple):
-    """The creation time of a deleted topic, and the time of the last change of its policies."""
+    """The tombstone of a deleted topic: when the topic was created, and when its policies last
+    changed.
+    """
 
     created_ms: int = 0
     policies_ms: int = 0
 
 
 class DeletionMarks:
-    """Stores deletion marks by name: a tenant, a tenant/namespace, or a topic's full name."""
+    """Stores the tombstones of deleted resources by name: a tenant, a tenant/namespace, or a
+    topic's full name.
+    """
 
     def __init__(self, store: MetadataStore) -> None:
         self._store = store
 
     async def get(self, name: str) -> DeletionMark:
-        """Return the mark for a name, with all fields 0 if it was never deleted."""
+        """Return the tombstone of a deleted resource. All fields are 0 if there is none."""
         return (await self._read(name))[0]
 
     async def mark(self, topic: str, created_ms: int) -> None:
@@ -50,9 +55,11 @@ class DeletionMarks:
             await self._write(topic, created_ms, policies_ms)
 
     async def mark_shared(self, name: str, record: Mapping[str, Any]) -> None:
-        """Mark a tenant or tenant/namespace as deleted, if its settings were shared with a peer.
+        """Store a tombstone for a deleted tenant or namespace, if its settings were shared with a
+        peer cluster.
 
-        Call it after the deletion, and pass the unknown fields of the deleted record.
+        Call this after the deletion. `record` is the `unknown_fields` of the deleted record, which
+        include the time at which each shared setting last changed.
         """
         if policies_ms := _last_change_ms(record):
             await self._write(name, 0, policies_ms)

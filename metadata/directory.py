@@ -1,8 +1,8 @@
-"""A cached, live view of one folder of registrations.
+"""A cached, live view of one folder of bookie or broker registrations.
 
-One task does all reads, and watches only wake it. So callbacks that come twice, late or in bursts
-cost at most one more read, and never cause a wrong view. If a read fails, the view stays as it was,
-because an outage of the metadata service says nothing about bookies or brokers.
+A single task does all reads, and watch callbacks only wake that task. So duplicate or late
+callbacks cost at most one extra read, and never cause a wrong view. If a read fails, the view is
+kept, because bookies and brokers may still be running while the metadata service is down.
 """
 
 from __future__ import annotations

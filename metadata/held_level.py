@@ -1,7 +1,9 @@
-"""Records the level of the last old broker, for brokers that start after it has gone.
+"""Stores the format version (level) of the last broker that ran an older release, and when it
+stopped.
 
-Without it the last broker of an upgrade would write new formats at once, since it never saw an old
-one.
+After a rolling upgrade, brokers keep writing the old formats for a while, in case that broker
+returns. A broker that starts after it stopped learns of it from this record. Without the record,
+such a broker would write new formats at once.
 """
 
 from __future__ import annotations
@@ -30,12 +32,12 @@ class HeldLevel:
         self._directory = directory
         self._clock = clock
         self._old_broker_runs = False
-        """Whether the stored record says that a broker of an older level is running."""
+        """Whether the stored record says that a broker of an older release is still running."""
 
     async def restore(self, level: SteadyLevel) -> None:
-        """Apply the stored level of the last old broker to `level`, unless its hold has expired.
+        """Limit `level` to the stored format version of the last broker that ran an older release.
 
-        Raises MetadataError.
+        Does nothing if that broker stopped at least `GONE_S` ago. Raises MetadataError.
         """
         if (found := await self._read()) is not None:
             held, gone_ms, _ = found
@@ -45,7 +47,9 @@ class HeldLevel:
                 level.hold(held, gone_s)
 
     async def run(self) -> None:
-        """Keep the record up to date until cancelled."""
+        """Record when brokers of an older release are running and when the last one stops, until
+        cancelled.
+        """
         changed = asyncio.Event()
         cancel = self._directory.on_change(changed.set)
         try:
@@ -79,9 +83,11 @@ class HeldLevel:
         self._old_broker_runs = level < LEVEL
 
     async def _read(self) -> tuple[int, int, int] | None:
-        """Return the stored (level, stop time, record version), or None.
+        """Return the stored (format version, stop time in ms, record version), or None if there is
+        no record.
 
-        The stop time is 0 while a broker of that level is running.
+        The first two describe the last broker of an older release. The stop time is 0 while it is
+        running.
         """
         try:
             record = await self._store.get(paths.HELD_LEVEL)

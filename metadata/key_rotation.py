@@ -1,9 +1,10 @@
-"""Replaces the cluster key while the cluster runs.
+"""Replaces the cluster key while the cluster runs, in three stages::
 
     uses old, also accepts new  ->  uses new, also accepts old  ->  new only
 
-Every registered process confirms a stage before the next begins. A release that does not know
-rotation never confirms the first stage, which is harmless to it.
+Every registered process must confirm a stage before the next one begins. A process of a release
+without key rotation never confirms, so the rotation stops at the first stage, in which the old key
+still works.
 """
 
 from __future__ import annotations

@@ -1,20 +1,19 @@
-"""Stores the oldest ledgers of a topic with very many ledgers in separate nodes, called pages.
+"""Stores the oldest part of a topic's long ledger list in separate nodes, called pages.
 
-A topic's record is one node, which ZooKeeper limits to a megabyte. So the record keeps the newest
-ledgers and names the pages that hold the others. Only `metadata.topics` uses this module.
+A topic's record is one node, which ZooKeeper limits to a megabyte. So the record lists only the
+newest ledgers, and refers to pages for the others. Only `metadata.topics` uses this module.
 
-A page is never changed. It is written for one change of the record, and its name begins with the
-version that this change replaces. A change has four steps:
+Pages are immutable. Each is written for one update of the record, and its name begins with the
+record version that the update expects. An update of version V has four steps:
 
 1. List the existing pages.
 2. Write the new pages.
-3. Write the record. This step commits the change.
-4. Delete each listed page that the record does not name and that was written for this change or an
-   earlier one.
+3. Write the record. This step commits the update.
+4. Delete each page from step 1 that the record does not refer to and whose version is at most V.
 
-Those changes can no longer succeed, so no record will ever name the deleted pages. They were
-trimmed, or left behind by a crash or a lost race. Listing comes first because the versions of a
-recreated topic start at 0 again.
+Step 4 is safe because other updates that expect version V or lower can no longer succeed. It
+removes the pages of trimmed ledgers, and those left by a crash or a failed update. Listing comes
+first so that step 4 cannot delete the pages of a recreated topic, whose versions start at 0 again.
 """
 
 from __future__ import annotations
@@ -35,7 +34,10 @@ from metadata.records import Json, RecordReader, encode_record
 from metadata.store import MetadataStore, child_names
 
 PAGE_LEDGERS: Final = 500
-"""Number of ledgers in a page. A record holds fewer than twice as many, at most 72 KB."""
+"""The number of ledgers in one page of a topic's ledger list.
+
+A page is split off when the topic's record lists twice this many, so the record stays within 72 KB.
+"""
 NAME_BYTES: Final = 8
 AT_ONCE: Final = 16
 """Number of pages that are read, written or deleted at the same time."""
@@ -55,7 +57,10 @@ class LedgerInfo:
 
 @dataclass(frozen=True, slots=True)
 class PageName:
-    """A reference from a topic's record to a page. Ledgers before `first_ledger` were trimmed."""
+    """A reference from a topic's record to a page of its ledger list.
+
+    Ledgers in the page with ids below `first_ledger` were trimmed, and are ignored.
+    """
 
     name: str
     first_ledger: LedgerId
@@ -63,7 +68,9 @@ class PageName:
 
 @dataclass(frozen=True, slots=True)
 class LedgerPage:
-    """A page that was read or written, with the ledgers that the topic still has."""
+    """One page of a topic's ledger list, without the ledgers that were trimmed since it was
+    written.
+    """
 
     name: str
     ledgers: tuple[LedgerInfo, ...]
@@ -92,10 +99,11 @@ def cut(
     digest: bytes,
     page_ledgers: int | None,
 ) -> Cut:
-    """Split a topic's ledgers into pages and a remainder, reusing `former` pages where possible.
+    """Split a topic's ledger list into pages and a remainder that stays in the topic's record.
 
-    The remainder is not paged if `page_ledgers` is None. `version` and `digest` identify the record
-    that is being changed.
+    The `former` pages are reused where possible. No further ledgers are moved to pages if
+    `page_ledgers` is None. The names of new pages are derived from the `version` and `digest` of
+    the record that is being replaced.
     """
     pages: list[LedgerPage] = []
     new: dict[str, bytes] = {}
@@ -123,9 +131,12 @@ def cut(
 
 
 def is_obsolete(name: str, version: int) -> bool:
-    """Return whether an unreferenced page can be deleted now that `version` has been replaced.
+    """Return whether an unreferenced page can be deleted after the topic's record was updated from
+    `version`.
 
-    That is so if the page was written for a change of this or an earlier version.
+    A page's name begins with the record version that its writer expected. If that is at most
+    `version`, the writer's compare-and-set can no longer succeed, so no record will refer to the
+    page.
     """
     written_for = name.partition("-")[0]
     return written_for.isdecimal() and int(written_for) <= version
@@ -158,7 +169,9 @@ def encode_info(info: LedgerInfo) -> Json:
 def decode_info(part: Any) -> LedgerInfo:
     """Decode a ledger from its array. Raises InvalidFrame if it is malformed."""
     if not isinstance(part, list) or len(part) < 6 or not all(type(n) is int for n in part):
-        raise InvalidFrame("malformed ledger in a stored topic record")
+        raise InvalidFrame(
+            f"malformed ledger in a stored topic record: expected 6 integers, got {part!r:.100}"
+        )
     return LedgerInfo(LedgerId(part[0]), *part[1:6])
 
 
@@ -169,10 +182,10 @@ class LedgerPages:
         self._store = store
 
     async def read(self, topic: str, names: Sequence[PageName]) -> tuple[LedgerPage, ...]:
-        """Read the named pages.
+        """Read these pages of a topic's ledger list.
 
-        Raises NotFound if one was deleted, which happens only after the topic's record has stopped
-        naming it.
+        Raises NotFound if a page was deleted, which means that the topic's record has changed and
+        no longer refers to it.
         """
         pages: list[LedgerPage] = []
         for start in range(0, len(names), AT_ONCE):

@@ -25,13 +25,17 @@ from metadata.store import Cancel, MetadataStore, child_names
 
 MAX_ALLOCATION_ATTEMPTS: Final = 1000
 STATE_PROPERTIES: Final = (("use", "state"),)
-"""The properties that mark a topic's state ledger.
+"""The properties of a state ledger, which stores a topic's acknowledgements and other state.
 
-Bookies reserve space for such ledgers, because consumers cannot acknowledge without them.
+Bookies reserve disk space for state ledgers, so that consumers can acknowledge even when disks are
+nearly full.
 """
 ADOPTED_PROPERTIES: Final = (("use", "adopted"),)
-"""The properties that mark a ledger which restored metadata lacked and an operator assigned to a
-topic."""
+"""The properties of an adopted ledger.
+
+Its record was lost when the metadata was restored from a backup, and an operator then assigned the
+ledger to a topic.
+"""
 
 
 class LedgerState(Enum):
@@ -56,7 +60,8 @@ class LedgerMetadata:
     """A ledger's record.
 
     `last_entry` and `length_bytes` are valid only when the ledger is CLOSED. The `wanted_*` fields
-    hold the sizes that the policy asked for, in case too few bookies were available.
+    hold the ensemble and quorum sizes that the policy asked for. The actual sizes are smaller if
+    too few bookies were available.
     """
 
     ledger_id: LedgerId
@@ -75,9 +80,10 @@ class LedgerMetadata:
     close_requested: bool = False
     """Whether repair has asked the writer to continue in a new ledger (R18)."""
     creator_session: str = ""
-    """The hexadecimal id of the only session that may add the ledger to a topic (R21).
+    """The hexadecimal id of the metadata session that created the ledger.
 
-    It is empty in records of release 0.1.0.
+    Only that session may add the ledger to a topic (R21). The id is empty in records of release
+    0.1.0.
     """
 
     @property
@@ -222,8 +228,8 @@ class LedgerRepository:
     async def allocate(self) -> LedgerId:
         """Return a new ledger id, higher than all ids allocated before this call (R1).
 
-        Concurrent callers share one write, since n of them would otherwise conflict n * n / 2
-        times.
+        Concurrent calls are batched into one update of the id counter, so that their
+        compare-and-set writes do not conflict.
         """
         self._callers[me := object()] = None
         try:
@@ -238,9 +244,9 @@ class LedgerRepository:
             del self._callers[me]
 
     async def _reserve(self, count: int) -> LedgerId:
-        """Reserve `count` consecutive ids, and return the first.
+        """Reserve `count` consecutive ledger ids, and return the first.
 
-        Ids whose reservation got no response are never used.
+        If the response to a reservation is lost, those ids are skipped and others are reserved.
         """
         for _ in range(MAX_ALLOCATION_ATTEMPTS):
             try:

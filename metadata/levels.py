@@ -1,7 +1,8 @@
-"""Determines which formats every process of the cluster can read.
+"""Determines which data formats every process of the cluster can read.
 
-Each process registers with a level. A format of a higher level is written only once all registered
-processes can read it, so that two releases can run at the same time during an upgrade.
+A level is a version number for the stored formats and cluster features. Each process registers with
+the highest level that it supports. A format is written only once all registered processes support
+its level, which makes rolling upgrades possible.
 """
 
 from __future__ import annotations
@@ -12,52 +13,78 @@ from typing import Final, Protocol
 from magnetar.runtime.clock import Clock
 
 FIRST_LEVEL: Final = 1
-"""The formats of release 0.1.0, which registers without a level."""
+"""The format version of release 0.1.0. It is assumed for a registration without a `level` field."""
 SUSPECTS: Final = 2
-"""Adds state records of messages that a consumer had when it was lost."""
+"""The format version that records which messages were unacknowledged when a consumer was lost.
+
+Such messages are suspected of having crashed the consumer.
+"""
 LEDGER_PAGES: Final = 3
-"""Adds topic records with the oldest ledgers in separate pages."""
+"""The format version from which the oldest part of a topic's ledger list may be stored in separate
+nodes.
+"""
 STORED_ROLES: Final = 4
-"""Adds to a subscription's options the roles of the client that chose its dead-letter topic."""
+"""The format version from which a subscription stores the roles of the client that set its
+dead-letter topic.
+"""
 REPAIR: Final = 5
-"""Adds bookies that repair ledgers, and that can be decommissioned while they run."""
+"""The format version from which bookies re-replicate ledgers, and can be decommissioned while they
+run.
+"""
 HAND_OFF: Final = 6
-"""Adds brokers that hand topics over, and that respect draining and placement policies."""
+"""The format version from which brokers hand topics over to each other, and respect draining and
+placement policies.
+"""
 REPLICATION: Final = 7
-"""Adds copies from other clusters to logs and schedules, and the state records about them."""
+"""The format version that adds geo-replication: messages from other clusters, and the state that
+tracks them.
+"""
 TOPIC_SUBSCRIPTIONS: Final = 8
-"""Adds subscriptions that are stored once for all partitions of a topic."""
+"""The format version from which a subscription is stored once for all partitions of a topic."""
 SOURCE_DETAILS: Final = 8
-"""Adds batch sizes, and the partitions that each producer uses, to the deduplication state."""
+"""The format version from which the deduplication state includes batch sizes and each producer's
+partitions.
+"""
 VERIFIED_REPLICATION: Final = 9
-"""Adds the state with which a replication link compares what its two ends hold."""
+"""The format version that adds the state with which geo-replication verifies that two clusters have
+the same messages.
+"""
 EVEN_PLACEMENT: Final = 9
-"""Adds brokers that choose the broker for an unowned topic by BLAKE2 instead of CRC32."""
+"""The format version from which an unowned topic is assigned to a broker by a BLAKE2 hash instead
+of CRC32.
+"""
 LEVEL: Final = VERIFIED_REPLICATION
-"""The newest formats that this release reads."""
+"""The newest format version that this release can read."""
 
 NO_BOUND: Final = 1 << 30
 GONE_S: Final = 600.0
-"""The time after which a stopped process is assumed not to return with its old release."""
+"""The time after which a stopped process of an older release is assumed not to restart with that
+release.
+"""
 
 
 class HasLevel(Protocol):
-    """A registration of a bookie or broker, which states the level that the process reads."""
+    """A registration of a bookie or broker. `level` is the newest format version that the process
+    can read.
+    """
 
     @property
     def level(self) -> int: ...
 
 
 def common_level(processes: Iterable[HasLevel]) -> int:
-    """Return the highest level that all processes read, or FIRST_LEVEL if there are none."""
+    """Return the newest format version that all processes can read, or FIRST_LEVEL if there are
+    none.
+    """
     return min((process.level for process in processes), default=FIRST_LEVEL)
 
 
 class SteadyLevel:
-    """The common level of the cluster, with a delay before it rises.
+    """The newest format version (level) that all processes can read, with a delay before it
+    increases.
 
-    It rises only `GONE_S` after the oldest process has stopped, because that process may be
-    restarting and must still be able to read everything.
+    It increases only `GONE_S` after the last process of an older release has stopped. That process
+    may only be restarting, and must then still be able to read everything.
     """
 
     def __init__(self, clock: Clock) -> None:
@@ -66,12 +93,18 @@ class SteadyLevel:
         self._held_s = 0.0
 
     def hold(self, level: int, gone_s: float) -> None:
-        """Hold the level at `level`, as if a process of that level had stopped `gone_s` ago."""
+        """Limit the format version to `level`, as if a process with that version had stopped
+        `gone_s` seconds ago.
+        """
         self._level, self._last = level, NO_BOUND
         self._held_s = self._clock.monotonic_s() - gone_s
 
     def update(self, processes: Collection[HasLevel]) -> int:
-        """Return the current level. Also call this whenever a process registers or stops."""
+        """Return the format version that may be written now, given the running processes.
+
+        Also call this whenever a process registers or stops, so that the time of the change is
+        noted.
+        """
         if not processes:
             return FIRST_LEVEL
         now_s = self._clock.monotonic_s()
@@ -84,5 +117,8 @@ class SteadyLevel:
 
 
 def level_field(level: int) -> dict[str, int]:
-    """Return the `level` field for a registration. It is omitted for FIRST_LEVEL, as in 0.1.0."""
+    """Return the registration field that states a process's format version.
+
+    The result is empty for FIRST_LEVEL, because release 0.1.0 has no such field.
+    """
     return {} if level == FIRST_LEVEL else {"level": level}

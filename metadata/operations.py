@@ -1,7 +1,8 @@
-"""The records of unfinished operations on all partitions of a topic.
+"""The records of unfinished operations, such as a seek, on all partitions of a topic.
 
-A record first acts as a lock, held while the partitions are checked. Once it has `targets`, the
-operation is decided, and any broker can finish it.
+A record first acts as a lock while a broker checks the partitions. The broker then commits the
+operation by storing its `targets`, the position to which it applies in each partition. From then
+on, any broker can finish the operation.
 """
 
 from __future__ import annotations
@@ -19,10 +20,11 @@ from metadata.store import MetadataStore, child_names
 from metadata.subscriptions import SubscriptionRecord, read_subscription, subscription_fields
 
 Targets = Mapping[str, int]
-"""The limit of an operation in one partition: an ordinal, a time or a ledger id.
+"""The position to which an operation, such as a seek, applies in one partition.
 
-Each key is a member of a broadcast group, or empty for an operation that is not about one member.
-An empty mapping means that there is nothing to do.
+Each value is a message's ordinal (its number in the partition), a time or a ledger id. Each key
+names a member of a broadcast subscription, or is "" if the operation is not for one member. An
+empty mapping means that the partition needs no change.
 """
 
 
@@ -48,7 +50,9 @@ class Operation:
     broker_id: str
     incarnation: str
     targets: tuple[Targets, ...] | None = None
-    """The targets for each partition, or None until the operation is decided."""
+    """The position to which the operation applies in each partition, or None until the operation is
+    committed.
+    """
     record: SubscriptionRecord | None = None
     """The subscription that a SUBSCRIBE operation stores."""
 
@@ -122,7 +126,9 @@ class OperationRepository:
         """
         found = await self._get(before.key)
         if found is None or found[0] != before:
-            raise NotFound(f"another broker took over the {before.kind} of {before.topic}")
+            raise NotFound(
+                f"another broker took over the {before.kind} operation on {before.topic}"
+            )
         await put_settled(
             self._store, paths.operation(before.key), encode_operation(after), found[1]
         )

@@ -1,12 +1,13 @@
-"""Partitioned topics: how many partitions a base topic has.
+"""Stores how many partitions each partitioned topic has.
 
-The record of a base topic is at the path that a plain topic of the same name would have, so that a
-name is one or the other. Its partitions are topics with records of their own. The number of
-partitions only grows, so a partition's number always means the same topic.
+A partitioned topic's record has the same path as a non-partitioned topic of that name would, so
+both cannot exist at once. Each partition is a topic with its own record. The number of partitions
+only grows.
 
-An index entry beside the record lets a listing skip the records of all topics. It is written before
-and after the record, and deleted only at the version at which the record was seen to be absent. So
-a topic whose creation was confirmed is always in the index.
+A separate index lists the partitioned topics, so that listing them need not read every topic's
+record. The index entry is written both before and after the record is created. It is deleted by
+compare-and-set, after checking that the record is absent. A concurrent creation changes the entry's
+version and makes that deletion fail, so a successfully created topic is always in the index.
 """
 
 from __future__ import annotations
@@ -110,10 +111,10 @@ class PartitionedTopicRepository:
             await self._index(record.name)
 
     async def read(self, name: str) -> AnyTopicRecord:
-        """Return the record of a plain or partitioned topic.
+        """Return the record of a non-partitioned or partitioned topic.
 
-        A plain topic's record lacks its paged ledgers, as with `TopicRepository.peek`. Raises
-        NotFound.
+        The record of a non-partitioned topic may lack its oldest ledgers, as with
+        `TopicRepository.peek`. Raises NotFound.
         """
         return decode_any_topic((await self._store.get(paths.topic(name))).value)
 
@@ -155,10 +156,11 @@ class PartitionedTopicRepository:
         return await self._change(name, lambda record: replace(record, deleting=True))
 
     async def delete(self, name: str) -> None:
-        """Delete the record of a topic that is marked as being deleted.
+        """Delete the record of a topic after `mark_deleting`. The caller must delete the partitions
+        first.
 
-        The caller must delete the partitions first. Raises NotFound if the topic is missing, plain
-        or not marked, as after a recreation, and BadVersion if it changed meanwhile.
+        Raises NotFound if the topic is missing, not partitioned, or not marked as being deleted
+        (for example because it was recreated). Raises BadVersion if the record changed meanwhile.
         """
         record, version = await self.get(name)
         if not record.deleting:
@@ -211,7 +213,11 @@ class PartitionedTopicRepository:
         raise BadVersion(f"too many concurrent changes of {name}; try again")
 
     async def _index(self, name: str) -> None:
-        """Create the index entry, or give it a new version, which prevents its deletion."""
+        """Add a topic to the index of partitioned topics.
+
+        An existing entry is rewritten, so that its version changes and a concurrent deletion of the
+        entry fails.
+        """
         path = paths.partitioned_topic(name)
         for _ in range(MAX_CONFLICTS):
             try:

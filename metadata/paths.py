@@ -143,7 +143,7 @@ def partitioned_topic(name: str) -> str:
 
 
 def deleted_topic(name: str) -> str:
-    """Return the path of a topic's deletion mark. Raises InvalidTopicName."""
+    """Return the path of a deleted topic's tombstone. Raises InvalidTopicName."""
     return f"/deleted/{_topic_part(name)}"
 
 
@@ -167,7 +167,7 @@ def operation(key: str) -> str:
 
 
 def deleted_shared(name: str) -> str:
-    """Return the path of the deletion mark of a tenant or a tenant/namespace."""
+    """Return the path of the tombstone of a deleted tenant or tenant/namespace."""
     return f"/deleted-shared/{encode_name(name)}"
 
 
@@ -177,9 +177,9 @@ def topic_generation(tenant_name: str, namespace_name: str) -> str:
 
 
 def scheduled_topic(name: str, ledger_id: LedgerId) -> str:
-    """Return the path of the node that marks a ledger as part of a topic's schedule.
+    """Return the path of the node that says that a topic stores delayed messages in this ledger.
 
-    The names in a bucket sort by ledger id.
+    Within their parent folder, these nodes sort by ledger id.
     """
     bucket = zlib.crc32(name.encode()) & 0xFF
     local = encode_name(name.removeprefix(PERSISTENT))
@@ -224,7 +224,10 @@ def _ledger_number(ledger_id: LedgerId) -> int:
 
 
 def unclaimed_ledger(ledger_id: LedgerId) -> str:
-    """Return the path of an unclaimed ledger's record. These paths sort by ledger id."""
+    """Return the path of the node for a ledger that bookies have but restored metadata lacks.
+
+    These paths sort by ledger id.
+    """
     return f"{UNCLAIMED_LEDGERS}/{_ledger_number(ledger_id):016x}"
 
 

@@ -41,10 +41,10 @@ class Peer:
 
 @dataclass(frozen=True, slots=True)
 class PeersRecord:
-    """This cluster's name and its peers.
+    """This cluster's name and its peer clusters.
 
-    `name_fixed` is set when the first peer is added, because replicated entries keep their origin's
-    name.
+    `name_fixed` is set when the first peer is added, and forbids renaming this cluster. Replicated
+    entries store the name of the cluster that they came from, so that name must not change.
     """
 
     own_name: str = DEFAULT_CLUSTER

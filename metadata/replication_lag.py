@@ -16,9 +16,10 @@ from metadata.store import MetadataStore, child_names
 
 @dataclass(frozen=True, slots=True)
 class PeerLag:
-    """The backlog for one peer, summed over topics.
+    """The geo-replication backlog for one peer cluster, summed over topics.
 
-    `age_s` and `waiting` describe the topic that lags most.
+    `age_s` is the age of the oldest backlog. `waiting` says why replication is stalled for the most
+    delayed of the stalled topics, and is empty if none is stalled.
     """
 
     peer: str

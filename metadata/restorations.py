@@ -1,9 +1,9 @@
 """Records that the metadata was restored from a backup (R1, R19).
 
 Restored metadata lacks the ledgers that were created after the backup, although bookies still hold
-them. The process that notices this records the range of their ids, so that no bookie deletes them.
-Allocation continues above the range, so that no id is used twice. For each such ledger, an operator
-decides whether to delete it or assign it to a topic.
+them. The process that notices the restore records the range of ids that these ledgers may have, so
+that no bookie deletes them. New ledgers get ids above that range, so that no id is used twice. An
+operator then deletes each of the missing ledgers, or assigns it to a topic.
 """
 
 from __future__ import annotations
@@ -31,8 +31,9 @@ It exceeds the number of ledgers that can have been created since the backup.
 class Restoration:
     """One restore of the metadata from a backup.
 
-    Ledgers with `first` <= id < `end` may exist on bookies without a record. Ledgers that the
-    backup shows as open may continue on bookies that their records do not list.
+    Ledgers with `first` <= id < `end` may exist on bookies without a record. A ledger that was open
+    at the time of the backup may have changed its ensemble since, so it may have entries on bookies
+    that its record does not list.
     """
 
     first: LedgerId
@@ -40,7 +41,9 @@ class Restoration:
     noticed_ms: int
 
     def may_lack(self, ledger_id: LedgerId) -> bool:
-        """Return whether the ledger may have been created after the backup."""
+        """Return whether the restored metadata may lack this ledger, because it may be newer than
+        the backup.
+        """
         return self.first <= ledger_id < self.end
 
 
@@ -53,7 +56,9 @@ class RestorationsRecord:
 
     @property
     def end(self) -> LedgerId:
-        """The lowest id that is certain to have been allocated after the latest restore."""
+        """The first ledger id above the range that the latest restore may have lost. New ledgers
+        start here.
+        """
         return max((one.end for one in self.restorations), default=LedgerId(0))
 
     def may_lack(self, ledger_id: LedgerId) -> bool:
@@ -97,12 +102,14 @@ class Restorations:
             return RestorationsRecord()
 
     async def note(self, first: LedgerId, seen: LedgerId, now_ms: int) -> RestorationsRecord:
-        """Record that the metadata was restored, and return the updated record.
+        """Record that the metadata was restored from a backup, and return the updated record.
 
-        Ledgers from `first` on may be missing, and the caller has seen ledger ids below `seen`. The
-        range is recorded before the id counter skips it, so that the restore is noticed again after
-        a crash in between. An existing range that ends beyond `seen` describes the same restore,
-        and is reused.
+        `first` is the lowest ledger id that may be missing. `seen` is higher than all ledger ids
+        that the caller has seen. If a recorded range of missing ids already ends above `seen`,
+        another process has noticed the same restore, and no range is added.
+
+        The id counter is advanced past the range only after the range is stored. After a crash
+        between the two steps, the counter is still too low, so the restore is detected again.
         """
         for _ in range(MAX_ATTEMPTS):
             try:

@@ -38,10 +38,10 @@ _HOST_PROBLEMS: Final = {
 
 
 class _Cursor:
-    """A revocable reference to an iterator.
+    """A reference to a RocksDB iterator, which `RocksFolder.close` clears.
 
-    An iterator keeps the database locked, even when only a traceback refers to it, so
-    `RocksFolder.close` clears the reference.
+    A live iterator keeps the database locked. With a direct reference, a traceback could keep the
+    iterator alive after the database is closed.
     """
 
     def __init__(self, iterator: RdictIter) -> None:
@@ -127,9 +127,10 @@ class RocksFolder:
         return self._key(cursor)
 
     def verify(self) -> Iterator[int]:
-        """Read all files as the next start would, bypassing the caches of the open database.
+        """Read all records from disk to detect damage, and yield the size of each.
 
-        Yields the size of each record.
+        The caches of the open database are bypassed, so this finds the damage that a restart would
+        find.
         """
         cursor = _Cursor(self._second_reader().iter(ReadOptions()))
         cursor().seek_to_first()

@@ -1,9 +1,13 @@
-"""Lists the topics with delayed messages, so that brokers can find those that are not loaded.
+"""An index of the topics that have delayed messages, so that brokers can find such topics while
+they are not loaded.
 
-A mark says that the topic's schedule has opened a ledger. It is created after the topic's record
-contains the ledger, and before anything is written to the ledger. A mark may be deleted if the
-topic's record, read after the mark, has no schedule. Later messages then get a new mark, because
-ledger ids are never reused.
+The index has one node, called a mark, for each ledger to which a topic appends delayed messages.
+The node is created after the ledger is added to the topic's record, and before the first write to
+the ledger.
+
+To clean up, first list a topic's nodes and then read the topic's record. If the record has no
+ledgers of delayed messages, the listed nodes can be deleted. This cannot hide later delayed
+messages, because they go to a new ledger and so get a new node.
 """
 
 from __future__ import annotations
@@ -19,24 +23,31 @@ from metadata.records import encode_record
 from metadata.store import MetadataStore, child_names
 
 MARK: Final = encode_record({})
-"""The value of every mark. It has no fields, because the path holds all information."""
+"""The value of every node in the index of topics with delayed messages. It is empty, because the
+path names the topic and the ledger.
+"""
 
 
 class ScheduledTopics:
-    """Stores the marks that say which topics have delayed messages."""
+    """The index of topics that have delayed messages."""
 
     def __init__(self, store: MetadataStore) -> None:
         self._store = store
 
     async def mark(self, name: str, ledger_id: LedgerId) -> None:
-        """Record that a topic's schedule uses a ledger. Raises ConnectionLoss or SessionExpired."""
+        """Record that a topic stores delayed messages in this ledger.
+
+        Raises ConnectionLoss or SessionExpired.
+        """
         try:
             await create_settled(self._store, paths.scheduled_topic(name, ledger_id), MARK)
         except AlreadyExists:
             return
 
     async def unmark(self, name: str, ledger_ids: Iterable[LedgerId]) -> None:
-        """Delete a topic's marks for these ledgers, ignoring missing ones."""
+        """Remove these ledgers of a topic from the index of delayed messages, ignoring missing
+        ones.
+        """
         for ledger_id in ledger_ids:
             try:
                 await delete_settled(self._store, paths.scheduled_topic(name, ledger_id))
@@ -44,9 +55,10 @@ class ScheduledTopics:
                 continue
 
     async def by_bucket(self) -> AsyncIterator[dict[str, list[LedgerId]]]:
-        """Yield, for each bucket, a mapping from full topic name to its marked ledgers in order.
+        """Yield the topics that have delayed messages, one hash bucket at a time.
 
-        The result is not a consistent snapshot.
+        Each result maps a full topic name to the sorted ids of its indexed ledgers. The results are
+        not a consistent snapshot.
         """
         for bucket in await child_names(self._store, paths.SCHEDULED):
             found: dict[str, list[LedgerId]] = {}

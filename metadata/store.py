@@ -40,7 +40,10 @@ class Record:
 
 @dataclass(frozen=True, slots=True)
 class Guard:
-    """A condition for a write: the empty folder node at `path` must have `version`."""
+    """An extra condition for a write: another node, the folder at `path`, must have `version`.
+
+    The folder's value must be empty.
+    """
 
     path: str
     version: int
@@ -75,8 +78,8 @@ class MetadataStore(Protocol):
     def silence_s(self) -> float:
         """Return the seconds since the session was last known to be alive.
 
-        That moment is the send time of the latest request that got a response. The result is 0
-        while the session is CONNECTED and that moment is less than a third of the timeout ago.
+        They are counted from the send time of the latest request that got a response. While the
+        session is CONNECTED, anything below a third of the session timeout is reported as 0.
         """
 
     def on_session(self, callback: Callable[[SessionState], None]) -> Cancel:
@@ -103,7 +106,8 @@ class MetadataStore(Protocol):
     async def delete(
         self, path: str, version: int | None = None, guard: Guard | None = None
     ) -> None:
-        """Delete a node, and atomically increase the guard's version.
+        """Delete a node. If `guard` is given, check and increase the version of its node in the
+        same transaction.
 
         Raises NotFound, BadVersion or NotEmpty.
         """

@@ -1,7 +1,7 @@
-"""Subscriptions that cover more than one log: all partitions of a topic, or a pattern's topics.
+"""Subscriptions that cover all partitions of a topic, or all topics that match a pattern.
 
-A position is kept in the state ledger of its partition. The records here say that a subscription
-exists, so that partitions and topics that come later get it too.
+These records say only that a subscription exists, so that it is also created on partitions and
+topics that are added later. Its cursors are stored separately by each partition.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ class SubscriptionSettings:
     max_deliveries: int = 0
     dead_letter_topic: str = ""
     roles: tuple[str, ...] = ()
-    """The roles of the client that named the dead-letter topic."""
+    """The roles of the client that set the dead-letter topic."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,7 +93,9 @@ class SubscriptionRepository:
         self._store = store
 
     async def keys(self, topic: PartitionedTopicRecord) -> list[str]:
-        """Return the key of each subscription, which is `paths.key_of` its name."""
+        """Return the node name of each of the topic's subscriptions, which is
+        `paths.key_of(subscription_name)`.
+        """
         return await child_names(self._store, _folder(topic))
 
     async def find(self, topic: PartitionedTopicRecord, key: str) -> SubscriptionRecord | None:

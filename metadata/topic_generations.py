@@ -19,7 +19,9 @@ from metadata.records import encode_record
 from metadata.store import Cancel, MetadataStore
 
 GENERATION: Final = encode_record({})
-"""The value of every generation node. It has no fields, because only the version matters."""
+"""The value of the node that signals changes to a namespace's topics. It is empty, because watchers
+need only the write.
+"""
 
 
 class _Writes:

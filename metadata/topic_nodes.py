@@ -1,10 +1,12 @@
-"""Protects a topic's node against late writes after it was deleted and created again.
+"""Protects a recreated topic from late writes that were meant for the deleted topic.
 
-The versions of a new node start at 0 again, as in ZooKeeper. So a delayed process that read the old
-node could write to the new one once the numbers match. Therefore every deletion also writes the
-node's bucket, and every write includes the version that the bucket had before the node was read.
-The deletion of another topic in the bucket makes such a write fail too; then the node is read
-again, and the write is repeated if the node is unchanged.
+The versions of a recreated node start at 0 again, as in ZooKeeper. So a compare-and-set that is
+based on the deleted node could succeed on the new one. To prevent this, deleting a topic also
+increases the version of its parent node, the hash bucket. Every write checks that the bucket's
+version has not changed since before the topic was read.
+
+Deleting another topic in the same bucket also fails that check. The topic's node is then read
+again, and the write is retried if the node is unchanged.
 """
 
 from __future__ import annotations
@@ -24,10 +26,11 @@ DIGEST_BYTES: Final = 16
 
 
 class TopicVersion(NamedTuple):
-    """The version of a topic's record, which `put` and `delete` compare.
+    """The version of a topic's record, for compare-and-set.
 
-    It consists of the node's version, the bucket's version from before the node was read, and a
-    digest of the value. `pages` are the ledger pages that were read with the record.
+    `node` is the version of the topic's node, and `digest` is a hash of its value. `bucket` is the
+    version of the parent node, which changes when a topic in it is deleted, and so reveals a
+    recreated topic. `pages` are the parts of the ledger list that were read from separate nodes.
     """
 
     node: int
@@ -43,9 +46,10 @@ class TopicNodes:
         self._store = store
 
     async def get(self, name: str, bucket: int | None = None) -> tuple[bytes, TopicVersion]:
-        """Return a topic's value and version.
+        """Return the value and version of a topic's node.
 
-        Passing the `bucket` of an earlier version saves one request. Raises NotFound.
+        If `bucket` is given (`TopicVersion.bucket` from an earlier read), the parent node's version
+        is not read again. Raises NotFound.
         """
         if bucket is None:
             bucket = (await self._store.get(paths.topic_bucket(name))).version
@@ -88,9 +92,10 @@ class TopicNodes:
         )
 
     async def _unchanged(self, name: str, version: TopicVersion) -> TopicVersion:
-        """Return the current version if only the bucket has changed.
+        """Read a topic's node again after a conflict, and return a fresh version with which to
+        retry.
 
-        Raises BadVersion otherwise.
+        Raises BadVersion if the topic's own node has changed, rather than only its parent node.
         """
         _, fresh = await self.get(name)
         if (fresh.node, fresh.digest) != (version.node, version.digest):

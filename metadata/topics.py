@@ -29,9 +29,9 @@ from metadata.store import Cancel, MetadataStore, child_names
 from metadata.topic_nodes import TopicNodes, TopicVersion
 
 TOPIC_FORMAT_VERSION: Final = 2
-"""The format version of records that name pages.
+"""The format version of topic records whose oldest ledgers are listed in separate nodes (pages).
 
-Older releases must refuse such records, or they would treat the paged ledgers as trimmed.
+Older releases must refuse such records, or they would treat those ledgers as trimmed.
 """
 NO_LEDGER_ID: Final = LedgerId(-1)
 """The `last_ledger_id` of a topic that never had a ledger."""
@@ -45,7 +45,9 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class Owner:
-    """The incarnation of a broker that owns the topic. `epoch` grows with every change of owner."""
+    """The broker process that owns a topic. `incarnation` changes when the broker restarts, and
+    `epoch` grows with every change of owner.
+    """
 
     broker_id: BrokerId
     incarnation: str
@@ -54,9 +56,10 @@ class Owner:
 
 @dataclass(frozen=True, slots=True)
 class ScheduleRun:
-    """A ledger of delayed messages, sorted by due time.
+    """A sorted run: a ledger of delayed messages in order of due time.
 
-    `entries` is -1 while the run is being written. A new owner deletes such an unfinished run.
+    `entries` is -1 while the ledger is being written. If the topic changes owner meanwhile, the new
+    owner deletes the unfinished ledger.
     """
 
     ledger_id: LedgerId
@@ -68,15 +71,15 @@ class ScheduleRun:
 class TopicRecord:
     """A topic's record: its owner and all its ledgers.
 
-    `last_ledger_id` is the highest ledger id ever added, so that no ledger at or below it is
-    accepted again. `next_ordinal` is the ordinal that follows the last closed ledger.
-    `trimmed_ledgers` counts the ledgers removed so far, and `doomed_ledgers` lists removed ledgers
-    that may still exist. A topic with `deleting` set counts as deleted, and any broker that finds
-    it completes the deletion.
+    `last_ledger_id` is the highest ledger id ever added; only higher ids may be added.
+    `next_ordinal` is the ordinal (number in the topic) of the first message after the last closed
+    ledger. `trimmed_ledgers` counts the ledgers removed so far, and `doomed_ledgers` lists removed
+    ledgers whose deletion may still be pending. A topic with `deleting` set counts as deleted, and
+    any broker that finds it completes the deletion.
 
-    Delayed messages are appended to `schedule_ledgers`. Their entries up to `schedule_covered`
-    (ledger id, entry id) are also in `schedule_runs`, as are all messages numbered below
-    `schedule_covered_sequence`.
+    Delayed messages are first appended to `schedule_ledgers`, and later copied to `schedule_runs`,
+    which are ledgers sorted by due time. The copy is complete up to the position `schedule_covered`
+    (ledger id, entry id), and for all sequence numbers below `schedule_covered_sequence`.
     """
 
     name: str
@@ -96,7 +99,10 @@ class TopicRecord:
     schedule_covered: tuple[int, int] = NOTHING_COVERED
     schedule_covered_sequence: int = 0
     pages: tuple[PageName, ...] = ()
-    """The pages that hold the ledgers before `ledgers`, if the record was read without them."""
+    """References to the separate nodes that list the topic's oldest ledgers.
+
+    This is empty if `ledgers` is the complete list, as after `TopicRepository.get`.
+    """
     unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
 
     @property
@@ -151,7 +157,9 @@ def encode_topic(record: TopicRecord) -> bytes:
 
 
 def _encode_schedule(record: TopicRecord) -> dict[str, Json]:
-    """Return the schedule's fields, which are omitted if the topic never had a delayed message."""
+    """Return the record's fields about delayed messages, or no fields if the topic never had
+    one.
+    """
     fields: dict[str, Json] = {}
     if record.schedule_ledgers:
         fields["schedule_ledgers"] = [*record.schedule_ledgers]
@@ -175,7 +183,9 @@ def decode_topic(value: bytes) -> TopicRecord:
     reader = RecordReader("topic", value, TOPIC_FORMAT_VERSION)
     if reader.take("partitions") is not None:
         name = reader.text("name")
-        raise InvalidArgument(f"{name} is partitioned; open {name}-partition-0 and so on")
+        raise InvalidArgument(
+            f"{name} is partitioned; use one of its partitions, such as {name}-partition-0"
+        )
     return TopicRecord(
         reader.text("name"),
         _decode_owner(reader.take("owner")),
@@ -231,8 +241,9 @@ def _decode_owner(part: Any) -> Owner | None:
 class TopicRepository:
     """Stores the records of topics under compare-and-set.
 
-    Writes are retried after a lost response to find out their outcome. `level` returns the format
-    level that all brokers read. A record gets its first page only when all brokers can read pages.
+    Writes are retried after a lost response to find out their outcome. A long ledger list is split
+    into separate nodes (pages), but only once all brokers can read that format. The `level`
+    callback returns the newest format version that all brokers can read.
     """
 
     def __init__(
@@ -253,9 +264,10 @@ class TopicRepository:
         await self._nodes.create(record.name, encode_topic(record))
 
     async def get(self, name: str, bucket: int | None = None) -> tuple[TopicRecord, TopicVersion]:
-        """Return a topic's complete record and its version.
+        """Return a topic's record, with its complete ledger list, and its version.
 
-        Passing the `bucket` of an earlier version saves one request. Raises NotFound.
+        If `bucket` is given (`TopicVersion.bucket` from an earlier read), the parent node's version
+        is not read again. Raises NotFound.
         """
         incomplete = b""
         while True:
@@ -268,8 +280,8 @@ class TopicRepository:
             except NotFound as error:
                 if value == incomplete:
                     raise InvalidFrame(
-                        f"a page of the ledger list of {name} is lost: {error}; restore the"
-                        " metadata from a backup"
+                        f"part of the ledger list of {name} is missing from the metadata: {error};"
+                        " restore the metadata from a backup"
                     ) from error
                 incomplete = value  # it may have changed meanwhile, and no longer name the page
                 continue
@@ -277,18 +289,18 @@ class TopicRepository:
             return replace(record, ledgers=ledgers, pages=()), version._replace(pages=pages)
 
     async def peek(self, name: str) -> TopicRecord:
-        """Return a topic's record without reading its pages.
+        """Return a topic's record without reading the separate nodes that list its oldest ledgers.
 
-        If the result has `pages`, it lacks the older ledgers and cannot be written back. Raises
-        NotFound.
+        If the result's `pages` is not empty, its ledger list is incomplete, and it cannot be passed
+        to `update`. Raises NotFound.
         """
         return decode_topic((await self._store.get(paths.topic(name))).value)
 
     async def update(self, record: TopicRecord, version: TopicVersion) -> TopicVersion:
         """Replace the record if `version` is current, and return the new version.
 
-        BadVersion means that another broker has acted as owner, so the caller must fence the log
-        permanently (M2).
+        BadVersion means that another broker has taken over the topic. The caller must then stop
+        writing to the topic's log permanently (M2).
         """
         if record.pages:
             raise InvalidArgument(
@@ -336,7 +348,7 @@ class TopicRepository:
         await self._clean(self._pages.forget(name))
 
     async def _clean(self, deletion: Awaitable[None]) -> None:
-        """Run a deletion of unused pages, and only log a failure.
+        """Await the deletion of unused pages of a topic's ledger list, and only log a failure.
 
         Leftover pages do no harm, and are deleted when the next page is written or the topic is
         deleted.

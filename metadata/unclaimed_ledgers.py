@@ -1,4 +1,6 @@
-"""Ledgers that bookies have and restored metadata lacks (R19)."""
+"""Tracks unclaimed ledgers: those that bookies have, but that metadata restored from a backup lacks
+(R19).
+"""
 
 from __future__ import annotations
 
@@ -14,7 +16,7 @@ from metadata.store import MetadataStore, child_names
 
 
 class Claim(Enum):
-    """An operator's decision about an unclaimed ledger."""
+    """An operator's decision about a ledger that bookies have but restored metadata lacks."""
 
     OPEN = "open"
     """There is no decision yet, so bookies keep the ledger."""
@@ -23,13 +25,17 @@ class Claim(Enum):
 
 
 class UnclaimedLedgers:
-    """Stores the list of unclaimed ledgers, with the operator's decision about each."""
+    """Lists the ledgers that bookies have but restored metadata lacks, with the operator's decision
+    about each.
+    """
 
     def __init__(self, store: MetadataStore) -> None:
         self._store = store
 
     async def report(self, ledger_id: LedgerId) -> Claim:
-        """Add a ledger to the list unless it is there, and return the decision about it."""
+        """Report a ledger that a bookie has but restored metadata lacks, and return whether to keep
+        or delete it.
+        """
         path = paths.unclaimed_ledger(ledger_id)
         try:
             return _decode_claim((await self._store.get(path)).value)
@@ -42,7 +48,9 @@ class UnclaimedLedgers:
         return Claim.OPEN
 
     async def finish_reporting(self, bookie_id: BookieId, below: LedgerId) -> None:
-        """Record that a bookie has reported all its unclaimed ledgers with ids below `below`."""
+        """Record that a bookie has reported all its ledgers that restored metadata lacks, up to the
+        id `below` (exclusive).
+        """
         path, value = paths.bookie_report(bookie_id), encode_record({"below": below})
         try:
             await put_settled(self._store, path, value, (await self._store.get(path)).version)
@@ -50,7 +58,9 @@ class UnclaimedLedgers:
             await create_settled(self._store, path, value)
 
     async def reported_below(self, bookie_id: BookieId) -> int:
-        """Return the id below which a bookie has reported all its unclaimed ledgers, or 0."""
+        """Return the id below which a bookie has reported all its ledgers that restored metadata
+        lacks, or 0.
+        """
         try:
             record = await self._store.get(paths.bookie_report(bookie_id))
         except NotFound:
@@ -58,7 +68,9 @@ class UnclaimedLedgers:
         return RecordReader("bookie report", record.value).number("below")
 
     async def list(self) -> list[LedgerId]:
-        """Return the ledgers without a decision, in ascending order."""
+        """Return the sorted ids of the unclaimed ledgers about which no operator has decided
+        yet.
+        """
         found = []
         for name in await child_names(self._store, paths.UNCLAIMED_LEDGERS):
             ledger_id = LedgerId(int(name, 16))
@@ -68,9 +80,10 @@ class UnclaimedLedgers:
         return found
 
     async def drop(self, ledger_id: LedgerId) -> None:
-        """Let bookies delete a ledger once it has no metadata.
+        """Record an operator's decision that bookies may delete an unclaimed ledger.
 
-        Raises NotFound if another caller has already decided about it.
+        Bookies delete it only if it has no metadata record. Raises NotFound if another caller has
+        already decided about the ledger.
         """
         path = paths.unclaimed_ledger(ledger_id)
         record = await self._store.get(path)
@@ -82,15 +95,16 @@ class UnclaimedLedgers:
             raise NotFound(f"ledger {ledger_id} is no longer unclaimed") from None
 
     async def undo_drop(self, ledger_id: LedgerId) -> None:
-        """Make a dropped ledger undecided again."""
+        """Revert `drop`, so that bookies keep the ledger until an operator decides again."""
         path = paths.unclaimed_ledger(ledger_id)
         version = (await self._store.get(path)).version
         await put_settled(self._store, path, _encode_claim(Claim.OPEN), version)
 
     async def give_up(self, ledger_id: LedgerId) -> None:
-        """Mark a ledger as dropped while it still has metadata.
+        """Allow bookies to delete a ledger whose metadata record is about to be deleted.
 
-        It then does not become unclaimed when its metadata is deleted.
+        Otherwise bookies would assume that a restore from a backup lost the record, and would keep
+        the ledger.
         """
         try:
             await create_settled(

@@ -87,7 +87,9 @@ def _is_wildcard(host: str) -> bool:
 
 
 def warn_if_loopback(address: Address, metadata_url: str) -> None:
-    """Log a warning if a loopback address is advertised to a metadata store on another machine."""
+    """Log a warning if the advertised address is a loopback address although the metadata store is
+    on another machine.
+    """
     if not is_loopback(address.host):
         return
     servers = metadata_url.partition("://")[2].partition("/")[0].split(",")

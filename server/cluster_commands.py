@@ -47,12 +47,14 @@ async def protect_metadata(url: str, security: Security, *, undo: bool, dedicate
 
     if not security.logins:
         raise InvalidArgument(
-            "no login was given; name the users that keep access with --metadata-credentials FILE"
+            "no login was given; add --metadata-credentials FILE, where FILE lists the users who"
+            " may access the metadata"
         )
     async with _session(url, security) as store:
         if not isinstance(store, ZooKeeperStore):
             raise InvalidArgument(
-                "only ZooKeeper has ACLs; start `magnetar metadata` with --metadata-credentials"
+                "only ZooKeeper has ACLs; to protect a `magnetar metadata` server, start it with"
+                " --metadata-credentials"
             )
         await read_cluster(store)  # a mistyped chroot may belong to another program
         if not store.chroot and not dedicated:

@@ -30,7 +30,9 @@ PROCESSES: Final[Mapping[str, tuple[Setting, ...]]] = {
 }
 DEFAULT: Final = "default"
 MIN_SIMILARITY: Final = 0.8
-"""The similarity from which an unknown variable counts as a misspelling of a known one."""
+"""The minimum similarity (0 to 1) at which an unknown environment variable is reported as a
+misspelling of a known one.
+"""
 
 _log = logging.getLogger(__name__)
 

@@ -124,7 +124,8 @@ def _folder(path: Path) -> Path:
 async def _bookie_id(data: Path, disk: FileDisk, store: MetadataStore) -> BookieId:
     """Return the bookie's stored id, or generate one.
 
-    The id is in both the id file and the cookie, so either can repair the other.
+    The id is stored both in the id file and in the cookie on the bookie's disk. If one of them is
+    damaged, it is restored from the other.
     """
     file = data / _ID_FILE
     saved = file.read_text("utf-8-sig", errors="replace").strip() if file.exists() else ""

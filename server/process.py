@@ -20,8 +20,8 @@ from magnetar.errors import InvalidArgument
 SWITCH_INTERVAL_S: Final = 0.0002
 """The longest time that a thread may hold the GIL while another waits.
 
-With Python's default of 5 ms, a busy event loop would delay the log thread's acknowledgement of
-each sync by that long.
+After each fsync, the bookie's log thread needs the GIL to report completion. With Python's default
+of 5 ms, a busy event loop would add that much latency to every write.
 """
 
 GC_THRESHOLDS: Final = (50_000, 20, 20)
@@ -31,8 +31,10 @@ CLEAN_UP_S: Final = 1.5
 FEW_FILES: Final = 16_384
 """The open-file limit below which a warning is logged."""
 _LOWER_FILE_LIMITS: Final = (61_440, 24_576, 10_240)
-"""The open-file limits to try if the hard limit is refused. macOS starts with 256 and reports no
-hard limit, but refuses more than its kernel allows."""
+"""The lower open-file limits to try if the soft limit cannot be raised to the hard limit.
+
+macOS reports an unlimited hard limit, but refuses values above its kernel's maximum.
+"""
 
 _log = logging.getLogger(__name__)
 
@@ -136,6 +138,9 @@ def run(part: Part) -> None:
 
 
 def end_process(reason: BaseException) -> None:
-    """Exit at once without cleanup, because no code may run after a failed sync."""
+    """Exit the process at once, without cleanup.
+
+    This is for errors after which it is unsafe to continue, such as a failed fsync.
+    """
     print(f"magnetar: fatal: {reason}", file=sys.stderr, flush=True)
     os._exit(EXIT_FATAL)

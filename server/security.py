@@ -88,7 +88,9 @@ class Security:
 
     @contextmanager
     def guard(self, store: MetadataStore, tls: Tls | None, listen: Address) -> Iterator[PortGuard]:
-        """Yield a guard that applies the brokers' access control to another process's HTTP port."""
+        """Yield an access check for the HTTP port of a bookie or metadata server. It uses the same
+        access control as brokers.
+        """
         no_brokers = ClusterKeys(secrets.token_bytes(CLUSTER_KEY_BYTES))  # they never call it
         access = access_control(self.access, store, no_brokers, BrokerId(""), SystemClock())
         if warning := exposure_warning(self.access.mode, listen):

@@ -61,8 +61,8 @@ async def _permit_all(_names: Iterable[str]) -> None:
 class TenantAdministration:
     """Creates, reads, changes and deletes tenants, namespaces and policies.
 
-    Policies are passed as changes, in which None removes a policy. A change raises PolicyError if a
-    value is out of range or conflicts with the policies of a wider level. `permit` receives the
+    Policy changes map names to new values, and None removes a policy. PolicyError is raised if a
+    value is out of range, or conflicts with an inherited policy. The `permit` callback receives the
     names of the namespace or topic policies to change, and raises if the caller may not change
     them.
     """
@@ -159,9 +159,11 @@ class TenantAdministration:
         return _tenant_info(changed)
 
     async def _refuse_losing_peers(self, before: TenantRecord, after: TenantRecord) -> None:
-        """Raise ResourceInUse if the change disallows a peer that the tenant replicates to.
+        """Raise ResourceInUse if the change removes an allowed cluster that the tenant still
+        replicates to.
 
-        Replication follows only the policies, so it would continue to the disallowed cluster.
+        Replication checks only the policy `replication_clusters`, not the allowed clusters, so it
+        would not stop.
         """
         peers = {*(await self._peers.get())[0].peers}
         allowed = peers.intersection(before.allowed_clusters or peers)
@@ -172,7 +174,8 @@ class TenantAdministration:
             if used := lost & {*cluster_names(policies.get("replication_clusters", ""))}:
                 raise ResourceInUse(
                     f"{name} is replicated to {min(used)}, so tenant {before.name} must be allowed"
-                    " to use it; remove it from the policy replication_clusters first"
+                    " to use that cluster; remove the cluster from the policy replication_clusters"
+                    " first"
                 )
 
     async def _own_policies(self, tenant: str) -> AsyncIterator[tuple[str, Mapping[str, object]]]:
@@ -457,9 +460,10 @@ def _changed(
 async def change_in_order(
     store: MetadataStore, attempt: Callable[[], Awaitable[Result]], record: str
 ) -> Result:
-    """Run `retry_on_conflict` after this session's earlier changes to the same `record`.
+    """Run a read-modify-write `attempt`, retrying on conflicts.
 
-    Conflicts then come only from other processes.
+    Changes to the same `record` through the same `store` run one at a time, so they can conflict
+    only with other processes.
     """
     async with _locks.setdefault((store, record), asyncio.Lock()):
         return await retry_on_conflict(attempt, record)

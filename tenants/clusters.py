@@ -18,7 +18,10 @@ from tenants.administration import change_in_order
 
 MAX_PEERS: Final = 16
 MAX_FIELD_BYTES: Final = 8_192
-"""With `MAX_PEERS`, this keeps the record of peers below ZooKeeper's limit of 1 MB."""
+"""The maximum size of one field of a peer cluster.
+
+Together with `MAX_PEERS`, it keeps the record of peers below ZooKeeper's limit of 1 MB.
+"""
 _ADMIN_URL: Final = re.compile(r"(https?://[^@\s]+)?", re.IGNORECASE)
 
 
@@ -122,7 +125,7 @@ def _changed(before: Peer, fields: Mapping[str, Any]) -> Peer:
     if (peer.tls_trust_certs or peer.tls_certificate) and not url.tls:
         raise InvalidArgument("TLS files need a service URL that begins with magnetar+tls://")
     if peer.tls_key and not peer.tls_certificate:
-        raise InvalidArgument("a TLS key needs its certificate")
+        raise InvalidArgument("a TLS key was given without a TLS certificate; give both")
     if peer.token:
         AuthenticationToken(lambda: peer.token).token()  # a str could name a `file:` to read
     return peer

@@ -410,11 +410,20 @@ class TopicPolicies:
     )
 
     kept_by_size: bool = False
-    """Whether `retention_bytes` is set at some level and `retention_minutes` at none (derived)."""
+    """Whether retention is limited by size only: `retention_bytes` is set, and `retention_minutes`
+    is not.
+
+    This is computed from the policies, and cannot be set.
+    """
     set_for_topic: frozenset[str] = dataclasses.field(default=frozenset(), compare=False)
-    """The names of the policies that are set for the topic itself (derived)."""
+    """The names of the policies that are set on the topic itself rather than inherited. This is not
+    a policy.
+    """
     keeps_unsubscribed: bool = False
-    """Whether retention is suspended while the topic has no subscription (derived)."""
+    """Whether messages are kept regardless of retention while the topic has no subscription.
+
+    `for_dead_letters` sets this. It is not a policy.
+    """
 
     def __post_init__(self) -> None:
         for setting in SETTINGS:
@@ -452,7 +461,7 @@ class TopicPolicies:
 
     @property
     def restrict_brokers(self) -> bool:
-        """Whether some brokers may not serve the topic."""
+        """Whether placement policies limit which brokers may own the topic."""
         return bool(self.primary_brokers or self.secondary_brokers or self.anti_affinity_group)
 
     @property
@@ -469,7 +478,11 @@ class TopicPolicies:
         return bool(self.retention_minutes) and not self.keeps_unsubscribed
 
     def for_dead_letters(self) -> TopicPolicies:
-        """Return these policies without the inherited limits that would discard dead letters."""
+        """Return the policies for a dead-letter topic, without inherited limits that would discard
+        its messages.
+
+        Limits that are set on the topic itself still apply.
+        """
         own = self.set_for_topic
         lifted: dict[str, Any] = {"message_ttl_ms": 0}
         if (

@@ -26,10 +26,12 @@ class _Entry(Generic[Value]):
     changes: int = 0
     """The number of times that the watch has fired."""
     reported: bool = False
-    """Whether changes are reported to the callbacks; False during the first read.
+    """Whether changes to this record trigger the `on_change` callbacks. It is False during the
+    first read.
 
-    ZooKeeper fires every new watch, and a report makes the broker visit all its topics. So a change
-    during the first read only repeats that read.
+    With ZooKeeper, a new watch fires once even without a change. The callbacks are expensive,
+    because the broker then visits all its topics. So if the watch fires during the first read, the
+    record is only read again.
     """
 
 

@@ -19,9 +19,13 @@ from tenants.policies import Level, PolicyValue, TopicPolicies, checked_from_sto
 from tenants.record_cache import RecordCache, Watch
 
 MAX_CACHED_LEVELS: Final = 200_000
-"""Maximum number of cached policy records. The least recently used one is evicted."""
+"""Maximum number of cached cluster, namespace and topic policy records. The least recently used one
+is evicted.
+"""
 _SHARED_POLICIES: Final = 1_024
-"""Size of the cache of merged policies. Most topics share theirs, and validation is slow."""
+"""Size of the cache of merged policies. It avoids slow validation, since most topics have identical
+policies.
+"""
 
 Read = Callable[[], Awaitable[Mapping[str, Any]]]
 
@@ -29,7 +33,8 @@ Read = Callable[[], Awaitable[Mapping[str, Any]]]
 class PolicyResolver:
     """Resolves the effective policies of topics. Resolve again after an `on_change` callback.
 
-    `defaults` apply where no level sets a value. A standalone cluster uses them for quorums of one.
+    `defaults` apply to policies that are not set for the cluster, namespace or topic. A standalone
+    server uses them to set the ensemble size and quorums to 1.
     """
 
     def __init__(
@@ -94,7 +99,9 @@ class PolicyResolver:
         return int(found["created_ms"])
 
     def on_change(self, callback: Callable[[], None]) -> Cancel:
-        """Register a callback for when a cached level changes, or may have changed."""
+        """Register a callback for when cached cluster, namespace or topic policies change, or may
+        have changed.
+        """
         return self._cache.on_change(callback)
 
     def stop(self) -> None:

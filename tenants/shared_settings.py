@@ -1,9 +1,9 @@
 """Merges the settings of a tenant, namespace or topic with those of another cluster.
 
-Each policy, grant and tenant field is merged separately, and the latest change wins. The record
-holds a stamp for each: the time and cluster of its last change, and a digest of its value. Other
-code can change a record without updating the stamps, because a value that differs from its digest
-counts as a new change.
+Each policy, grant and tenant field is merged separately, and the latest change wins. For each
+setting, the record stores a stamp: the time and cluster of the last change, and a hash of the
+value. Other code need not update the stamps. The next merge notices that a value no longer matches
+its hash, and treats it as a new local change.
 """
 
 from __future__ import annotations
@@ -31,7 +31,11 @@ from tenants.policies import SETTINGS, Level, checked_from_store
 POLICY: Final = "policy "
 _GRANT: Final = "grant "
 _ENDED: Final = "ended_grants"
-"""The record field that holds the last stamp time of each grant deleted with its topic."""
+"""The namespace record's field for grants that were removed when their topic was deleted.
+
+It stores when each grant last changed, so that a peer cluster's old copy does not bring the grant
+back.
+"""
 _TENANT_FIELDS: Final = ("admin_roles", "allowed_clusters", "properties")
 _LOCAL: Final = frozenset(POLICY + setting.name for setting in SETTINGS if setting.local)
 CLUSTERS: Final = POLICY + "replication_clusters"
@@ -72,11 +76,12 @@ class SharedSettings:
         changes: Mapping[str, object] | None = None,
         sender: str = "",
     ) -> list[Stamped]:
-        """Stamp local changes, adopt the newer settings in `theirs`, and return all settings.
+        """Merge a peer cluster's settings (`theirs`) into the local ones, and return the result.
 
-        `changes` are applied and stamped in the same write, even if their values are not new. If
-        `sender` is given, its changes count only while `replication_clusters` lists that cluster.
-        Raises NotFound, InvalidArgument or InvalidFrame.
+        For each setting the latest change wins. `changes` are local changes to store in the same
+        write. They get the current time even if their values are unchanged. If `sender` names the
+        peer, changes that it made after leaving `replication_clusters` are ignored. Raises
+        NotFound, InvalidArgument or InvalidFrame.
         """
         path, empty = _place(name)
         shared = [one for one in theirs if one.key not in _LOCAL]
@@ -119,7 +124,12 @@ class SharedSettings:
     async def _after_deletion(
         self, name: str, mark: DeletionMark, offered: list[Stamped]
     ) -> list[Stamped]:
-        """Drop the offered settings that belong to a resource that was deleted in this cluster."""
+        """Filter a peer cluster's settings, dropping those for a tenant, namespace or topic that
+        this cluster deleted.
+
+        Settings that are newer than those of the deleted resource are kept. For a topic, that
+        applies only once it has been recreated.
+        """
         if not mark.created_ms:
             return offered
         if "://" in name:
@@ -137,7 +147,9 @@ class SharedSettings:
         settings: Mapping[str, Stamped],
         record: Mapping[str, Any],
     ) -> list[Stamped]:
-        """Drop the settings that the sender changed after it left `replication_clusters`."""
+        """Filter the `offered` settings, dropping those that the cluster `sender` changed after it
+        left `replication_clusters`.
+        """
         inherited: tuple[str, ...] = ()
         if "://" in name:
             topic = TopicName.parse(name)
@@ -173,10 +185,10 @@ class SharedSettings:
 
 
 def without_grants_of(record: NamespaceRecord, topic: str) -> NamespaceRecord:
-    """Return the record without the grants on a deleted topic.
+    """Return the namespace's record without the grants on a deleted topic.
 
-    The removal is not stamped as a change, so a peer keeps the grants for its own copy of the
-    topic. This cluster adopts them again only if they change.
+    The removal is not replicated, so a peer cluster keeps the grants for its own copy of the topic.
+    This cluster accepts such a grant from the peer again only if it is changed there.
     """
     fields = dict(record.unknown_fields)
     for one in record.grants:

@@ -25,10 +25,10 @@ def printable(value: object) -> str:
 
 @contextmanager
 def audited(principal: Principal, action: str, body: str = "") -> Iterator[None]:
-    """Log the action and its outcome when the block ends.
+    """Log the action and its outcome when the `with` block ends.
 
-    Only the broker that the client called logs it; forwarded calls are not logged again. `body` is
-    truncated separately, so that a long URL cannot push it out of the line.
+    A call that is forwarded between brokers is logged only by the broker that the client called.
+    The request `body` has its own length limit, so that a long URL in `action` cannot crowd it out.
     """
     result = "cut off, whether it was done is unknown"
     try:

@@ -55,9 +55,10 @@ def _text(content: bytes) -> str:
 
 
 class Authenticator:
-    """Tries the providers in order until one recognizes the credentials.
+    """Tries the authentication providers in order until one recognizes the credentials.
 
-    Each key of `providers` describes the credentials that the provider accepts, for error messages.
+    `providers` maps a description of the accepted credentials to each provider. The descriptions
+    appear in error messages.
     """
 
     def __init__(

@@ -12,7 +12,10 @@ from broker.api import Principal
 from magnetar.errors import Unauthorized
 
 current_principal: Final[ContextVar[Principal]] = ContextVar("current_principal")
-"""The current task's principal. It has no default, so code that sets none is refused."""
+"""The current task's principal.
+
+There is no default, so an administrative call fails with Unauthorized if no principal was set.
+"""
 
 
 @contextmanager

@@ -34,7 +34,8 @@ ALL_TENANTS: Final = "*"
 class AccessControl:
     """Authenticates and authorizes requests.
 
-    The default mode, OFF, allows everything. `replication_roles` holds (role, tenant) pairs.
+    The default mode, OFF, allows everything. Each (role, tenant) pair in `replication_roles` lets a
+    peer cluster with that role replicate the tenant.
     """
 
     def __init__(
@@ -64,7 +65,7 @@ class AccessControl:
 
     @property
     def on(self) -> bool:
-        """Whether access control is enabled, in log mode or in enforce mode."""
+        """Whether access control is enabled, even if violations are only logged."""
         return self._mode is not AccessControlMode.OFF
 
     async def principal(self, peer: str, header: str, certificate: bytes = b"") -> Principal:
@@ -129,7 +130,8 @@ class AccessControl:
         """Authorize an operation.
 
         Raises Unauthorized if the caller is not authenticated, or NotPermitted if its roles lack
-        the permission. Log mode records the refusal without raising.
+        the permission. If the access control mode is `log`, the violation is recorded and nothing
+        is raised.
         """
         if self._mode is AccessControlMode.OFF or principal.is_broker:
             return
@@ -224,8 +226,8 @@ def _allows(grant: Grant, need: Need, resource: Resource) -> bool:
 def _missing(role: str, need: Need, resource: Resource, grants: Collection[Grant]) -> str:
     """Describe the missing grant, and the command that adds it.
 
-    A new grant replaces the role's existing one on the same resource, so the command includes the
-    existing actions.
+    The command also repeats the actions that the role already has on the resource, because a new
+    grant replaces the old one.
     """
     held = next((one for one in grants if (one.role, one.topic) == (role, resource.topic)), None)
     action = "ACTION" if need is Need.USE else need.value

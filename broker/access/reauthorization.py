@@ -65,7 +65,9 @@ class Reauthorizer:
         self._clock = clock
         self._open: list[_Authorization] = []
         self._new: list[_Authorization] = []
-        """Sessions to check once more, in case a grant was revoked while they opened."""
+        """Newly opened sessions, which are authorized again in case a grant was revoked while they
+        were opening.
+        """
         self._changed = False
         access.on_change(self._mark_changed)
 

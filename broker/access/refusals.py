@@ -14,7 +14,9 @@ from magnetar.runtime.clock import Clock
 from magnetar.runtime.recent import Recent
 
 LOG_INTERVAL_S: Final = 60.0
-"""In log mode, a repeated refusal is logged at most once per interval."""
+"""If access control only logs violations, the same violation is logged at most once per
+interval.
+"""
 MAX_KEPT: Final = 1_000
 
 _log = logging.getLogger("audit")

@@ -18,13 +18,19 @@ from magnetar.runtime.clock import Clock
 from magnetar.runtime.recent import Recent
 
 MAX_CHECKS: Final = 2
-"""Number of connections for which the same wrong password is checked.
+"""The number of connections that may try the same wrong password before the cache rejects it for
+all connections.
 
-It is above 1 because the account may have been unlocked meanwhile.
+It is above 1 so that a client that reconnects gets a real check, in case its account was unlocked
+meanwhile.
 """
 PROMPT_REFUSALS: Final = 5
 DELAY_S: Final = 1.0
-"""Delay of each rejection after a user's first `PROMPT_REFUSALS` failures within `refused_s`."""
+"""The delay before a wrong password is rejected, once a user has had `PROMPT_REFUSALS` recent
+failures.
+
+A failure is recent for `AuthenticationLimits.refused_s`.
+"""
 MAX_REASON_CHARACTERS: Final = 1_000
 
 
@@ -32,7 +38,7 @@ class _Refusal(NamedTuple):
     until_s: float
     reason: str
     peers: tuple[str, ...]
-    """The connections for which the password was checked."""
+    """The client connections that sent this password and had it rejected by a provider."""
 
 
 class WrongPasswords:
@@ -58,7 +64,9 @@ class WrongPasswords:
         return _digest(credentials.username, credentials.password, versions)
 
     def reason(self, key: str, peer: str) -> str | None:
-        """Return why the password was refused, or None if it must be checked."""
+        """Return the cached reason for rejecting a password, or None if a provider must check the
+        password.
+        """
         last = self._refusals.get(key)
         if last is None or last.until_s <= self._clock.monotonic_s():
             return None

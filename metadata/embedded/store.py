@@ -192,7 +192,8 @@ class EmbeddedStore:
     async def run(self, operation: Callable[[Tree], T]) -> T:
         """Run an operation on the tree.
 
-        Its result or error is returned only once everything that it has seen is durable.
+        The result or error is returned only when all changes that the operation may have seen are
+        durable.
         """
         self._check_open()
         try:

@@ -35,9 +35,10 @@ class _PendingRequest:
 
 
 class ServedLink:
-    """One connection to the server.
+    """One connection to the metadata server.
 
-    It is never reopened, so that no late frame is misattributed.
+    Each reconnect uses a new instance, so that a late reply on the old connection cannot be matched
+    to a new request.
     """
 
     def __init__(
@@ -78,7 +79,10 @@ class ServedLink:
         return self._last_request_id
 
     def send(self, kind: RequestKind, path: str = "") -> None:
-        """Send a request without waiting for its response, which still counts as a heartbeat."""
+        """Send a request without waiting for its response.
+
+        When the response arrives, it still shows that the session is alive.
+        """
         self._send(Request(kind, self.next_request_id(), path), None)
 
     async def call(self, kind: RequestKind) -> Reply:

@@ -1,7 +1,9 @@
-"""The login at a served store, before HELLO. Both sides prove the password without sending it.
+"""Password authentication between a client and the metadata server, before the HELLO request.
 
-client -- CHALLENGE(nonce) --> server, which replies with its own nonce
-client -- LOGIN(proof)     --> server, which replies with its own proof
+Each side proves that it knows the password, without sending it::
+
+    client -- CHALLENGE(nonce) --> server, which replies with its own nonce
+    client -- LOGIN(proof)     --> server, which replies with its own proof
 """
 
 from __future__ import annotations

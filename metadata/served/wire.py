@@ -1,11 +1,15 @@
 """Encodes and decodes the frames between a metadata server and its clients.
 
-Big-endian. Request: u8 kind, u64 request id, u8 flag, i64 version, u64 session id, u32 timeout
-in ms, u16 length of the path, path, value; with flag 2 the guard before the value: i64 version,
-u16 length of its path, path. Reply: u8 kind, u64 request id, u8 code, i64 version,
-u64 session id, u32 timeout in ms, body. Each kind uses the fields it needs, the others are 0.
-A link begins with HELLO, whose value is MAGIC and whose version is the protocol's; only
-the login requests come before it.
+Numbers are big-endian. Fields that a kind of frame does not use are 0::
+
+    request: u8 kind, u64 request id, u8 flag, i64 version, u64 session id,
+             u32 timeout in ms, u16 path length, path, [guard], value
+    guard:   i64 version, u16 path length, path (present only if flag is 2)
+    reply:   u8 kind, u64 request id, u8 code, i64 version, u64 session id,
+             u32 timeout in ms, body
+
+A connection begins with the login requests, if any, followed by HELLO. The value of HELLO is MAGIC,
+and its version field holds the protocol version.
 """
 
 from __future__ import annotations

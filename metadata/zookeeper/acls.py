@@ -18,9 +18,10 @@ _ZOOKEEPERS_OWN: Final = "/zookeeper"
 async def restrict_all(
     store: ZooKeeperStore, users: Collection[str | Subject], clock: Clock
 ) -> int:
-    """Restrict all nodes to these SASL users and certificates, or open them if `users` is empty.
+    """Set the ACLs of all nodes so that only these SASL users and certificates have access.
 
-    Returns the number of nodes changed. It is safe to repeat.
+    If `users` is empty, everyone gets access. Returns the number of nodes changed. It is safe to
+    repeat.
     """
     await store.check_admitted(users)
     total = int(await store.restrict("/", users))

@@ -1,9 +1,10 @@
-"""Changes how kazoo connects, so that sessions survive.
+"""Changes how kazoo connects, so that ZooKeeper sessions survive failures.
 
-kazoo gives each server the whole session timeout to accept a connection, so one dead machine of
-three costs the session; here all servers together get a part of it. kazoo's thread ends permanently
-after an unexpected error, such as a lack of file descriptors; here it tries again. kazoo also does
-not report the negotiated timeout.
+- kazoo waits the whole session timeout for each server, so one dead server can make the session
+  expire. Here all servers are tried within a fraction of the timeout.
+- kazoo's thread ends permanently after an unexpected error, such as a lack of file descriptors.
+  Here it retries.
+- kazoo does not report the negotiated session timeout. Here it is passed to a callback.
 """
 
 from __future__ import annotations

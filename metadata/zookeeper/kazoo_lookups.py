@@ -31,7 +31,7 @@ class KazooLookups:
     def resolve(self) -> list[tuple[str, str, int]]:
         """Return (name, address, port) for each server.
 
-        A slow lookup yields its previous result.
+        If a DNS lookup is slow, the previous result for that name is used.
         """
         servers: list[Server] = self._client.hosts
         started = [

@@ -1,8 +1,8 @@
-"""TLS for kazoo's connections.
+"""TLS for kazoo's connections, which avoids two problems of kazoo's own TLS support.
 
-kazoo's own TLS support always trusts the system's certificate authorities as well. It also waits
-for the socket although further replies from the same TLS record are already decrypted, which delays
-them until the next ping.
+First, kazoo always trusts the system's certificate authorities in addition to the configured ones.
+Second, it waits for the socket to become readable even if decrypted replies are already buffered,
+which delays those replies until the next ping.
 """
 
 from __future__ import annotations

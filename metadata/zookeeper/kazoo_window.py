@@ -1,9 +1,11 @@
 """Passes requests to kazoo without blocking the event loop.
 
-kazoo wakes its thread by writing a byte to a socket pair, and blocks the caller once a few hundred
-bytes are unread. So it is given only a limited number of requests at a time. The others wait here,
-in order, and each response is delivered on the event loop. Background requests, such as the
-thousands of watches that are set again after a reconnect, get one turn for every three calls.
+For each request, kazoo wakes its thread by writing a byte to a socket pair. That write blocks once
+a few hundred bytes are unread. So only a limited number of requests is given to kazoo at a time,
+and the others are queued in order. Responses are delivered on the event loop.
+
+Background requests, such as renewing thousands of watches after a reconnect, have a lower priority:
+one is sent for every three normal requests.
 """
 
 from __future__ import annotations
@@ -48,9 +50,8 @@ class KazooWindow:
         self._open = False
 
     def to_loop(self, callback: Callable[..., None], *args: Any) -> None:
-        """Schedule a callback on the event loop from any thread.
-
-        This does nothing once it is closed.
+        """Schedule a callback on the event loop from any thread. Does nothing if the loop is
+        closed.
         """
         with contextlib.suppress(RuntimeError):
             self._loop.call_soon_threadsafe(callback, *args)
@@ -65,8 +66,9 @@ class KazooWindow:
     ) -> None:
         """Queue a request.
 
-        `begin` starts it in kazoo and returns the result object. If `is_wanted` returns False when
-        its turn comes, the request is dropped and `settle` is not called.
+        `begin` starts the request in kazoo and returns kazoo's async result. `settle` is called
+        with the result or error. If `is_wanted` returns False just before sending, the request is
+        dropped and `settle` is not called.
         """
         queue = self._background if in_background else self._calls
         queue.append(_Waiting(begin, settle, is_wanted))
@@ -82,7 +84,9 @@ class KazooWindow:
         self._pump()
 
     def pause(self) -> None:
-        """Keep calls until the session is connected again, and drop background requests."""
+        """Stop sending until `open` is called. Normal requests stay queued, and background requests
+        are dropped.
+        """
         self._open = False
         self._background.clear()
 

@@ -1,15 +1,18 @@
-"""The metadata in ZooKeeper, through kazoo, for clusters.
+"""The metadata store on ZooKeeper, through the kazoo library.
 
 kazoo has its own threads. Requests go to it from the event loop in order, through a `KazooWindow`,
 and its results and events return with `call_soon_threadsafe`. Its blocking calls (start, stop) run
 in a thread.
 
-A ZooKeeper watch fires once. It is set again before its callback runs, so a read in the callback
-follows the new watch, and no change is missed. kazoo does not notice a silent server while requests
-are being sent, so a separate heartbeat does, and closes the connection.
+A ZooKeeper watch fires only once. It is set again before its callback runs, so no change after a
+read in the callback is missed.
+
+kazoo does not notice an unresponsive server while requests are being sent. A separate heartbeat
+detects that case, and closes the connection.
 
 ZooKeeper's ACLs are not inherited, so a session that has logged in gives each new node the ACL of
-the root. Its heartbeat reads that ACL, so that a running cluster can be protected.
+the root. Each heartbeat reads the root's ACL again, so that a changed ACL applies to new nodes
+without a restart.
 """
 
 from __future__ import annotations
@@ -112,10 +115,12 @@ def translate(error: BaseException, path: str) -> MagnetarError:
 def _use_sasl(connection: Any, login: Login) -> None:
     """Make kazoo log in with SASL on each connection.
 
-    The number of rounds is limited, because a server without SASL sends empty responses, to which
-    kazoo would reply forever. ZooKeeper refuses a login by closing the connection, as it also does
-    when an election begins. So a login that has worked before counts as refused only after several
-    failures in a row.
+    The number of SASL exchanges is limited, because a server without SASL sends empty responses, to
+    which kazoo would reply forever.
+
+    ZooKeeper closes the connection both when it refuses a login and when a leader election begins.
+    So if the login has worked before, it is treated as refused only after several failures in a
+    row.
     """
     submit, authenticate = connection._submit, connection._authenticate_with_sasl
     retries_left = 0
@@ -325,9 +330,9 @@ class ZooKeeperStore:
         await self._transact(steps, path)
 
     async def restrict(self, path: str, users: Collection[str | Subject]) -> bool:
-        """Restrict one node to these users, or open it if `users` is empty.
+        """Set a node's ACL so that only these users have access, or everyone if `users` is empty.
 
-        Returns whether its ACL changed. Raises NotFound.
+        Returns whether the ACL changed. Raises NotFound.
         """
         wanted = _acl(users)
         found, _ = await self._call(self._client.get_acls_async, path)
@@ -343,8 +348,9 @@ class ZooKeeperStore:
     async def _check_admitted(self, users: Collection[str | Subject], parent: str) -> None:
         """Raise Unauthorized unless `users` includes one of this session's identities.
 
-        This is checked only if `users` has a certificate. A temporary node below `parent` with the
-        ACL scheme `auth` reveals how ZooKeeper spells the certificate's subject.
+        The check runs only if `users` includes a certificate. To learn the session's identities as
+        ZooKeeper spells them, it creates a temporary node below `parent` with the ACL scheme
+        `auth`, and reads that node's ACL.
         """
         if not any(isinstance(user, Subject) for user in users):
             return
@@ -405,9 +411,10 @@ class ZooKeeperStore:
     # Calls.
 
     async def _read(self, begin: Callable[[str], Any], path: str) -> Any:
-        """Run a read.
+        """Run a read request.
 
-        If the node is missing, sync the server and read again, since it may lag behind.
+        If the node is missing, call ZooKeeper's `sync` and read again, because the server may lag
+        behind the leader.
         """
         check_path(path)
         try:
@@ -618,4 +625,7 @@ class ZooKeeperStore:
 
 
 def _ignore(value: Any, error: BaseException | None) -> None:
-    """Ignore the result of the first of two watch requests, since the second one is handled."""
+    """Discard a request's result.
+
+    When both a node and its children are watched, only the result of the second request is handled.
+    """

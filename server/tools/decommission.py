@@ -1,6 +1,7 @@
-"""Retires a running or lost bookie.
+"""Decommissions a bookie, which may be running or permanently lost.
 
-The bookies do the copying, so the command can be interrupted and repeated.
+The bookies copy the data themselves, and this command only waits for them. So it can be interrupted
+and repeated.
 """
 
 from __future__ import annotations
@@ -50,7 +51,8 @@ class Progress:
 class Outcome:
     """The result of a decommission.
 
-    `removed` is False if the bookie still runs or the report has findings.
+    `removed` says whether the bookie's records were deleted from the metadata. It is False if the
+    bookie is still running, or if verifying the new copies found problems.
     """
 
     report: Report
@@ -62,8 +64,9 @@ async def decommission(
 ) -> Outcome:
     """Move all ledgers off a bookie, then verify their copies.
 
-    Raises NotFound, InvalidArgument or NotEnoughBookies before changing anything, and
-    RepairIncomplete if restored metadata has left unclaimed ledgers.
+    Raises NotFound, InvalidArgument or NotEnoughBookies before changing anything. Raises
+    RepairIncomplete if the metadata was restored from a backup and bookies still have ledgers that
+    it lacks.
     """
     await _check_known(parts, bookie)
     held = [one async for one in parts.records.read_all() if bookie in one.bookies]
@@ -196,7 +199,8 @@ def _check_possible(parts: RepairParts, bookie: BookieId, ledgers: list[LedgerMe
     roster = parts.roster.now()
     if old := [name for name, one in roster.running.items() if one.level < REPAIR]:
         raise InvalidArgument(
-            f"some bookies are too old to decommission; upgrade {', '.join(old)} first"
+            "some bookies run an older release that does not support decommissioning;"
+            f" upgrade {', '.join(old)} first"
         )
     if problem := _too_few_bookies(parts, bookie, ledgers):
         raise NotEnoughBookies(problem)

@@ -56,8 +56,8 @@ class Report:
 async def fsck(parts: RepairParts, *, repair: bool = False, discard: bool = False) -> Report:
     """Check the whole cluster.
 
-    With `repair`, add missing copies and delete empty orphans. With `discard` as well, delete all
-    orphans. Raises MetadataError.
+    With `repair`, add missing copies, and delete empty orphans (ledgers that no topic uses). With
+    `discard` as well, also delete orphans that have entries. Raises MetadataError.
     """
     orphans = Orphans(parts, repair=repair, discard=discard)
     ledger_ids = [ledger_id async for ledger_id in parts.records.list()]
@@ -134,7 +134,11 @@ async def _problem(parts: RepairParts, ledger_id: LedgerId, copy: Copy) -> str |
 
 
 async def _repair(parts: RepairParts, ledger_id: LedgerId) -> None:
-    """Try to repair a ledger. Errors are ignored, because the following check reports them."""
+    """Try to repair a ledger.
+
+    Errors are ignored, because the caller checks the ledger afterwards and reports any remaining
+    problem.
+    """
     with suppress(LedgerError, InvalidFrame, BadVersion):
         ledger = await parts.ledgers.open(ledger_id)
         with suppress(LedgerError):
@@ -163,7 +167,8 @@ async def _topic(store: MetadataStore, name: str) -> TopicRecord | None:
 async def _is_missing(parts: RepairParts, name: str, ledger_id: LedgerId) -> bool:
     """Return whether a topic lists a ledger whose record does not exist.
 
-    The topic is read last, because it removes a ledger from its list before deleting it (M6).
+    The topic is read after the ledger's record. A topic removes a ledger from its list before
+    deleting it (M6), so this order never reports a normal deletion as a missing ledger.
     """
     if await parts.records.exists(ledger_id):
         return False

@@ -90,8 +90,8 @@ async def import_nodes(store: MetadataStore, nodes: Nodes) -> None:
 def with_copies(nodes: Nodes, copies: int) -> Nodes:
     """Return the nodes with each ledger's wanted number of copies raised to `copies`.
 
-    Repair then adds the copies. Striped ledgers are left unchanged, because repair cannot widen
-    them (R18).
+    The bookies' automatic repair then adds the copies. Ledgers whose ensemble is larger than their
+    write quorum are left unchanged, because repair cannot add copies to them (R18).
     """
     changed = dict(nodes)
     for path, value in nodes.items():

@@ -1,4 +1,6 @@
-"""Finds and deletes ledgers that no topic lists, and that none can list any more (R21)."""
+"""Finds and deletes orphans: ledgers that belong to no topic, and that no broker can still add to
+one (R21).
+"""
 
 from __future__ import annotations
 
@@ -14,7 +16,9 @@ from metadata.levels import FIRST_LEVEL
 from metadata.registration import Registrations, session_of
 
 ORPHAN_AFTER_MS: Final = 600_000
-"""The minimum age of an orphan. A younger ledger may be about to be added to its topic."""
+"""The minimum age at which a ledger without a topic counts as an orphan. A younger one may be about
+to be added to its topic.
+"""
 
 
 class Orphans:
@@ -33,16 +37,21 @@ class Orphans:
         self.deleted = 0
 
     async def note_creators(self) -> None:
-        """Record the sessions of running brokers, which may still add their ledgers to topics."""
+        """Remember the metadata sessions of the running brokers.
+
+        Ledgers that these sessions created are not deleted, because their broker may still add them
+        to a topic.
+        """
         for value in (await Registrations(self._parts.store).values(paths.BROKERS)).values():
             broker = decode_broker(value)
             session = "" if broker.level == FIRST_LEVEL else session_of(value)
             self._broker_by_session[session] = broker.broker_id
 
     async def settle(self, ledger_id: LedgerId) -> str | None:
-        """Delete an unlisted ledger if that is allowed and safe.
+        """Delete a ledger that belongs to no topic, if that is allowed and safe.
 
-        Returns the reason why it remains, or None if it is gone or too young to be an orphan.
+        Returns a message for the operator if the ledger is kept. Returns None if it is gone, or too
+        young to be an orphan.
         """
         try:
             return await self._settle(ledger_id)

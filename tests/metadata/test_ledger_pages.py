@@ -223,7 +223,7 @@ async def test_a_lost_page_is_told_and_never_taken_for_trimmed() -> None:
     topics, _, _ = await created(store, 20)
     await store.delete(paths.ledger_page(NAME, (await topics.peek(NAME)).pages[1].name))
 
-    with pytest.raises(InvalidFrame, match=r"is lost: .* restore the"):
+    with pytest.raises(InvalidFrame, match=r"is missing from the metadata: .* restore the"):
         await topics.get(NAME)
 
 

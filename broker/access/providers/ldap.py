@@ -30,7 +30,9 @@ with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # p
     from ldap3.utils.dn import parse_dn
 
 ROLE_PREFIX: Final = "ldap:"
-"""Keeps a directory user named `root` distinct from the cluster's role `root`."""
+"""The prefix of roles from LDAP. It keeps an LDAP user named `root` from getting the cluster's role
+`root`.
+"""
 _ACCOUNT_REFUSED: Final = (
     exceptions.LDAPUnwillingToPerformResult,
     exceptions.LDAPConstraintViolationResult,
@@ -134,7 +136,10 @@ class LdapProvider:
 
 
 class _VerifiedTls(ldap3.Tls):  # type: ignore[misc]
-    """Lets OpenSSL verify the host name, because ldap3 uses a function that Python 3.12 removed."""
+    """TLS settings for ldap3 that let OpenSSL verify the server's host name.
+
+    ldap3's own check uses a function that Python 3.12 removed.
+    """
 
     def __init__(self, trust_certs: str) -> None:
         super().__init__(validate=ssl.CERT_REQUIRED)

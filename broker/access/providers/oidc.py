@@ -96,9 +96,9 @@ class OidcProvider:
         await asyncio.shield(self._download)
 
     def _credentials(self) -> tuple[str, ssl.SSLContext | None]:
-        """Return the `Authorization` header and the TLS context for a key download.
+        """Return the `Authorization` header and the TLS context for downloading the issuer's keys.
 
-        Both files are read every time, because Kubernetes rotates them.
+        The token file and the CA file are read on every call, because Kubernetes rotates them.
         """
         file, trust_certs = self._settings.token_file, self._settings.trust_certs
         return (

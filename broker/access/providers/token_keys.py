@@ -17,7 +17,9 @@ from magnetar.runtime.small_files import ReloadedFile
 from magnetar.tokens import Key, Verifier, WrongKey
 
 SUFFIXES: Final = (".key", ".pub", ".pem", ".der")
-"""The suffixes of key files. Any text is a valid secret, so other files must not count as keys."""
+"""The suffixes of key files. Other files in the key folder are ignored, because any text would pass
+as a secret key.
+"""
 MAX_FORMER_KEYS: Final = 64
 REWRITE_S: Final = 1.0
 """How long to wait for a key that has just disappeared, in case its file is being rewritten."""
@@ -57,7 +59,9 @@ class TokenKeysProvider:
             await self._clock.sleep(left_s)
             keys, problem = self._keys()
         if not self._files and not keys:  # removed on purpose, so this is not an outage
-            raise Unauthorized("the broker has no key for tokens; put one into its --token-key")
+            raise Unauthorized(
+                "the broker has no key for tokens; add a key file to its --token-key folder"
+            )
         try:
             return self._verifier.identity(credentials.token, keys)
         except WrongKey as error:
@@ -67,7 +71,9 @@ class TokenKeysProvider:
                 self._verifier.identity(credentials.token, self._former)
             except WrongKey:
                 raise problem from None  # an unreadable key may be the right one
-            raise Unauthorized("the key of this token was removed; get a new token") from error
+            raise Unauthorized(
+                "the key that signed this token was removed; get a new token"
+            ) from error
 
     def _keys(self) -> tuple[list[Key], InvalidArgument | None]:
         """Return the keys that are readable now, and an error if any key is not."""
