@@ -39,8 +39,8 @@ class NotPermitted(Unauthorized):
 class CredentialsEnded(ConnectionFailed):
     """The credentials of a stream have expired, been revoked or changed.
 
-    The stream's producer or consumer keeps its place briefly, so that the client can reconnect with
-    new credentials.
+    The broker keeps the stream's producer or consumer for a short grace period, so that the client
+    can reconnect with new credentials.
     """
 
 
@@ -52,7 +52,10 @@ class Login:
     ended: bool = False
     on_end: list[OnEnded] = field(default_factory=list)
     renew_at_owner: Callable[[], Awaitable[None]] | None = None
-    """Renews the credentials at the topic's owner too. Set only while the stream is relayed."""
+    """Passes renewed credentials on to the topic's owner.
+
+    It is set only while this broker relays the stream to that owner.
+    """
 
     def end(self, error: CredentialsEnded) -> None:
         self.ended = True
@@ -142,18 +145,20 @@ class ConsumerEvent(Enum):
 
 
 class Joining(IntEnum):
-    """The way in which a consumer joins a subscription.
+    """Whether a consumer is new to its subscription or is reconnecting.
 
-    It determines whether the consumer may change the subscription's filter and options.
+    This determines whether the consumer may change the subscription's filter and options.
     """
 
     NEW = 0
     RECONNECTING = 1
     MOVED = 2
-    """The consumer reconnects at another site or to a non-persistent topic, where its subscription
-    may not exist yet."""
+    """The consumer reconnects, but its subscription may not exist here yet.
+
+    This happens when it switches to another cluster, or when the topic is non-persistent.
+    """
     AGREED = 3
-    """The consumer is new, and its settings were already applied to all partitions."""
+    """The consumer's filter and options were already applied on all partitions."""
 
 
 class InitialPosition(IntEnum):
@@ -185,7 +190,10 @@ class MessagePosition:
     batch_index: int = WHOLE_ENTRY
     batch_mask: int = 0
     epoch: int | None = None
-    """The subscription's epoch when the message was delivered. None if the client omits it."""
+    """The subscription's epoch, which changes with each seek, at the time of delivery.
+
+    None if the client omits it.
+    """
 
     def mask_of(self, count: int) -> int:
         """Return a bitmap of the selected messages in an entry of `count` messages.
@@ -236,11 +244,10 @@ class Receipt:
     request_id: str = ""
     """The id under which the result is logged. Empty unless debug logging is on."""
     parts: tuple[tuple[int, int, int, int], ...] = ()
-    """The entries that hold the messages of a resent batch, if they were first stored in different
-    batches.
+    """Where a resent batch's messages are stored, if they were first sent in other batches.
 
-    Each part is (first sequence id, count, ledger id, entry id). Only entries with consecutive
-    sequence ids are listed.
+    Each part describes one entry as (first sequence id, count, ledger id, entry id). An entry is
+    listed only if the sequence ids of its messages are consecutive.
     """
 
 
@@ -267,22 +274,29 @@ class Delivery(NamedTuple):
     epoch: int
     picked: bytes = b""
     suspects: bytes = b""
-    """A bitmap of the messages that an earlier consumer held when its connection was lost."""
+    """A bitmap of the messages that may have crashed an earlier consumer.
+
+    That consumer had not acknowledged them when its connection was lost.
+    """
     last_chance: bool = False
-    """True if this is the last delivery that `max_deliveries` allows for the `suspects`."""
+    """True if `max_deliveries` allows no further delivery of the messages marked in `suspects`."""
 
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """The access to a topic that a producer requests."""
+    """The access mode, such as shared or exclusive, that a producer requests for a topic."""
 
     mode: AccessMode = AccessMode.SHARED
     topic_epoch: int = 0
-    """The epoch that a reconnecting exclusive producer received earlier. Otherwise 0."""
+    """The topic epoch that an exclusive producer received before it reconnected. Otherwise 0."""
     waiting: Callable[[], None] = lambda: None
     """Called if the producer has to wait for exclusive access."""
     partitions: int = 0
-    """The topic's number of partitions, as known to a producer that has its own name."""
+    """The number of partitions that the producer knows the topic to have.
+
+    The broker stores it when an application-chosen producer name is first used, and reports it to
+    later producers with that name.
+    """
 
 
 SHARED_ACCESS = Access()
@@ -312,33 +326,35 @@ class OpenConsumer:
     must_exist: bool = False
     """If true, a missing topic is not created, except for a partition of an existing topic."""
     reports_begun: bool = False
-    """True if the consumer reports when its application starts on a message that may have crashed
-    another consumer.
+    """True if the client tells the broker before it processes a suspect message.
 
-    Such a consumer can also reconnect and keep its unacknowledged messages.
+    A message is suspect if it may have crashed an earlier consumer. A client that sets this flag
+    can also reconnect and keep its unacknowledged messages.
     """
     return_token: str = ""
-    """The token that the consumer received on its previous connection."""
+    """The token from the consumer's previous connection, which identifies it on a reconnect."""
     unacknowledged: Sequence[MessagePosition] = ()
     """The messages from the previous connection that the application is still processing."""
     replicated: bool = False
     """If true, the subscription is marked as replicated."""
     roles: tuple[str, ...] = ()
-    """The roles of the client that named `dead_letter_topic`. The broker sets this field."""
+    """The client's roles, with whose permissions the broker publishes to `dead_letter_topic`.
+
+    The broker sets this field.
+    """
     host: str = ""
     """The client's host. The broker sets this field."""
     peer: str = ""
     """The client's connection, as in `Principal.peer`. The broker sets this field."""
     joining: Joining = Joining.NEW
     whole_topic: bool = False
-    """True if the consumer subscribes to all partitions, of which `topic` is one."""
+    """True if the consumer subscribes to a whole partitioned topic. `topic` names one partition."""
     subscribed_ms: int = 0
     """The time at which the consumer's pattern subscription began. 0 if it uses no pattern."""
     skipped_messages: int = 0
-    """The number of stored messages, over all partitions, that the subscription skipped when this
-    request created it.
+    """The number of stored messages, over all partitions, that precede a new subscription's start.
 
-    The broker sets this field.
+    The broker sets this field if this request created the subscription.
     """
 
 
@@ -365,7 +381,7 @@ class Failed:
 
 @dataclass(frozen=True, slots=True)
 class Settlement:
-    """A pull consumer's acknowledgements, returned messages and lease extensions."""
+    """A pull consumer's request to acknowledge or release messages, or to extend their leases."""
 
     subscription: str
     consumer_name: str
@@ -377,8 +393,10 @@ class Settlement:
     extend: Sequence[MessagePosition] = ()
     lease_s: float = 0.0
     close: bool = False
-    """If true, the consumer closes, and the messages that it still holds are treated as
-    `unused`."""
+    """If true, the consumer closes.
+
+    Its unacknowledged messages are redelivered without counting as failed.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -427,9 +445,9 @@ class HeldUp:
 
 @dataclass(frozen=True, slots=True)
 class Withdrawn:
-    """A notification that the messages up to and including `through` were skipped.
+    """A notification that the subscription has skipped all messages up to and including `through`.
 
-    The consumer must drop any that it has prefetched.
+    The consumer must drop those that it has prefetched.
     """
 
     through: MessagePosition
@@ -437,9 +455,9 @@ class Withdrawn:
 
 @dataclass(frozen=True, slots=True)
 class Repositioned:
-    """A notification that a seek has moved the subscription.
+    """A notification that a seek has moved the subscription's cursor and started a new epoch.
 
-    The consumer must drop deliveries of earlier epochs.
+    The consumer must drop messages that were delivered in earlier epochs, that is, before the seek.
     """
 
     epoch: int
@@ -465,8 +483,9 @@ class LookupResult:
 def found_here(address: Address, topic: str, unreachable_address: str) -> LookupResult:
     """Return the lookup result for a topic that this broker owns.
 
-    Clients of release 0.1.0 ignore `here`. If the client could not reach this broker's advertised
-    address, `relay` is set too, so that the client keeps using the address that works.
+    `here` tells the client to keep using the address at which it reached this broker. Clients of
+    release 0.1.0 ignore that field. So if the client could not reach the advertised address,
+    `relay` is set too, which has the same effect.
     """
     own = str(address)
     return LookupResult(own, topic, relay=own == unreachable_address, here=True)

@@ -80,7 +80,10 @@ class Broker:
         self.resolver = context.resolver
         self.peers = context.peers
         self.parts = parts = BrokerParts(context)
-        """All components, for metrics and tests. Administration uses the attributes below."""
+        """All components of the broker, exposed for metrics and tests.
+
+        Administration code uses the individual attributes of `Broker` instead.
+        """
         self.directory = parts.directory
         self.catalog = parts.catalog
         self.registry = parts.registry
@@ -127,9 +130,9 @@ class Broker:
         return await self._locator.owner_address(await self._authorize(principal, LOOKUP, topic))
 
     async def standby(self, topic: str) -> str:
-        """Return why this cluster refuses producers of a topic, or "" if it accepts them.
+        """Return why this cluster is on standby and refuses a topic's producers, or "".
 
-        This checks no permission, so call it only with the full name that `lookup` returned.
+        This method checks no permission, so call it only with the full name that `lookup` returned.
         """
         if (loaded := self.registry.get(topic)) is not None:
             return loaded.standby
@@ -234,14 +237,14 @@ class Broker:
         )
 
     async def settle(self, principal: Principal, topic: str, settlement: Settlement) -> None:
-        """Acknowledge, give back or extend the leases of messages that `receive` returned."""
+        """Acknowledge or release messages that `receive` returned, or extend their leases."""
         name = await self._authorize(principal, CONSUME, topic, settlement.subscription)
         await (await self._locator.open(name)).pulls.settle(settlement)
 
     async def redrive(
         self, principal: Principal, request: RedriveRequest, on_progress: OnProgress
     ) -> None:
-        """Move dead letters out of one topic or partition.
+        """Republish dead letters from one topic or partition, by default to their original topics.
 
         Once the redrive has begun, `on_progress` gets the final counts even if this method raises.
         Raises ConsumerBusy if the broker is running too many redrives.
@@ -282,9 +285,10 @@ class Broker:
     async def while_authenticated(
         self, principal: Principal, relaying: Coroutine[object, object, None]
     ) -> None:
-        """Run a relay for as long as the principal's credentials are valid.
+        """Relay a stream to a topic's owner for as long as the principal's credentials are valid.
 
-        The owner authorizes a relayed stream, but only this broker has the client's credentials.
+        The owner authorizes the stream, but cannot recheck the client's credentials because only
+        this broker has them.
         """
         await self._reauthorizer.during(principal, "cluster.get", Resource(), relaying)
 
@@ -300,9 +304,10 @@ class Broker:
     async def _authorize_consumer(
         self, principal: Principal, request: OpenConsumer
     ) -> tuple[TopicName, OpenConsumer]:
-        """Authorize a consumer, including publishing to the dead-letter topic that it names.
+        """Check the caller's permissions to consume, and to publish to its dead-letter topic.
 
-        The returned request has the caller's roles, under which the broker will publish there.
+        Return the parsed topic name, and the request with the caller's roles added. The broker
+        later publishes dead letters with the permissions of those roles.
         """
         name = await self._authorize(principal, CONSUME, request.topic, request.subscription)
         check_consumer_name(request.consumer_name)

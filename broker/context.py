@@ -25,8 +25,8 @@ from tenants.resolver import PolicyResolver
 class BrokerContext:
     """The settings and external dependencies of one broker.
 
-    With the defaults, access control is off, and the broker cannot forward messages, hand off
-    topics or replicate.
+    With the defaults, access control is off, and the broker cannot publish dead letters, move
+    topics to other brokers, or replicate.
     """
 
     settings: BrokerSettings

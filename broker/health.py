@@ -42,9 +42,10 @@ class BrokerHealth:
         report: Callable[[tuple[str, ...]], Awaitable[None]],
         clock: Clock,
     ) -> None:
-        """Report the unreachable bookies whenever they change, until cancelled.
+        """Call `report` whenever the set of unreachable bookies changes, until cancelled.
 
-        A bookie counts only after two failed checks in a row, because a restart can fail one check.
+        A bookie counts as unreachable only after two failed checks in a row, so that a quick
+        restart is not reported.
         """
         failed: set[BookieId] = set()
         reported: tuple[BookieId, ...] | None = ()
@@ -76,7 +77,10 @@ class BrokerHealth:
         return ""
 
     async def storage_problem(self) -> str:
-        """Return why messages cannot be stored under the cluster's policies, or "" if they can."""
+        """Return why messages cannot be stored, or "" if they can.
+
+        Storing needs at least as many writable bookies as the cluster's ack quorum.
+        """
         try:
             needed = (await self._resolver.of_cluster()).ack_quorum
         except MagnetarError as error:

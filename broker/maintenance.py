@@ -1,7 +1,7 @@
 """Background work on a broker's loaded topics.
 
-It runs periodic maintenance, applies changed policies, and wakes dispatch when the metadata store
-responds again.
+It runs periodic maintenance and applies changed policies. It also resumes dispatch that was paused
+because the metadata store did not respond.
 """
 
 from __future__ import annotations
@@ -27,16 +27,21 @@ from tenants.policies import TopicPolicies
 from tenants.resolver import PolicyResolver
 
 SILENCE_SHARE: Final = 2 / 3
-"""The fraction of the session timeout after which exclusive dispatch stops if the metadata store is
-silent."""
+"""How long the metadata store may be unresponsive before exclusive dispatch stops.
+
+The value is a fraction of the session timeout. Dispatch must stop before the session expires,
+because another broker may then take over the topic.
+"""
 MAINTAINED_AT_ONCE: Final = 64
 
 _log = logging.getLogger(__name__)
 
 
 class SessionGate:
-    """A gate that allows exclusive dispatch only while the metadata store has responded
-    recently."""
+    """Allows exclusive dispatch only while the metadata store has responded recently.
+
+    Otherwise this broker's session may have expired, and another broker may own the topic.
+    """
 
     __slots__ = ("_store",)
 
@@ -99,7 +104,7 @@ class Maintenance:
         return [*self._running, *self._maintaining.values(), *policies]
 
     def wake_all(self) -> None:
-        """Wake the dispatchers of all topics, so that they check the session gate again."""
+        """Wake all dispatchers, so that those paused by a metadata outage can resume."""
         for topic in self._registry.all():
             topic.wake_dispatch()
 
@@ -115,7 +120,11 @@ class Maintenance:
             self._policies_stale = True
 
     async def maintain(self, topic: Topic) -> None:
-        """Unload the topic if it is idle or has entered standby. Otherwise run its maintenance."""
+        """Run the topic's periodic maintenance, or unload the topic.
+
+        It is unloaded if it is idle, or if this cluster has gone on standby and must refuse its
+        producers.
+        """
         try:
             if topic.closing:
                 return  # the task that is closing the topic also releases it
@@ -179,10 +188,10 @@ class Maintenance:
                         self._maintain_soon(topic)
 
     def _enters_standby(self, topic: Topic) -> bool:
-        """Return whether the topic's cluster has gone on standby since the topic was loaded.
+        """Return whether this cluster has gone on standby for the topic since the topic was loaded.
 
-        Such a topic is unloaded, so that pending publishes get their receipts and clients look it
-        up again.
+        A standby cluster refuses producers. The caller unloads such a topic, which completes its
+        pending publishes and makes its clients look it up again.
         """
         return not topic.standby and bool(topic.policies.standby(self._peers.own_name))
 

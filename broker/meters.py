@@ -1,8 +1,8 @@
 """The per-topic counters behind the metrics, and their labels.
 
-A topic gets its `Meters` when it is loaded, so no label is looked up per message. Topics beyond the
-configured limits share a `Meters` with an empty label. Every topic is therefore counted exactly
-once, and sums over the series are correct for any limits.
+A topic gets its `Meters` when it is loaded, so no label is looked up per message. The number of
+series is limited, and topics beyond the limit share one `Meters` with an empty label. Every topic
+is therefore counted exactly once, and sums over all series stay correct.
 """
 
 from __future__ import annotations

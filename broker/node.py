@@ -266,10 +266,10 @@ class BrokerNode:
             self._listening[handler.protocol] = await handler.open()
 
     def _announced(self, protocol: str) -> Address:
-        """Return the advertised address of a protocol.
+        """Return the address that this broker advertises for a protocol.
 
-        The configured advertised port replaces only the port of `listen`. Other ports keep their
-        numbers and use the advertised host.
+        The host of the `advertised` setting applies to all protocols. Its port applies only to the
+        main gRPC port (`listen`). All other ports are advertised unchanged.
         """
         listening, advertised = self._listening[protocol], self.settings.advertised
         on_tls_port = self.settings.tls_port is not None and listening == self._grpc.tls_address

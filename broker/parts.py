@@ -276,7 +276,11 @@ class BrokerParts:
         return self.level.update(brokers if brokers or me is None else (me,))
 
     def _should_load(self, name: str) -> bool:
-        """Return whether the topic is not loaded here and this broker must find it an owner."""
+        """Return whether a background scan on this broker should load the topic.
+
+        That is so if the topic is not loaded here, and hashes to this broker or names it as the
+        owner.
+        """
         chosen = preferred(name, self.directory.all())
         is_mine = chosen is not None and chosen.broker_id == self._context.settings.broker_id
         return (

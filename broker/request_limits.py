@@ -13,7 +13,10 @@ MAX_ERROR_CHARACTERS: Final = 4_000
 
 
 def check_consumer_name(name: str) -> None:
-    """Raise InvalidArgument if the name is too long. Statistics and logs repeat the name."""
+    """Raise InvalidArgument if the consumer name is too long.
+
+    The length is limited because the name appears in statistics and logs.
+    """
     if (size := len(name.encode())) > MAX_CONSUMER_NAME_BYTES:
         raise InvalidArgument(
             f"the consumer name is too long: it has {size:,} bytes; use at most"

@@ -1,9 +1,9 @@
-"""Starts and stops a broker, and reacts to changes of its session and of the cluster.
+"""Starts and stops a broker, and reacts to changes of its metadata session and of the cluster.
 
-While the metadata session is SUSPENDED, publishing and acknowledging continue, because fencing
-protects them. Exclusive dispatch stops after two thirds of the session timeout without contact.
-When the session is LOST, every topic is abandoned. With its next session, the broker registers
-again under a new incarnation.
+While the session is SUSPENDED, publishing and acknowledging continue, because ledger fencing keeps
+them safe. Exclusive dispatch stops after two thirds of the session timeout without contact. When
+the session is LOST, every topic is closed at once. The broker registers again when it has a new
+session.
 """
 
 from __future__ import annotations

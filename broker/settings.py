@@ -1,6 +1,6 @@
 """The settings of a broker: the limits of its queues and caches, and its timeouts.
 
-An error about a limit names the setting as it is called here.
+Error messages refer to a setting by its field name in this module.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ DEFAULT_LISTEN = Address("127.0.0.1", 6650)
 
 @dataclass(frozen=True, slots=True)
 class BlockLimits:
-    """The size limits of one block in a sorted run of scheduled messages."""
+    """The size limits of one block in the sorted on-disk storage of delayed messages."""
 
     message_bytes: int = setting(
         64 * KIB,
@@ -127,7 +127,7 @@ class ForwarderLimits:
 
 @dataclass(frozen=True, slots=True)
 class QueueLimits:
-    """Limits for the queue of messages that one subscription copies to one topic."""
+    """Limits for one subscription's queue of dead letters that are waiting to be published."""
 
     max_batch_bytes: int = setting(
         256 * KIB,

@@ -1,6 +1,7 @@
-"""Loads a topic on this broker: claims its record, recovers its ledgers and rebuilds its state.
+"""Loads a topic on this broker: takes ownership, recovers its ledgers and rebuilds its state.
 
-Only `TopicRegistry` calls the loader, which ensures that a topic is never loaded twice at once.
+Only `TopicRegistry` may call the loader. The registry ensures that a topic is never loaded twice at
+once.
 """
 
 from __future__ import annotations

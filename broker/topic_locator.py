@@ -117,7 +117,11 @@ class TopicLocator:
         return record
 
     async def _record(self, name: TopicName, create: bool, must_exist: bool) -> AnyTopicRecord:
-        """Return the topic's record. Before creating a topic, finish deleting its predecessor."""
+        """Return the topic's record.
+
+        Before a topic is created, any interrupted deletion of a topic with the same name is
+        finished.
+        """
         await self.registry.until_handed_over(name.full)
         if not create:
             return await self.catalog.existing(name)

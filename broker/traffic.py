@@ -12,7 +12,10 @@ from magnetar.admin.topic_values import Traffic
 
 WINDOW_S = 60.0
 SAMPLES = 64
-"""The maximum number of samples. At the default maintenance interval, a window needs far fewer."""
+"""The maximum number of samples kept for computing rates.
+
+At the default maintenance interval, one minute needs far fewer.
+"""
 
 
 class TrafficCounter:

@@ -1,4 +1,4 @@
-"""Revokes tokens, and collects the refused requests from all brokers."""
+"""Revokes tokens, and collects from all brokers the requests that access control refused."""
 
 from __future__ import annotations
 
@@ -22,7 +22,10 @@ from tenants.administration import change_in_order
 MAX_REVOKED: Final = 10_000
 """Keeps the record of revoked tokens well below ZooKeeper's limit of 1 MB."""
 KEPT_AFTER_EXPIRY_MS: Final = 3_600_000
-"""How long an expired token stays revoked, for brokers whose clocks are behind."""
+"""How long a token stays on the revocation list after it has expired.
+
+A broker whose clock is behind would otherwise accept the token again.
+"""
 
 
 class AccessAdministration:
@@ -45,7 +48,7 @@ class AccessAdministration:
         return tuple(RevokedToken(*one) for one in record.tokens.items())
 
     async def refusals(self, *, only_here: bool = False) -> tuple[Refusal, ...]:
-        """Return the recent refusals of all brokers, newest first.
+        """Return the requests that access control recently refused on any broker, newest first.
 
         Fails if a broker does not respond, because an incomplete list could hide refusals.
         """

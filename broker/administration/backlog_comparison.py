@@ -1,4 +1,4 @@
-"""Finds the subscriptions that would not get their whole backlog at a failover's target."""
+"""Finds the subscriptions that would lose part of their backlog in a cluster failover."""
 
 from __future__ import annotations
 
@@ -15,7 +15,8 @@ def missing_backlogs(
 ) -> list[str]:
     """Describe each subscription whose backlog is incomplete at the target cluster.
 
-    `before` and `after` are the target's statistics, read before and after those of the sources.
+    `sources` holds the topic statistics of each other cluster. The target's statistics are read
+    twice: `before` the sources were read, and `after`.
     """
     earlier = {topic.topic: topic for topic in before}
     published = {topic.topic: topic.incoming.messages for topic in after}
@@ -31,9 +32,10 @@ def missing_backlogs(
 
 
 def _gaps(here: TopicStats, there: TopicStats, new: int, target: str) -> Iterator[str]:
-    """Describe the subscriptions of one topic that are missing or incomplete at the target.
+    """Describe the subscriptions of one topic that are missing or incomplete at the target cluster.
 
-    Delayed messages count as backlog, because the two sites do not deliver them at the same time.
+    Delayed messages are counted as backlog, because one cluster may already have moved a due
+    message into the backlog while the other has not.
     """
     backlogs = {one.name: one.backlog_messages for one in there.subscriptions}
     for one in here.subscriptions:

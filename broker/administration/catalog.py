@@ -1,4 +1,4 @@
-"""The topic operations that need only the metadata, and no owner."""
+"""The topic operations that use only the metadata store, and so can run on any broker."""
 
 from __future__ import annotations
 

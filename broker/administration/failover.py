@@ -73,9 +73,10 @@ class Failover:
         return FailoverStatus(target, "", origins, (*behind, *gaps)[:MAX_GAPS], len(behind))
 
     async def _drain(self, namespace: str, sources: Sequence[str], target: str) -> str:
-        """Put the clusters on standby, and return what the failover is still waiting for.
+        """Put the clusters on standby, so that they refuse producers and replication can catch up.
 
-        Returns "" once the sources have replicated everything.
+        Return what the failover is still waiting for, or "" once the source clusters have
+        replicated everything.
         """
         await self._share(namespace, sources, target)
         _, active, _ = await self._state(namespace, target)
@@ -101,7 +102,11 @@ class Failover:
     async def _compare(
         self, namespace: str, sources: Sequence[str], target: str
     ) -> tuple[list[str], list[str]]:
-        """Describe the incomplete backlogs at the target, and the other missing messages."""
+        """Compare the source clusters with the target cluster, and return two lists of problems.
+
+        The first describes the subscriptions whose backlog is incomplete at the target. The second
+        describes other messages that the target is missing.
+        """
 
         async def at_sources() -> dict[str, list[TopicStats]]:
             return {one: await self._statistics(one, namespace, target) for one in sources}
@@ -128,7 +133,8 @@ class Failover:
     async def _state(self, namespace: str, target: str) -> tuple[tuple[str, ...], str, bool]:
         """Return the source clusters, the active cluster, and whether a failover is pending.
 
-        The sources are in ring order, ending with the one that sends to the target.
+        The sources are all replication clusters except the target. Replication runs in a ring, and
+        they are listed in that order, starting after the target.
         """
         policies = (await self._tenants.get_namespace(*_parts(namespace))).policies
         clusters = cluster_names(policies.get("replication_clusters", ""))
@@ -145,7 +151,11 @@ class Failover:
         )
 
     async def _set(self, namespace: str, target: str, *, pending: bool) -> None:
-        """Write both failover policies with one timestamp, so that two failovers never mix."""
+        """Set the policies `active_cluster` and `failover_pending` with the same timestamp.
+
+        Clusters keep the newest value of each policy, so both values then come from the same
+        failover.
+        """
         await self._sharing.settings.merge(
             self._peers.own_name,
             namespace,
@@ -181,10 +191,10 @@ class Failover:
     async def _acknowledgements_left(
         self, namespace: str, cluster: str, target: str, topics: Sequence[TopicStats]
     ) -> str:
-        """Wait briefly for acknowledgements to replicate.
+        """Wait briefly for `cluster` to replicate the acknowledgements pending in `topics`.
 
-        Returns a description of some that are still pending, or "". Consumers keep working at a
-        standby cluster, so this waits only for the acknowledgements made before `topics` was read.
+        Return a description of one subscription that still has some pending, or "". Later
+        acknowledgements are not awaited, because consumers keep acknowledging during a failover.
         """
         owed = {
             key: lag.confirmed_acknowledgements + lag.pending_acknowledgements
@@ -279,7 +289,7 @@ def _not_drained(topic: TopicStats) -> str:
 
 
 def _gaps(topic: TopicStats) -> Iterator[str]:
-    """Describe the messages that a peer is missing although the replication backlog is empty."""
+    """Describe the messages that a peer cluster lacks despite an empty replication backlog."""
     for link in topic.replication:
         if link.dropped_messages:
             yield f"messages removed before {link.cluster} got them: {link.dropped_messages:,}"

@@ -1,4 +1,7 @@
-"""The topic operations that routed, local and remote administration all implement.
+"""The interfaces for operations on a topic's subscriptions, messages and delayed messages.
+
+Each is implemented at the topic's owner, by a client of another broker, and by a router that
+chooses between those two.
 
 Topic names may be short or full. On a partitioned topic, a call applies to all partitions and
 counts are summed. A missing topic raises TopicNotFound and is not created.
@@ -74,7 +77,8 @@ class SubscriptionOperations(Protocol):
     ) -> PeekedMessages:
         """Return the next unacknowledged messages without consuming them.
 
-        `after` holds at most one id per partition; that partition is read from after this id.
+        `after` holds at most one message id per partition. In that partition, only later messages
+        are returned.
         """
 
 

@@ -17,7 +17,7 @@ OWNER_BACKOFF_MAX_S: Final = 0.5
 CONNECT_TIMEOUT_S: Final = 1.0
 """Timeout for connecting to another broker."""
 ALL_BROKERS_TIMEOUT_S: Final = 3.0
-"""Timeout for each broker in a call to all brokers. The call continues without slow ones."""
+"""How long to wait for each broker when all brokers are called. Slower brokers are left out."""
 PAGE_ITEMS: Final = 1_000
 PAGE_ITEMS_MAX: Final = 10_000
 PEEK_MESSAGES_MAX: Final = 1_000

@@ -32,7 +32,10 @@ def page_of(
 
 
 def joined(pages: Iterable[TopicPage], page_size: int) -> TopicPage:
-    """Merge pages that start after the same name into one page without duplicates."""
+    """Merge several listings into one page without duplicates.
+
+    All `pages` must have been requested with the same page token.
+    """
     found: dict[str, TopicSummary] = {}
     is_more = False
     for page in pages:
@@ -45,9 +48,10 @@ def joined(pages: Iterable[TopicPage], page_size: int) -> TopicPage:
 
 
 def check_page(pattern: str, page_size: int) -> re.Pattern[str] | None:
-    """Validate the listing arguments, and return the compiled pattern, or None if it is empty.
+    """Validate the listing arguments, and return the compiled glob pattern, or None if it is empty.
 
-    The expression that `fnmatch` generates does not backtrack over stars. Raises InvalidArgument.
+    A client's pattern cannot make matching slow, because `fnmatch` generates a regular expression
+    that does not backtrack over `*`. Raises InvalidArgument.
     """
     if not 0 <= page_size <= PAGE_ITEMS_MAX:
         raise InvalidArgument(f"page_size must be between 1 and {PAGE_ITEMS_MAX:,}")

@@ -27,7 +27,7 @@ from magnetar.topic import TopicName
 from metadata.store import MetadataStore
 
 FIRST_BYTES: Final = 1
-"""The smallest read limit. A read always returns at least one whole entry."""
+"""The byte limit for reading one entry. A read returns a whole entry even if it is larger."""
 
 
 class LocalAdministration:

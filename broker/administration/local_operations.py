@@ -1,4 +1,7 @@
-"""Runs one partition's share of an operation from `partitioned_operations`."""
+"""Prepares and applies, on one partition, an operation that changes all partitions of a topic.
+
+`partitioned_operations` coordinates the partitions.
+"""
 
 from __future__ import annotations
 

@@ -32,7 +32,7 @@ from magnetar.topic import TopicName
 
 
 class Selection(NamedTuple):
-    """The target of a call: one subscription, or members of a broadcast group."""
+    """The target of an admin call: one subscription, or members of a broadcast group."""
 
     topic: Topic
     subscriptions: Sequence[Subscription]
@@ -208,8 +208,8 @@ async def _sum_over(
 ) -> int:
     """Call `discard` for each subscription, and return the sum of the results.
 
-    After the first success, NotOwner becomes ConnectionFailed, because NotOwner would make the
-    caller repeat the whole operation.
+    Once one call has succeeded, NotOwner is raised as ConnectionFailed. NotOwner means that nothing
+    was changed, so the caller would retry and discard messages twice.
     """
     found: list[int] = []
     for one in selected:

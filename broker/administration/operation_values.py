@@ -1,4 +1,7 @@
-"""The requests and responses between an operation's coordinator and the partitions' owners."""
+"""The requests and responses of an operation that changes all partitions of a topic.
+
+The coordinating broker exchanges them with the owner of each partition.
+"""
 
 from __future__ import annotations
 
@@ -14,19 +17,21 @@ from metadata.subscriptions import SubscriptionSettings
 
 @dataclass(frozen=True, slots=True)
 class Proposal:
-    """An operation for a partition to validate.
+    """A request that asks one partition whether it can apply an operation, such as a seek.
 
-    If `kind` is None, the partition only lists its subscriptions.
+    This is the prepare step of changing all partitions of a topic. If `kind` is None, there is no
+    operation, and the partition only reports its subscriptions.
     """
 
     kind: OperationKind | None = None
     subscription: str = ""
-    """The subscription name, including the member if one broadcast member is meant."""
+    """The subscription name. For one member of a broadcast group, it includes the member's name."""
     amount: int | None = None
-    """An argument that depends on `kind`; None means no limit.
+    """A number whose meaning depends on `kind`. None means no limit.
 
-    It is the number of messages to skip, the age in ms at which messages expire, or the number of
-    consumers that may be connected when the subscription is deleted.
+    - To skip messages: the number of messages.
+    - To expire messages: their minimum age in ms.
+    - To delete a subscription: the number of consumers that may still be connected.
     """
     initial: InitialPosition = InitialPosition.LATEST
     time_ms: int = 0
@@ -47,12 +52,12 @@ class PartitionSubscription:
     in_use: bool
     replicated: bool
     settings: SubscriptionSettings
-    """The settings that will apply once the proposal's consumer, if any, has joined."""
+    """The subscription's settings, including any changes that a joining consumer has requested."""
 
 
 @dataclass(frozen=True, slots=True)
 class Prepared:
-    """A partition's response to a proposal that it accepts."""
+    """A partition's reply that it can apply the proposed operation."""
 
     targets: Targets = field(default_factory=dict)
     subscriptions: tuple[PartitionSubscription, ...] = ()
@@ -62,15 +67,19 @@ class Prepared:
 
 
 class PartitionOperations(Protocol):
-    """The two steps of an operation at the owner of one partition."""
+    """The prepare and apply steps of a topic-wide operation, at one partition's owner."""
 
     async def prepare(self, topic: str, proposal: Proposal) -> Prepared:
-        """Validate the proposal, and raise if it must be refused. Clients see no change."""
+        """Check that the partition can apply the proposed operation, and raise if it cannot.
+
+        This step changes nothing that clients can see.
+        """
 
     async def apply(self, topic: str, key: str, operation_id: str) -> int:
-        """Apply the recorded operation, and return the number of discarded messages.
+        """Apply the operation that is stored under `key` in the metadata store.
 
-        Repeating the call does not affect messages that were published after `prepare`.
+        Return the number of discarded messages. Repeating the call does not affect messages that
+        were published after `prepare`.
         """
 
 

@@ -1,13 +1,14 @@
-"""Runs an operation on all partitions of a topic, or on none.
+"""Runs an operation on all partitions of a topic, or on none, as a two-phase commit.
 
-1. Lock: record the operation. Other operations on the same subscription wait.
-2. Prepare: each owner validates it and returns its target position. Any refusal ends it.
-3. Decide: add the targets to the record.
+1. Lock: record the operation in the metadata store. Others on the same subscription wait.
+2. Prepare: each partition's owner validates the operation and returns the position up to which it
+   applies. If any owner refuses, the operation is aborted.
+3. Decide: add these positions to the record. This commits the operation.
 4. Apply: each owner changes its partition.
 5. Unlock: delete the record.
 
-A decided operation is always finished: by its broker or, after a crash, by another one. Its targets
-are fixed, so finishing it late does not affect messages that were published meanwhile.
+A committed operation is always finished, by another broker if its coordinator crashes. The
+positions are fixed, so finishing late does not affect messages that were published meanwhile.
 """
 
 from __future__ import annotations
@@ -44,7 +45,10 @@ _log = logging.getLogger(__name__)
 
 
 class Plan(NamedTuple):
-    """The responses of all partitions, and the subscription record to store, if any."""
+    """The result of an operation's prepare step.
+
+    It holds each partition's response, and the topic-wide subscription record to store, if any.
+    """
 
     partitions: Sequence[Prepared]
     record: SubscriptionRecord | None = None
@@ -68,8 +72,8 @@ class PartitionedOperations:
     async def topic(self, topic: str) -> PartitionedTopicRecord | None:
         """Return the record of a partitioned topic, or None for any other name.
 
-        Also returns None while a broker of release 0.2 is running. Callers must then call each
-        partition themselves.
+        Also return None while the cluster has a broker of release 0.2, which does not support
+        topic-wide operations. The caller must then change each partition separately.
         """
         name = TopicName.parse(topic)
         if not name.persistent or name.partition >= 0 or not self._subscriptions.supported:
@@ -93,10 +97,10 @@ class PartitionedOperations:
     async def run(
         self, topic: PartitionedTopicRecord, proposal: Proposal, planner: Planner | None = None
     ) -> int:
-        """Run the operation, and return the number of messages that it discarded or skipped.
+        """Run the operation on all partitions. Return how many messages it discarded or skipped.
 
-        If a partition refuses, its error is raised and nothing changes. A failure after the
-        decision raises ConnectionFailed, and the operation is finished later.
+        If a partition refuses to prepare, its error is raised and nothing changes. A failure after
+        the operation was committed raises ConnectionFailed, and the operation is finished later.
         """
         assert proposal.kind is not None
         broker = self._broker
@@ -181,10 +185,10 @@ class PartitionedOperations:
     async def _store_subscription(
         self, topic: PartitionedTopicRecord, operation: Operation
     ) -> None:
-        """Write or delete the topic-wide subscription record.
+        """Write or delete the subscription's topic-wide record in the metadata store.
 
-        Call this before the partitions are listed again, so that none is missed. A partition that
-        is added later reads the record when it loads.
+        Call this before reading the number of partitions for the apply step. A concurrently added
+        partition is then either included in that step, or finds the record when it loads.
         """
         records = self._subscriptions.records
         if operation.record is not None:
@@ -208,7 +212,7 @@ class PartitionedOperations:
     # --- after failures
 
     async def resume_forever(self) -> None:
-        """Finish the operations that failed here, and those of brokers that are gone."""
+        """Keep finishing the operations that failed here, or whose coordinator has died."""
         broker = self._broker
         cancel = broker.directory.on_change(self._needs_resume.set)
         try:
@@ -243,9 +247,10 @@ class PartitionedOperations:
         return done
 
     async def _resume(self, key: str) -> bool:
-        """Finish or drop the operation with this key. Return False if another broker runs it.
+        """Finish the stored operation with this key, or delete it if it was never committed.
 
-        The caller must hold this broker's lock for the key.
+        Return False if another live broker is coordinating it. The caller must hold this broker's
+        lock for the key.
         """
         found = await self._operations.find(key)
         if found is None:
@@ -273,5 +278,8 @@ class PartitionedOperations:
 
 
 def _creates_partitions(kind: OperationKind | None) -> bool:
-    """Return whether the operation also applies to partitions that were never used."""
+    """Return whether the operation must create the partitions that have never been used.
+
+    A partition is normally created on first use.
+    """
     return kind in (OperationKind.SUBSCRIBE, OperationKind.TERMINATE)

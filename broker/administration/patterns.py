@@ -1,4 +1,4 @@
-"""Records when pattern subscriptions begin and end."""
+"""Stores and deletes the records of pattern subscriptions, which hold their start times."""
 
 from __future__ import annotations
 

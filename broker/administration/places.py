@@ -13,7 +13,10 @@ from magnetar.topic import TopicName
 
 
 class Place(NamedTuple):
-    """A point in a topic: `position` if set, else `time_ms` if above 0, else `initial`."""
+    """A start or seek position in a topic.
+
+    `position` applies if it is set, otherwise `time_ms` if it is above 0, otherwise `initial`.
+    """
 
     position: MessagePosition | None
     initial: InitialPosition

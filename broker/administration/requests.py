@@ -33,9 +33,10 @@ from tenants.policy_view import PolicyView
 
 @dataclass(frozen=True, slots=True)
 class AdministrationApi:
-    """All administrative operations, in groups. `Administration.request` yields this object.
+    """All admin operations, grouped by subject. `Administration.request` yields this object.
 
-    Reading an attribute outside a request raises Unauthorized. Do not store a group for later use.
+    Reading an attribute outside a request raises Unauthorized. Do not keep an attribute's value for
+    use after the request.
     """
 
     topics: RoutedAdministration

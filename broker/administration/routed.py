@@ -56,7 +56,7 @@ class RoutedTopics:
     async def create(
         self, topic: str, partitions: int = 0, properties: Mapping[str, str] | None = None
     ) -> TopicInfo:
-        """Create a topic. Raises ResourceExists, or ResourceNotFound without its namespace."""
+        """Create a topic. Raises ResourceExists, or ResourceNotFound for a missing namespace."""
         return await self._catalog.create(topic, partitions, properties)
 
     async def grow(self, topic: str, partitions: int) -> TopicInfo:
@@ -180,9 +180,10 @@ class RoutedTopics:
 
 
 def _refuse_growth_during_upgrade(stats: TopicStats) -> None:
-    """Raise ResourceInUse if a subscription has no consumer.
+    """Raise ResourceInUse if a subscription has no consumer, and so would miss new partitions.
 
-    Brokers of release 0.2 give new partitions only the subscriptions of connected consumers.
+    This applies during a rolling upgrade from release 0.2. In that release, a new partition gets a
+    subscription only when a connected consumer subscribes to the partition.
     """
     for one in stats.subscriptions:
         if not one.consumers:

@@ -80,7 +80,7 @@ class OwnerAdministration(Protocol):
 
 
 class Owner(OwnerAdministration, Protocol):
-    """A topic's owner, including the calls that only other brokers make."""
+    """The administration of a topic's owner, including the calls that only brokers may make."""
 
     @property
     def operations(self) -> PartitionOperations: ...
@@ -98,7 +98,10 @@ Work = Callable[[Owner, str], Awaitable[Result]]
 
 
 class Routing:
-    """Runs work at the owners of topics. `peer` returns the broker at an address."""
+    """Runs calls at the broker that owns a topic.
+
+    `peer` returns the administration of the broker at an address.
+    """
 
     def __init__(
         self,
@@ -174,10 +177,10 @@ class Routing:
         return _all_done(results)
 
     async def create_at_partitions(self, topic: str, work: Work[None]) -> None:
-        """Create something at every partition that does not have it yet.
+        """Run `work`, which creates a resource such as a subscription, at every partition.
 
-        Skipping the others lets a client repeat a call that failed halfway. Raises ResourceExists
-        if all partitions have it.
+        Partitions that already have the resource are skipped, so that a client can repeat a call
+        that failed halfway. Raises ResourceExists only if all partitions have the resource.
         """
         results = await self._at_owners(
             await self.names(topic),
@@ -280,10 +283,11 @@ class Routing:
 
 
 def _all_done(results: Sequence[Result | BaseException]) -> list[Result]:
-    """Return the results, or raise an error that says how many partitions succeeded.
+    """Return the partitions' results, or raise an error that says how many partitions succeeded.
 
-    Errors with an unknown outcome take precedence over `NOT_EXECUTED` errors. If any partition
-    succeeded, a `NOT_EXECUTED` error becomes ConnectionFailed, so that clients do not retry.
+    Clients retry `NOT_EXECUTED` errors, which promise that nothing was changed. So an error with an
+    unknown outcome is raised in preference to them, and they become ConnectionFailed if any
+    partition succeeded.
     """
     failures = [one for one in results if isinstance(one, BaseException)]
     done = [one for one in results if not isinstance(one, BaseException)]
@@ -297,7 +301,10 @@ def _all_done(results: Sequence[Result | BaseException]) -> list[Result]:
 
 
 def _with_suffix(error: MagnetarError, more: str) -> MagnetarError:
-    """Return a copy of the error with `more` appended, or the original if it cannot be copied."""
+    """Return a copy of the error with the text `more` appended to its message.
+
+    Return the original error if its class cannot be constructed from a message alone.
+    """
     try:
         return type(error)(f"{error}{more}")
     except TypeError:

@@ -143,7 +143,10 @@ def _blocked(topic: Topic) -> tuple[Blocked, ...]:
 
 
 def _throttled(topic: Topic, now_s: float) -> Iterator[Blocked]:
-    """Yield the rate limits that are slowing down clients. Subscriptions report their own."""
+    """Yield the topic's rate limits that are throttling clients now.
+
+    Limits of a single subscription appear in that subscription's statistics instead.
+    """
     throttle = topic.publishing.throttle
     if throttle.on and throttle.throttled:
         names = ", ".join(session.producer_name for session in throttle.throttled)

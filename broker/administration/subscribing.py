@@ -40,14 +40,15 @@ class Subscribing:
     async def join(
         self, topic: PartitionedTopicRecord, request: OpenConsumer, is_done: Callable[[], bool]
     ) -> int:
-        """Create or update the subscription for a joining consumer.
+        """Create or update the subscription on all partitions for a joining consumer.
 
-        Returns the number of messages that a new subscription skips. Raises the errors of
+        Returns the number of stored messages that a new subscription skips. Raises the errors of
         `agreed_settings`, or SubscriptionNotFound if a consumer reconnects to a deleted
         subscription.
 
-        A consumer joins many partitions at once. `is_done` is called once this request holds the
-        lock, so that only the first of those requests contacts all partitions.
+        A consumer sends one request per partition, and only the first needs to do the work. Each
+        request calls `is_done` once it holds the subscription's lock, and stops if the result is
+        true.
         """
         proposal = Proposal(
             OperationKind.SUBSCRIBE,
@@ -94,11 +95,13 @@ class Subscribing:
         )
 
     async def before_growth(self, topic: PartitionedTopicRecord) -> None:
-        """Store a topic-wide record for each subscription that exists on all partitions.
+        """Prepare for adding partitions, by storing a topic-wide record of each subscription.
 
-        Release 0.2, its clients and other clusters create subscriptions one partition at a time, so
-        the record may be missing. Raises TopicTerminated for a terminated topic, because new
-        partitions would accept messages again.
+        New partitions get their subscriptions from these records. Only subscriptions that exist on
+        all partitions are stored. A record may be missing because release 0.2 and replication
+        create subscriptions one partition at a time.
+
+        Raises TopicTerminated for a terminated topic, because new partitions would accept messages.
         """
         partitions = await self._operations.prepare(topic, Proposal())
         if all(one.terminated for one in partitions):
@@ -160,8 +163,8 @@ class Subscribing:
     ) -> tuple[list[Prepared], list[PartitionSubscription]]:
         """Prepare all partitions, and return their responses and the existing subscriptions.
 
-        If only some partitions have the subscription, the others start it no later than its
-        creation time, so that it misses no message.
+        If only some partitions have the subscription, the others start at or before the time when
+        it was first created. The subscription then misses no message published since.
         """
         partitions = await self._operations.prepare(topic, proposal)
         found = [one for prepared in partitions for one in prepared.subscriptions]

@@ -1,4 +1,7 @@
-"""Lists, adopts or drops the ledgers that are missing from restored metadata (R19)."""
+"""Manages unclaimed ledgers, which exist on bookies but not in metadata restored from a backup.
+
+An operator lists them, and either turns them into a new topic or deletes them (R19).
+"""
 
 from __future__ import annotations
 
@@ -31,7 +34,10 @@ OTHER = "topic state, not messages"
 
 
 class UnclaimedAdministration:
-    """The operations on unclaimed ledgers. Any broker can run them."""
+    """The operations on unclaimed ledgers, which exist on bookies but not in the restored metadata.
+
+    Any broker can run these operations.
+    """
 
     def __init__(
         self,
@@ -47,7 +53,7 @@ class UnclaimedAdministration:
         self._resolver = resolver
 
     async def list(self) -> Sequence[UnclaimedLedger]:
-        """Describe each unclaimed ledger."""
+        """Describe each ledger that exists on bookies but not in the restored metadata."""
         return [
             _described(ledger_id, *await self._ledgers.inspect(ledger_id))
             for ledger_id in await self._unclaimed.list()
@@ -65,10 +71,10 @@ class UnclaimedAdministration:
         return len(wanted)
 
     async def adopt(self, topic: str, wanted: Sequence[int]) -> int:
-        """Create a topic from the ledgers, and return its number of messages.
+        """Create a topic from the unclaimed ledgers `wanted`, and return its number of messages.
 
-        The topic must be new, because its ordinals continue from those in the ledgers. Raises
-        InvalidArgument, ResourceNotFound or ResourceExists.
+        The topic must not exist yet, because it has to continue the message numbering (ordinals)
+        stored in the ledgers. Raises InvalidArgument, ResourceNotFound or ResourceExists.
         """
         ledger_ids = await self._checked_ids(wanted)
         name = TopicName.parse(topic)
@@ -89,7 +95,11 @@ class UnclaimedAdministration:
         return end - infos[0].first_ordinal
 
     async def _create_topic(self, name: TopicName, infos: Sequence[LedgerInfo], end: int) -> None:
-        """Claim the ledgers, so that no concurrent call can use them, and create the topic."""
+        """Create the topic with these ledgers.
+
+        The ledgers are first removed from the unclaimed list, so that no concurrent call can use
+        them.
+        """
         taken: list[LedgerId] = []
         may_have_them = False
         try:
@@ -124,7 +134,10 @@ class UnclaimedAdministration:
         unclaimed = set(await self._unclaimed.list())
         for number in wanted:
             if number not in unclaimed:
-                raise ResourceNotFound(f"ledger {number} is not an unclaimed ledger")
+                raise ResourceNotFound(
+                    f"ledger {number} is not an unclaimed ledger; list those with"
+                    " `magnetar admin ledgers unclaimed`"
+                )
         return sorted({LedgerId(number) for number in wanted})
 
 
@@ -142,9 +155,9 @@ def _described(ledger_id: LedgerId, entries: int, first: bytes | None) -> Unclai
 
 
 async def _measured(found: ReadHandle, follows: int) -> tuple[LedgerInfo, int]:
-    """Return the ledger's `LedgerInfo`, and the ordinal after its last message.
+    """Return the ledger's `LedgerInfo`, and the ordinal (message number) after its last message.
 
-    `follows` is the ordinal that its first message must have, or -1 for any. Raises
+    `follows` is the required ordinal of the ledger's first message, or -1 to accept any. Raises
     InvalidArgument.
     """
     ledger_id, last = found.ledger_id, found.last_entry

@@ -1,7 +1,8 @@
-"""The new owner's side of a hand-off: it reads ahead, and loads the topic once it owns it.
+"""The new owner's side of moving a topic between brokers: prefetches its data, then loads it.
 
-The new owner watches the topic's record itself. A topic with delayed messages and no client is
-therefore loaded even if the old owner dies right after its compare-and-set.
+The new owner watches the topic's record to learn when ownership has passed to it. It therefore
+loads the topic even if the old owner dies right after updating the record. This matters for a topic
+that has delayed messages but no client to trigger a load.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from metadata.topics import TopicRepository
 from tenants.resolver import PolicyResolver
 
 KEPT_S: Final = 30.0
-"""The time after which data read ahead is dropped if the topic has not arrived."""
+"""How long the data prefetched for an incoming topic is kept if the topic is not handed over."""
 RETRY_S: Final = 1.0
 
 _log = logging.getLogger(__name__)
@@ -78,9 +79,9 @@ class Arrivals:
         )
 
     def take_warm_start(self, name: str) -> WarmStart | None:
-        """Remove and return the data that was read ahead for the topic, if any.
+        """Remove and return the data that was prefetched for loading the topic, if any.
 
-        Every load of the topic must call this, because the data is stale after a load.
+        Every load of the topic must call this, so that a later load cannot use outdated data.
         """
         return self._warm.pop(name, None)
 

@@ -29,9 +29,10 @@ from metadata.levels import HAND_OFF
 
 POLL_INTERVAL_S: Final = 0.02
 LEAVING_PASSES: Final = 2
-"""The number of attempts to hand off topics before a stop.
+"""The number of attempts to hand off topics to other brokers before this broker stops.
 
-The second attempt covers topics that were refused, or were still arriving, during the first.
+The second attempt covers topics that a target refused, or that were still moving to this broker,
+during the first.
 """
 
 _log = logging.getLogger(__name__)
@@ -115,8 +116,8 @@ class Balancer:
     def peer(self, broker_id: str) -> Peer:
         """Return the `Peer` for a broker id.
 
-        Raises ResourceNotFound if no live broker has the id, or NotSupported if the broker is too
-        old to move topics.
+        Raises ResourceNotFound if no live broker has the id, or NotSupported if that broker runs an
+        older release that cannot move topics.
         """
         return self if broker_id == self._broker_id else self._connect(self._named(broker_id))
 

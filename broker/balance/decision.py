@@ -20,9 +20,9 @@ from magnetar.admin.values import BrokerLoad, TopicLoad
 
 MINUTE_S: Final = 60.0
 LARGEST_SHARE: Final = 0.75
-"""The largest load to move, as a fraction of the difference between two brokers' loads.
+"""The maximum load of a topic to move, as a fraction of the load gap between source and target.
 
-Moving a larger topic would only swap the roles of the two brokers.
+Moving a busier topic would only make the target the overloaded broker.
 """
 
 Allowed = Mapping[str, frozenset[str]]

@@ -24,7 +24,7 @@ from metadata.brokers import BrokerDirectory, hand_off_targets
 
 HEAD_START_S: Final = 1.0
 STARTING_SHARE: Final = 0.7
-"""The fraction of `stop_s` within which all moves should have started."""
+"""The fraction of the shutdown time limit `stop_s` within which all topic moves should start."""
 MIN_TOPIC_LOAD: Final = 1.0
 """The load assumed for an idle topic, so that idle topics are also spread over the brokers."""
 
@@ -32,7 +32,10 @@ _log = logging.getLogger(__name__)
 
 
 class Eviction:
-    """Hands topics in use to other brokers, and passes unused ones to `unload`."""
+    """Moves topics off this broker when it is draining or a placement policy forbids them here.
+
+    Topics in use are handed to other brokers. Unused ones are passed to `unload`.
+    """
 
     def __init__(
         self,
@@ -56,8 +59,11 @@ class Eviction:
         self._clock = clock
         self._limits = limits
         self.moving = 0
-        """The number of topics being moved, including closed ones whose records still name this
-        broker."""
+        """The number of topics that are being moved away.
+
+        A topic that is already closed counts until its record no longer names this broker as the
+        owner.
+        """
 
     async def _misplaced(self, topics: Iterable[Topic]) -> list[Topic]:
         """Return the topics in use that may not be served here.
@@ -72,7 +78,8 @@ class Eviction:
         """Try once to move each of the topics that must leave this broker.
 
         The busiest topic moves first, and each goes to the broker with the least load.
-        Non-persistent topics are skipped, because hashing places them.
+        Non-persistent topics are skipped, because their owner is determined by hashing and cannot
+        be chosen.
         """
         draining = self._membership.draining
         if not draining:
@@ -114,10 +121,10 @@ class Eviction:
     async def _staggered(
         self, move: Callable[[Topic], Coroutine[None, None, None]], topics: list[Topic]
     ) -> None:
-        """Start the moves one after another, giving each a head start.
+        """Start the moves one by one, waiting briefly for each to finish before starting the next.
 
-        Overlapping moves lengthen each other's pause in publishing. The more topics there are, the
-        shorter the head start is.
+        A move pauses publishing to its topic, and concurrent moves make these pauses longer. The
+        wait is shorter when there are many topics, so that all moves start within the time limit.
         """
         head_start_s = min(HEAD_START_S, STARTING_SHARE * self._limits.stop_s / len(topics))
         slots = asyncio.Semaphore(self._limits.max_concurrent_moves)

@@ -1,10 +1,12 @@
-"""The old owner's side of a hand-off (M16).
+"""The old owner's side of moving a topic to another broker, the target (M16).
 
-    compact the state ─▶ the target reads ahead ─▶ consumers settle       producers continue
-      ─▶ drain ─▶ close ledgers ─▶ name the target ─▶ notify clients      producers wait
+1. While producers continue: compact the topic's state log, let the target prefetch data, and wait
+   for consumers to acknowledge their messages.
+2. While producers wait: finish pending writes, close the ledgers, record the target as the owner,
+   and notify the clients.
 
-A failure before the target has responded leaves the topic here, undisturbed. After that, the topic
-closes even on a failure, and its next owner recovers it as after a crash.
+If the move fails before the target has accepted the topic, this broker keeps serving the topic.
+After a later failure the topic is closed anyway, and its next owner recovers it as after a crash.
 """
 
 from __future__ import annotations
@@ -30,7 +32,7 @@ REPLAYED_BYTES: Final = 4 << 10
 Producers must wait while the target replays that log.
 """
 ROUND_TRIPS_S: Final = 0.1
-"""The time that a client needs for a few round trips."""
+"""The time allowed for a few network round trips between a client and this broker."""
 POLL_INTERVAL_S: Final = 0.01
 
 _log = logging.getLogger(__name__)
@@ -93,9 +95,9 @@ class HandOffs:
     async def _settle(self, subscription: Subscription) -> None:
         """Wait briefly for the subscription's consumers to acknowledge their messages.
 
-        Otherwise the new owner could deliver a message to one consumer while another is still
-        processing it. A single consumer discards duplicates itself, so it only gets enough time to
-        send its pending acknowledgements.
+        Otherwise the topic's new owner could redeliver a message to one consumer while another is
+        still processing it. With only one consumer, the client discards such duplicates, so the
+        wait is just long enough for acknowledgements already on their way.
         """
         subscription.recall()
         shared = len(subscription.consumers) + len(subscription.absences) > 1

@@ -19,9 +19,9 @@ from magnetar.runtime.clock import Clock
 from metadata.brokers import BrokerDirectory, hand_off_targets, leader_of
 
 MEASURED_TOPICS_PER_S: Final = 5_000
-"""The maximum rate at which a broker measures topics for its load reports.
+"""The maximum number of topics per second whose load a broker has to measure.
 
-With many topics, the leader asks for reports less often.
+To stay below it, the leader asks for load reports less often when there are many topics.
 """
 
 _log = logging.getLogger(__name__)

@@ -54,10 +54,11 @@ async def report(
 
 
 def _moves_without_loss(topic: Topic) -> bool:
-    """Return whether the topic has no state that a move would lose.
+    """Return whether the topic can move to another broker without losing in-memory state.
 
-    Non-persistent topics and non-durable subscriptions exist only in the owner's memory. So does
-    the precedence of shared producers over a producer that waits for exclusive access.
+    A move would lose a non-persistent topic's messages and any non-durable subscription. It would
+    also disconnect shared producers, which lets a producer that waits for exclusive access take the
+    topic from them.
     """
     state = topic.state
     if state.access.waiting and state.access.state is AccessState.SHARED:

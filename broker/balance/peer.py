@@ -30,7 +30,7 @@ Connect = Callable[[BrokerRegistration], Peer]
 
 
 def unreachable(broker: BrokerRegistration) -> Peer:
-    """Raise ConnectionFailed. This is the `Connect` function of a broker without a transport."""
+    """Raise ConnectionFailed. This is the `Connect` function of a broker with no network."""
     raise ConnectionFailed(f"this broker cannot call {broker.broker_id}")
 
 

@@ -1,9 +1,9 @@
 """Sends watchers the list of a namespace's topics, at first and after every change.
 
-All watchers share one read. The namespace is listed again when its generation changes, and a topic
-watched by name is read again when its record changes. Notifications only trigger reads, and a
-failed read leaves the view unchanged. A watcher's first list comes from a read that began after it
-was added.
+All watchers share the same metadata reads. The namespace is listed again when one of its topics is
+created, deleted or given more partitions. A topic that is watched by name is read again when its
+record changes. If a read fails, the last list stays in use. A watcher's first list comes from a
+read that began after the watcher was added.
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ MATCHES_PER_TURN: Final = 1_000
 """The number of names to match before yielding to the event loop."""
 NAMES_AT_ONCE: Final = 32
 LISTING_SHARE: Final = 0.25
-"""The fraction that determines the pause after a read.
+"""Limits the share of time that is spent listing a namespace's topics.
 
-The pause is the read's duration divided by this value, at most `LONGEST_PAUSE_S`.
+The pause after a listing is its duration divided by this value, at most `LONGEST_PAUSE_S`.
 """
 LONGEST_PAUSE_S: Final = 1.0
 RETRY_S: Final = 0.5
@@ -70,7 +70,7 @@ class _Named:
 
 
 class NamespaceWatch:
-    """The view of one watched namespace, kept current by one task."""
+    """Keeps the topic list of one namespace up to date for its watchers, using one task."""
 
     def __init__(
         self, catalog: TopicCatalog, tenant: str, namespace: str, clock: Clock, limits: BrokerLimits
@@ -136,7 +136,7 @@ class NamespaceWatch:
             )
 
     def remove(self, watcher: TopicWatcher) -> None:
-        """Remove a watcher, and cancel the watches that only it needed."""
+        """Remove a watcher, and cancel the metadata watches that no other watcher needs."""
         self.watchers.discard(watcher)
         self._new.discard(watcher)
         self._changed.discard(watcher)

@@ -146,8 +146,8 @@ class TopicCatalog:
         """Check `max_topics_per_namespace` for a topic that the `async with` body creates or grows.
 
         Raises InvalidArgument if the limit would be exceeded. `unrecorded` counts the namespace's
-        topics that have no metadata. Each broker runs one such block per namespace at a time, but
-        brokers do not wait for each other.
+        topics that are not in the metadata store. The check is serialized per namespace on this
+        broker only, so concurrent requests to different brokers can exceed the limit.
         """
         limit = await self._resolver.max_topics(name.tenant, name.namespace)
         if limit <= 0:
@@ -188,7 +188,9 @@ class TopicCatalog:
         return isinstance(record, TopicRecord) or record.deleting
 
     async def forget_topic(self, name: TopicName) -> None:
-        """Delete a partitioned topic's record after its partitions. Raises TopicNotFound."""
+        """Delete a partitioned topic's record once its partitions are gone. Raises
+        TopicNotFound.
+        """
         try:
             record, _ = await self._partitioned.get(name.full)
             if record.deleting:

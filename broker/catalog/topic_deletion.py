@@ -1,13 +1,14 @@
 """Deletes topics, and resumes interrupted deletions.
 
-1. Mark the record. From now on the topic counts as deleted, even if a later step fails.
-2. Fence its ledgers, so that a former owner can confirm no more writes.
+1. Set `deleting` in the topic's record. The topic now counts as deleted, even if a later step
+   fails.
+2. Fence the topic's ledgers, so that a former owner can confirm no more writes.
 3. Delete every ledger that the record names.
-4. Delete its policies and grants, unless it is a partition, which has none of its own.
+4. Delete the topic's policies and grants. A partition has none of its own.
 5. Delete the record. A later topic of the same name is a new topic.
 
-Each step is idempotent. Only the topic's owner deletes it: a broker that finds the mark first
-claims the record by compare-and-set, unless a live owner is already deleting it.
+Each step is idempotent. Only the topic's owner runs them. To resume a deletion whose owner is gone,
+a broker first makes itself the owner by compare-and-set.
 """
 
 from __future__ import annotations
@@ -67,8 +68,10 @@ class TopicDeletion:
         self._forced: set[str] = set()
 
     async def complete(self, name: str, mine: Owner) -> None:
-        """Complete a deletion after this broker, as the owner, has marked the record and closed the
-        log."""
+        """Run the remaining steps of deleting a topic that this broker owns.
+
+        The caller must already have set `deleting` in the topic's record, and closed the log.
+        """
         record, version = await self._topics.get(name)
         if record.deleting and record.owner == mine:
             await self._delete(record, version)
@@ -92,8 +95,10 @@ class TopicDeletion:
             self._forced.discard(name)
 
     async def finish(self, name: str) -> None:
-        """Resume an interrupted deletion. Raises ConnectionFailed if too few bookies respond to
-        fence the former owner."""
+        """Resume an interrupted deletion.
+
+        Raises ConnectionFailed if too few bookies respond to fence the topic's ledgers.
+        """
         task = self._finishing.get(name)
         if task is None:
             task = asyncio.get_running_loop().create_task(self._finish(name))

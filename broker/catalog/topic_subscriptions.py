@@ -84,10 +84,10 @@ class TopicSubscriptions:
         record: SubscriptionRecord,
         floor: int | None,
     ) -> None:
-        """Make the partition's subscription match the record.
+        """Create or update the partition's subscription to match the topic-wide `record`.
 
-        A missing subscription is created at the ordinal `floor`, or at the first message if `floor`
-        is None.
+        A new subscription starts at the message with the ordinal `floor`, or at the earliest
+        message if `floor` is None.
         """
         if floor is None:
             _, floor = await topic.log.locate(None, InitialPosition.EARLIEST, 0)
@@ -99,9 +99,11 @@ class TopicSubscriptions:
         await subscription.change_settings(record.settings)
 
     async def admit(self, topic: Topic, request: OpenConsumer) -> OpenConsumer:
-        """Create or change the subscription in all partitions, if the consumer's request needs
-        that. Return the request with which the consumer joins this partition. Raises the errors of
-        `agreed_settings`."""
+        """Create or update the subscription on all partitions, if a joining consumer requires that.
+
+        Return the request with which the consumer then joins this partition. Raises the errors of
+        `agreed_settings`.
+        """
         name = TopicName.parse(topic.name)
         lasting = name.persistent and request.durable and request.subscription
         if name.partition < 0 or not lasting or self.subscribe is None or not self.supported:

@@ -24,14 +24,20 @@ OPERATIONS: Final = {
     "/metrics/": "cluster.metrics",
     "/v1/broker": "cluster.state",
 }
-"""The operation of each page outside the REST API. Unlisted pages are for superusers."""
+"""The operation that a caller must be permitted to do for each page outside the REST API.
+
+Only superusers may open a page that is not listed.
+"""
 REST: Final = ("/admin/", "/lookup/")
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
 async def principal_of(access: AccessControl, request: web.Request) -> Principal:
-    """Return the sender's principal. Raises ConnectionFailed if a provider is unavailable."""
+    """Authenticate an HTTP request, and return the caller's principal.
+
+    Raises ConnectionFailed if an authentication provider is unavailable.
+    """
     tls = request.get_extra_info("ssl_object")
     return await access.principal(
         request.remote or "",
@@ -41,10 +47,10 @@ async def principal_of(access: AccessControl, request: web.Request) -> Principal
 
 
 def authorize_pages(control: Callable[[], AccessControl | None]) -> Any:
-    """Return a middleware that authorizes the pages listed in `OPERATIONS`.
+    """Return a middleware that checks permissions for the HTTP pages outside the REST API.
 
-    Bookies and the metadata server use it too. `control` returns None while a broker is starting;
-    its pages are then open, because they have no data yet.
+    Bookies and the metadata server use this middleware too. `control` returns None while a broker
+    is starting. The pages then need no credentials, because they have no data yet.
     """
 
     @web.middleware

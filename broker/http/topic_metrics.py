@@ -217,7 +217,7 @@ class TopicSnapshot:
         self.values |= self._replication()
 
     def discarded(self, counts: Mapping[tuple[str, str], int]) -> dict[str, Value]:
-        """Return the counter of discarded messages, with a 0 for each link that has none."""
+        """Return the metric of discarded messages. A replication link without any reports 0."""
         series: dict[Labels, float | Histogram] = dict.fromkeys(self._linked, 0)
         series.update(counts.items())
         return {_DISCARDED: series}

@@ -19,9 +19,15 @@ from metadata.brokers import BrokerRegistration
 from metadata.topics import Owner, TopicRepository
 
 RELEASED: Final = ""
-"""The owner's incarnation in the record of a topic that was closed cleanly."""
+"""The value that replaces the owner's incarnation id in a topic's record after a clean close.
+
+It matches no live broker, so any broker may load the topic.
+"""
 ABANDONED: Final = "abandoned"
-"""An incarnation that is never alive. Other brokers treat the topic as if its owner had crashed."""
+"""The value that replaces the owner's incarnation id in a topic's record without a clean close.
+
+It matches no live broker, so other brokers treat the topic as if its owner had crashed.
+"""
 RELEASED_AT_ONCE: Final = 64
 
 
@@ -38,9 +44,10 @@ class Claims:
         self._registry = registry
         self._on_abandoned = on_abandoned
         self.names: set[str] = set()
-        """The topics whose records may name this broker.
+        """The topics whose records may name this broker as the owner.
 
-        The scanners of other brokers skip them.
+        This broker must run their background work, because other brokers skip topics with a live
+        owner.
         """
 
     async def unload(self, topic: Topic) -> None:
@@ -50,9 +57,9 @@ class Claims:
             await self.release(topic.name, topic.log.managed.owner)
 
     async def release(self, name: str, mine: Owner) -> None:
-        """Release a cleanly closed topic, so that another broker can load it at once.
+        """Give up ownership of a cleanly closed topic, so that another broker can load it at once.
 
-        The epoch is unchanged. The next owner increments it.
+        The ownership epoch in the topic's record stays the same. The next owner increments it.
         """
 
         def released(owner: Owner) -> Owner | None:
@@ -63,7 +70,10 @@ class Claims:
             await self._replace_owner(name, released)
 
     async def release_unloaded(self) -> None:
-        """Release the claimed topics that are not loaded. Raises MetadataError or NotServing."""
+        """Give up ownership of the topics that are recorded as this broker's but are not loaded.
+
+        Raises MetadataError or NotServing.
+        """
 
         async def release(name: str) -> None:
             await self._abandon(name, self._is_unused)
@@ -73,10 +83,10 @@ class Claims:
             await all_done(map(release, names[start : start + RELEASED_AT_ONCE]))
 
     async def release_before_load(self, name: str) -> bool:
-        """Release a topic whose record still names this broker from an earlier load.
+        """Give up ownership of a topic that is about to load again. Return whether it was done.
 
-        Return whether it was released. Clients that retry can keep a topic loading all the time, in
-        which case `release_unloaded` never reaches it.
+        A draining broker needs this in addition to `release_unloaded`. That method skips topics
+        that are loading, and retrying clients can keep a topic loading indefinitely.
         """
         return name in self.names and await self._abandon(name, lambda _name: True)
 

@@ -1,8 +1,8 @@
-"""Detects that this broker, but not the others, has lost the metadata store (M8).
+"""Detects that this broker cannot reach the metadata store although other brokers can (M8).
 
-A broker learns that its session has ended only when it reconnects. Until then, its clients would
-wait at topics that no longer dispatch, although other brokers could take those topics. If no broker
-can reach the store, no broker can take the topics, so this broker keeps them.
+A broker learns that its session has expired only when it reconnects. Until then it would keep its
+topics without dispatching, and its clients would wait instead of moving to another broker. If no
+broker can reach the store, none can take over, so this broker keeps its topics.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ _log = logging.getLogger(__name__)
 
 
 class CutOffWatch:
-    """Calls `give_up` when only other brokers have reached the store for a whole session timeout.
+    """Calls `give_up` once only this broker has been cut off from the metadata store for too long.
 
-    By then this broker's session has ended, even if the store extended it after regaining its
-    quorum.
+    Other brokers must have reached the store for a whole session timeout. This broker's session has
+    then certainly expired, even if the store renewed all sessions after an outage of its own.
     """
 
     def __init__(

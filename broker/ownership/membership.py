@@ -1,8 +1,8 @@
 """Registers this broker in the cluster, and makes sure that no other broker has its id.
 
 A second broker with the same id must not replace the first. A restarted broker, however, may
-replace its own former registration before that session has ended. It is recognised by having the
-same address on the same machine.
+replace its own old registration before the old session has expired. A registration counts as the
+broker's own if it has the same address and machine.
 """
 
 from __future__ import annotations
@@ -63,11 +63,14 @@ class Membership:
         self.stopping = False
         """True once the broker has begun to stop, or another broker has taken its id."""
         self.draining = False
-        """Whether the broker is draining. This survives a new session, but not a restart."""
+        """Whether the broker is draining, that is, moving all its topics to other brokers.
+
+        The flag survives a new metadata session, but not a restart.
+        """
         self._unreachable_bookies: tuple[str, ...] = ()
         self._changing = asyncio.Lock()
         self.task: asyncio.Task[None] | None = None
-        """The task that registers again, or that checks whether this broker was replaced."""
+        """The task that registers this broker again, or checks whether its id was taken."""
 
     @property
     def serving(self) -> bool:
@@ -86,9 +89,9 @@ class Membership:
         return self.registration
 
     async def join(self) -> None:
-        """Register under a new incarnation.
+        """Register this broker with a new incarnation, the random id of one registration.
 
-        Raises ResourceInUse if a live broker has the same id.
+        Raises ResourceInUse if a live broker has the same broker id.
         """
         registration = BrokerRegistration(
             self._settings.broker_id,
@@ -130,8 +133,8 @@ class Membership:
     def check_registration(self, seen: BrokerRegistration | None) -> None:
         """Check whether another broker has taken this broker's id.
 
-        `seen` is the directory's entry for the id. The entry may be stale, so a mismatch is
-        confirmed in the store.
+        `seen` is the cached registration for that id. The cache may be stale, so a mismatch is
+        confirmed by reading the metadata store.
         """
         mine = self.registration
         if seen is not None and mine is not None and seen.incarnation != mine.incarnation:

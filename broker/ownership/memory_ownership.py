@@ -1,7 +1,7 @@
 """Assigns non-persistent topics to live brokers by rendezvous hashing.
 
-There is no record to claim: all brokers compute the same result from the same list. A broker that
-does not respond is skipped for a while, so that its topics need not wait for its session to end.
+Ownership is not stored: all brokers compute the same owner from the list of live brokers. A broker
+that does not respond is left out for a while, so that its topics move before its session expires.
 Two brokers may then briefly serve the same topic. That can lose messages, which non-persistent
 topics allow.
 """
@@ -44,7 +44,7 @@ HERE = Place(None)
 
 @dataclass(slots=True)
 class _Probed:
-    """The last probe result for one incarnation of a broker."""
+    """The result of the last check whether a broker responds. It is valid for one registration."""
 
     alive: bool
     at_s: float
@@ -102,10 +102,10 @@ class MemoryOwnership:
         return HERE
 
     async def for_opening(self, topic: str) -> BrokerRegistration | None:
-        """Return the owner of a topic that a client is opening here.
+        """Return the owner of a non-persistent topic that a client is opening on this broker.
 
-        None means this broker. Other candidates are probed first, because the broker that sent the
-        client here may have seen them fail.
+        None means this broker. Another broker is returned only if it responds to a probe, because
+        the client may have been sent here after that broker failed.
         """
         await self._placement.refresh(topic)
         while (target := self.known(topic)) is not None:
@@ -114,7 +114,10 @@ class MemoryOwnership:
         return None
 
     async def still_mine(self, topic: str) -> bool:
-        """Return whether this broker still owns the topic. A skipped broker may have recovered."""
+        """Return whether this broker still owns the topic.
+
+        Ownership ends, for example, when the topic's usual owner responds again after a failure.
+        """
         await self._placement.refresh(topic)
         while (target := self.known(topic)) is not None:
             if not self._is_doubtful(target) or await self._responds(target):

@@ -35,9 +35,9 @@ from tenants.policies import TopicPolicies
 from tenants.resolver import PolicyResolver
 
 ID_SHIFT = 20
-"""The first segment id is the time in milliseconds, shifted left by this many bits.
+"""A non-persistent topic's first segment id is its load time in ms, shifted left by this many bits.
 
-This keeps ids from repeating those of earlier instances of the topic.
+This keeps message ids from repeating when the topic is loaded again.
 """
 
 MakeTopic = Callable[[str, TopicLog, TopicPolicies], Topic]
@@ -164,9 +164,9 @@ class MemoryTopics:
                 topic.abandon()
 
     async def keep_or_drop(self, topic: Topic) -> bool:
-        """Drop a non-persistent topic if its namespace was deleted, and return whether it was kept.
+        """Drop a non-persistent topic if its namespace was deleted. Return False if dropped.
 
-        A new namespace of the same name does not keep the topic alive. A persistent topic is always
+        The topic is dropped even if the namespace was then recreated. A persistent topic is always
         kept.
         """
         if topic.memory is None:

@@ -1,9 +1,10 @@
-"""Decides which broker serves a topic: the owner in its record, while that incarnation is alive.
+"""Decides which broker serves a topic: the owner in its record, while that owner stays registered.
 
-This only routes clients. Safety comes from the log's fencing and compare-and-set. If a client
-cannot reach the owner, the broker that handles its lookup probes the owner, so that one client's
-bad network moves no topic. If the owner responds, the client's streams are relayed. Otherwise the
-probing broker takes the topic over, at a limited rate.
+This only routes clients. Safety comes from ledger fencing and compare-and-set on the record.
+
+If a client cannot reach the owner, the broker that handles the lookup probes the owner, so that one
+client's bad network moves no topic. If the owner responds, this broker relays the client's streams
+to it. Otherwise this broker takes the topic over. Takeovers are rate-limited.
 """
 
 from __future__ import annotations
@@ -54,9 +55,9 @@ class Verdict(Enum):
 class Decision:
     """The outcome of deciding which broker serves a topic.
 
-    `former` is set if this broker takes the topic from a broker that is still registered.
-    `hold_back` is then true unless that broker's port refused the probe. It makes exclusive
-    dispatch wait until the former owner is gone or a session timeout has passed.
+    `former` is set if this broker takes the topic from an owner that is still registered. That
+    owner may still be dispatching, unless its port refused the connection. `hold_back` is then
+    true, which pauses exclusive dispatch until that owner is gone or a session timeout has passed.
     """
 
     verdict: Verdict
@@ -99,9 +100,9 @@ def preferred(
 ) -> BrokerRegistration | None:
     """Choose the broker for an unowned topic by rendezvous hashing.
 
-    All brokers make the same choice, and few topics move when a broker joins or leaves. If
-    `brokers` is a subset of the cluster, pass the common `level` of the whole cluster, because the
-    level selects the hash function.
+    All brokers make the same choice, and few topics move when a broker joins or leaves. `level` is
+    the feature level that all brokers support, and selects the hash function. It is computed from
+    `brokers` by default, so pass it if `brokers` is only part of the cluster.
     """
     level = common_level(brokers) if level is None else level
     weight = _blake2 if level >= EVEN_PLACEMENT else zlib.crc32
@@ -140,9 +141,10 @@ class Ownership:
         self.takeovers_total = 0
 
     async def owner_alive(self, owner: Owner) -> BrokerRegistration | None:
-        """Return the owner's registration, or None if that incarnation is not alive.
+        """Return the owner's registration, or None if that broker has stopped or registered anew.
 
-        A miss in the cached directory is confirmed in the store, because the cache may lag.
+        An owner that is missing from the cached broker list is looked up in the metadata store,
+        because the cache may lag.
         """
         cached = self._directory.get(owner.broker_id)
         if cached is not None and cached.incarnation == owner.incarnation:
@@ -154,7 +156,10 @@ class Ownership:
         return current if current.incarnation == owner.incarnation else None
 
     async def for_opening(self, owner: Owner | None) -> Decision:
-        """Decide about a topic that a client opens here. It is taken unless its owner is alive."""
+        """Decide which broker serves a topic that a client is opening on this broker.
+
+        This broker does, unless the topic's owner is another live broker.
+        """
         if owner is None or self._is_me(owner):
             return HERE
         alive = await self.owner_alive(owner)

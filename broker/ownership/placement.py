@@ -66,10 +66,11 @@ def _matching(patterns: str, brokers: Brokers) -> Brokers:
 
 
 def _share(namespace: str, group: Sequence[str], brokers: Brokers) -> Brokers:
-    """Return the namespace's share of the brokers within its anti-affinity group.
+    """Return the brokers that are assigned to one namespace of an anti-affinity group.
 
-    The namespaces of the group take turns to pick a broker by hash, so most picks survive a change
-    of brokers. Two namespaces share a broker only if there are too few brokers.
+    The group's namespaces take turns picking a broker. They pick by hash, so most assignments stay
+    the same when a broker joins or leaves. Two namespaces get the same broker only if there are
+    more namespaces than brokers.
     """
     share, left = [], list(brokers)
     for member, _ in zip(cycle(group), range(max(len(group), len(brokers)))):
@@ -106,7 +107,7 @@ class Placement:
         resolver.on_change(self._groups.clear)
 
     def narrow(self, topic: str, brokers: Brokers) -> Brokers:
-        """Return the subset of `brokers` that may serve the topic, according to the cached rule."""
+        """Return those `brokers` that the cached placement policies allow to serve the topic."""
         namespace = _namespace_of(topic)
         return eligible(namespace, self._rules.get(namespace, Rule()), brokers)
 
@@ -131,7 +132,10 @@ class Placement:
         return found
 
     async def refresh(self, topic: str) -> None:
-        """Read the rule of the topic's namespace. Keep the cached rule if the read fails."""
+        """Read and cache the placement policies of the topic's namespace.
+
+        If the read fails, the cached policies stay in use.
+        """
         namespace = _namespace_of(topic)
         tenant, _, local = namespace.partition("/")
         try:

@@ -1,9 +1,9 @@
 """Loads topics that have delayed messages but no owner.
 
 Only a topic's owner delivers delayed messages. After the owner dies or unloads the topic, it is
-possible that no client will ever open it again. So each broker scans its share of the topics marked
-as having a schedule, periodically and whenever a broker joins or leaves. Topics whose last known
-owner is gone come first. The others are checked slowly.
+possible that no client will ever open it again. So the metadata store lists the topics with delayed
+messages, and each broker checks those that hash to it, periodically and whenever a broker joins or
+leaves. Topics without a known live owner are checked first, the others at a limited rate.
 """
 
 from __future__ import annotations
@@ -49,18 +49,21 @@ class ScheduleScanner:
         self._clock = clock
         self._limits = limits
         self._left: set[str] = set()
-        """The topics that closed here with delayed messages.
+        """The topics that still had delayed messages when this broker closed them.
 
-        Each is checked until it has an owner.
+        Every scan checks them until they have an owner again.
         """
         self._owners: dict[str, Owner] = {}
-        """The last known owners of the topics in this broker's share that are loaded elsewhere."""
+        """The last known owner of each scanned topic that another broker has loaded."""
         self._soon = asyncio.Event()
         self.visits = 0
-        """The number of topics loaded for their delayed messages."""
+        """How many times this scanner has loaded a topic to deliver its delayed messages."""
 
     def released(self, name: str) -> None:
-        """Stop tracking a topic that closed here, and leave it to its preferred broker."""
+        """Undo `left` for a topic, because this broker has given up ownership of it.
+
+        From now on, only the broker to which the topic hashes checks it.
+        """
         self._left.discard(name)
 
     def scan_soon(self) -> None:
@@ -68,7 +71,10 @@ class ScheduleScanner:
         self._soon.set()
 
     def left(self, name: str) -> None:
-        """Record that a topic closed here with delayed messages."""
+        """Record that this broker has closed a topic that still has delayed messages.
+
+        Every scan then checks the topic until it has an owner again.
+        """
         self._left.add(name)
 
     async def run(self) -> None:
@@ -89,7 +95,10 @@ class ScheduleScanner:
                 continue
 
     async def scan(self) -> None:
-        """Scan once. `scan_soon` interrupts the slow part of the scan. Raises MetadataError."""
+        """Load the unowned topics that have delayed messages. Raises MetadataError.
+
+        Topics with a known live owner are checked last, and `scan_soon` interrupts that part.
+        """
         orphaned: list[tuple[str, list[LedgerId]]] = []
         others: list[tuple[str, list[LedgerId]]] = []
         owners: dict[str, Owner] = {}

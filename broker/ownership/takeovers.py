@@ -14,10 +14,10 @@ from metadata.topics import Owner, TopicRepository
 
 
 class TakeoverWatch:
-    """Watches the other broker in a takeover.
+    """Handles a topic changing owners while its former owner may still be running.
 
-    It abandons a topic that another broker has taken. It also holds back exclusive dispatch on a
-    topic that this broker has taken, until the former owner is gone.
+    If another broker has taken a topic from this one, the topic is closed here at once. If this
+    broker has taken a topic, exclusive dispatch is paused until the former owner is gone.
     """
 
     def __init__(
@@ -35,7 +35,7 @@ class TakeoverWatch:
         self._former_owners: dict[str, Owner] = {}
 
     def watch(self, topic: Topic, mine: Owner) -> None:
-        """Abandon the topic as soon as its record names an owner other than `mine`.
+        """Close the topic at once when its record names an owner other than `mine`.
 
         Safety does not depend on this, because the new owner fences the log. The watch only sends
         clients to the new owner sooner.

@@ -155,8 +155,8 @@ class TopicRegistry:
     async def unload_all(self) -> list[MagnetarError]:
         """Close all topics gracefully, and return the errors.
 
-        Tasks started by `end` get `drain_timeout_s` to finish. They are then cancelled, and another
-        broker completes their work.
+        Closes and deletions that are already running get `drain_timeout_s` to finish. They are then
+        cancelled, and another broker completes their work.
         """
         for task in list(self._loading.values()):
             task.cancel()

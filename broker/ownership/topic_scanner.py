@@ -1,8 +1,8 @@
 """Loads unused topics that need maintenance.
 
-Retention and message expiry also apply to topics that no broker has loaded, and their last owner
-may have left work unfinished. So each broker slowly scans its share of all topics and loads those
-that are due. Regular maintenance does the work and unloads them again.
+Retention and message expiry also apply to topics that no broker has loaded, and a topic's last
+owner may have left work unfinished. So each broker slowly scans the topics that hash to it, and
+loads those that have such work. Regular maintenance does the work and unloads them again.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from tenants.policies import UNLIMITED, BacklogQuotaPolicy, TopicPolicies
 from tenants.resolver import PolicyResolver
 
 REVISIT_MS = 24 * 3_600_000
-"""The time after which a topic is loaded again if loading it freed no space."""
+"""The time between maintenance loads of a topic, if the last load freed no space."""
 
 _log = logging.getLogger(__name__)
 
@@ -107,8 +107,10 @@ class TopicScanner:
     async def _finish_if_ending(
         self, name: TopicName, finish: Visit | None, *, is_stuck: bool
     ) -> None:
-        """Resume the deletion of a partitioned topic if the previous scan also found it
-        unfinished."""
+        """Note whether a partitioned topic is being deleted, and resume a stuck deletion.
+
+        `is_stuck` means that the previous scan also found the topic being deleted.
+        """
         try:
             record = await self._partitioned.read(name.full)
             if not isinstance(record, PartitionedTopicRecord) or not record.deleting:
@@ -121,7 +123,7 @@ class TopicScanner:
             _log.info("the deletion of %s was postponed: %s", name, error)
 
     async def _mine(self) -> AsyncIterator[TopicName]:
-        """Yield the unloaded topics that are in this broker's share or were claimed by it."""
+        """Yield the unloaded topics that hash to this broker or name it as their owner."""
         gone = set(self._claims.names)
         for tenant in await self._tenants.list():
             for namespace in await self._namespaces.list(tenant):
@@ -176,10 +178,10 @@ class TopicScanner:
 
 
 def dues_ms_of(record: TopicRecord, policies: TopicPolicies) -> list[int]:
-    """Return the times at which a visit may free space in an unused topic.
+    """Return the times, in ms, at which loading an unused topic may let maintenance free space.
 
-    The topic freed what it could before it was unloaded, so only elapsed time and changed policies
-    matter.
+    The times come from the retention, TTL and backlog quota policies. Nothing else can free space,
+    because the topic deleted what it could before it was unloaded.
     """
     oldest = record.ledgers[0]
     since_ms = oldest.last_append_ms or oldest.closed_ms

@@ -42,7 +42,7 @@ class PeerDirectory:
         return self.record.peers.keys()
 
     def check_link(self, sender: str, receiver: str) -> None:
-        """Raise unless a replication link is meant for this cluster and comes from a peer."""
+        """Raise unless `receiver` is this cluster and `sender` is a registered peer cluster."""
         if receiver != self.own_name:
             raise InvalidArgument(
                 f"the cluster at this address is {self.own_name}, not {receiver}; correct the"
@@ -63,7 +63,10 @@ class PeerDirectory:
         return cancel
 
     async def refresh(self) -> None:
-        """Read the record, and run the callbacks if it has changed. Raises MetadataError."""
+        """Read the list of peer clusters, and run the callbacks if it has changed.
+
+        Raises MetadataError.
+        """
         async with self._reading:
             record, _ = await self._repository.get()
         if record != self.record:

@@ -1,4 +1,7 @@
-"""Connections to other clusters. They use each peer's credentials and registered addresses only."""
+"""Connections to other clusters.
+
+A connection uses only the addresses and credentials that are registered for that cluster.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,10 @@ from metadata.peers import Peer
 from tenants.clusters import peer_of
 
 CALL_S: Final = 5.0
-"""The timeout of a call to a peer. It is well below the timeout of the operator's own call."""
+"""The timeout of a call to a peer cluster.
+
+It is well below the timeout of the admin request that causes the call.
+"""
 
 
 class PeerLinks:

@@ -34,13 +34,19 @@ It limits the load on the metadata store.
 _CLUSTERS: Final = "replication_clusters"
 
 Offers = dict[str, list[Stamped]]
-"""Settings by resource name. A tenant precedes its namespaces, which precede their topics."""
+"""The timestamped settings to send to a peer cluster, keyed by tenant, namespace or topic name.
+
+A tenant precedes its namespaces, which precede their topics.
+"""
 
 _log = logging.getLogger(__name__)
 
 
 class Sharing:
-    """Exchanges settings with the peers. `transport` returns the transport to a named peer."""
+    """Synchronizes tenants, namespaces and policies with the peer clusters.
+
+    `transport` returns the connection to a named peer.
+    """
 
     def __init__(
         self,
@@ -101,9 +107,12 @@ class Sharing:
         reply.settings.extend(_written(merged))
 
     async def _refuse_unrelated_tenant(self, tenant: str, peer: str) -> None:
-        """Raise InvalidArgument if the peer's tenant may be unrelated to the local one of that
-        name. A merge gives the peer's administrators all namespaces of the local tenant. So a
-        tenant that was never shared is merged only if its allowed clusters permit the peer."""
+        """Raise InvalidArgument if the peer's tenant may be unrelated to its local namesake.
+
+        Merging the two would give the peer's tenant administrators access to all local namespaces
+        of the tenant. So a tenant that was never synchronized is merged only if its allowed
+        clusters permit the peer.
+        """
         check_name(tenant, "tenant")
         with suppress(NotFound):
             record, _ = await self._tenants.get(tenant)
@@ -115,10 +124,10 @@ class Sharing:
                 )
 
     async def _merge_for_single_topics(self, name: str, theirs: list[Stamped]) -> list[Stamped]:
-        """Merge a namespace of which only individual topics are replicated.
+        """Merge a peer cluster's settings for a namespace in which only some topics are replicated.
 
-        The namespace's policies also apply to topics that exist only in this cluster. So the peer's
-        policies are adopted only if the namespace has to be created.
+        The peer's policies are copied only if the namespace does not exist here yet. Otherwise they
+        would change topics that exist only in this cluster.
         """
         own_name = self._directory.own_name
         try:
@@ -128,10 +137,11 @@ class Sharing:
             return await self.settings.merge(own_name, name, first, create=True)
 
     async def _sync_with(self, peer: str) -> None:
-        """Exchange all shared settings with one peer, and then pause.
+        """Exchange all replicated settings with one peer cluster, and then pause.
 
-        All settings are read and timestamped first, so that changes get their timestamps even while
-        the peer is unreachable.
+        A local change gets its timestamp when it is first read here. So all settings are read
+        before the peer is called, which keeps the timestamps accurate while the peer is
+        unreachable.
         """
         began_s, reading_s, problem = self._clock.monotonic_s(), 0.0, ""
         try:
@@ -174,10 +184,10 @@ class Sharing:
         }
 
     async def _exchange(self, peer: str, offers: Offers) -> None:
-        """Send each offer to the peer, and merge its response.
+        """Send each tenant's, namespace's and topic's settings to the peer, and merge its replies.
 
-        A refused record does not stop the others, except that a refused tenant stops its namespaces
-        and topics. The last refusal is raised at the end.
+        If the peer refuses a tenant, that tenant's namespaces and topics are skipped. Other
+        refusals skip nothing. The last refusal is raised at the end.
         """
         own_name = self._directory.own_name
         refused: dict[str, MagnetarError] = {}

@@ -8,9 +8,9 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Limit:
-    """A rate limit, taken from the policies `<policy>_messages` and `<policy>_bytes`.
+    """A rate limit, read from the policies `<policy>_messages` and `<policy>_bytes`.
 
-    A value below 1 means no limit. The object is false if neither value is a limit.
+    A value below 1 means no limit. `bool(limit)` is false if both values are unlimited.
     """
 
     policy: str
@@ -75,5 +75,5 @@ class Rate:
         self._bytes.tokens -= size_bytes
 
     def affordable(self, messages: int, each_bytes: float) -> int:
-        """Return how many of `messages`, of `each_bytes` each, the available tokens allow."""
+        """Return how many messages of size `each_bytes` the rate allows now, up to `messages`."""
         return int(min(messages, self._messages.tokens, self._bytes.tokens / each_bytes))

@@ -16,9 +16,9 @@ Turn = Callable[[], None]
 
 
 class RateQueue:
-    """A rate, and the queue of dispatchers that wait for it.
+    """A dispatch rate limit, and the queue of dispatchers that are waiting for its tokens.
 
-    A dispatcher is identified by the function that runs its turn, and is queued at most once.
+    Each dispatcher is represented by its `turn` callback, and is queued at most once.
     """
 
     __slots__ = ("_clock", "_running", "_timer", "_waiting", "rate")
@@ -34,9 +34,10 @@ class RateQueue:
         return turn in self._waiting
 
     def follow(self, limit: Limit) -> None:
-        """Apply a limit.
+        """Change the rate limit.
 
-        A change empties the queue, so the caller must then wake the dispatchers.
+        If the limit differs from the current one, the queue is emptied, so the caller must wake the
+        dispatchers.
         """
         if limit != self.rate.limit:
             self.rate = Rate(limit, self._clock.monotonic_s())

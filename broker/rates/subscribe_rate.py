@@ -10,9 +10,10 @@ from magnetar.errors import ConnectionFailed
 from tenants.policies import TopicPolicies
 
 NAME_CHARACTERS: Final = 600
-"""The number of characters kept of a consumer's description.
+"""The maximum length of the text that identifies a consumer for rate limiting.
 
-Clients choose the names in it, and it stays in memory after the consumer has left.
+The text is truncated because it contains client-chosen names and stays in memory after the consumer
+has left.
 """
 
 

@@ -29,7 +29,10 @@ class ClientAddresses:
         return cls(brokers, str(listener).lower(), is_encrypted(context))
 
     def outward(self, registered: str) -> str | None:
-        """Convert a registered address to the one for this client, or None if it needs a relay."""
+        """Convert a broker's registered address to the address that this client should use.
+
+        Return None if there is none, in which case the client's streams must be relayed.
+        """
         broker = broker_at(self.brokers, registered)
         if broker is None:
             return None if self.listener else registered

@@ -16,7 +16,10 @@ Metadata = tuple[tuple[str, str], ...] | None
 
 
 async def principal_of(access: AccessControl, context: Context) -> Principal:
-    """Return the caller's principal. Raises ConnectionFailed if a provider is unavailable."""
+    """Authenticate a gRPC call, and return the caller's principal.
+
+    Raises ConnectionFailed if an authentication provider is unavailable.
+    """
     if not access.on:
         return Principal(context.peer())
     return await access.principal(context.peer(), *presented(context))

@@ -17,9 +17,9 @@ def is_encrypted(context: Context) -> bool:
 
 
 class PlainClientLog(grpc.aio.ServerInterceptor):
-    """Logs plaintext clients.
+    """A gRPC interceptor that logs the clients that connect without TLS.
 
-    It checks every call, because a reconnecting channel sends no Hello.
+    It checks every call, not only the initial Hello, because gRPC reconnects without a new Hello.
     """
 
     def __init__(self, tls: Tls) -> None:

@@ -25,7 +25,10 @@ _log = logging.getLogger(__name__)
 
 
 class PullService:
-    """Handles Receive and Settle, and relays them to the topic's owner on request."""
+    """Handles the Receive and Settle calls of pull consumers.
+
+    If the client asks for it, the call is relayed to the topic's owner.
+    """
 
     def __init__(self, broker: Broker, relay: Relay) -> None:
         self._broker = broker
@@ -79,7 +82,7 @@ class PullService:
         ).SerializeToString()
 
     async def settle(self, frame: bytes, context: Context) -> bytes:
-        """Handle a SettleRequest, which acknowledges, returns or renews leased messages."""
+        """Handle a SettleRequest: acknowledge or release pulled messages, or extend leases."""
         try:
             request = _parsed(pb.SettleRequest, frame)
             if request.relay:

@@ -78,7 +78,10 @@ class Relay:
     async def _relay_replies(
         self, channel: grpc.aio.Channel, call: Any, login: Login, context: Context
     ) -> None:
-        """Forward the replies, and notify the owner when the credentials are renewed or end."""
+        """Forward the replies of the topic's owner to the client.
+
+        Also notify the owner when the client's credentials are renewed or become invalid.
+        """
         stream_id = ""
         sent = login.principal
 
@@ -151,7 +154,10 @@ async def renew_at(
     access: AccessControl,
     principal: Principal,
 ) -> dict[str, str]:
-    """Call RenewCredentials at another broker, and return its refusals by stream id."""
+    """Call RenewCredentials at another broker.
+
+    Return the reason for each stream whose renewal was refused, keyed by stream id.
+    """
     try:
         call: Any = channel.unary_unary(RENEW_CREDENTIALS)
         reply = pb.RenewCredentialsReply.FromString(

@@ -34,8 +34,8 @@ _log = logging.getLogger(__name__)
 class RenewalService:
     """Tracks authenticated streams by id, and renews their credentials.
 
-    A stream id starts with its broker's id, because a load balancer may send the renewal to another
-    broker.
+    A load balancer may send a renewal to a broker that does not have the stream. A stream id
+    therefore starts with the id of the stream's broker, so that the renewal can be forwarded there.
     """
 
     def __init__(self, broker: Broker, open_channel: OpenChannel) -> None:
@@ -77,7 +77,9 @@ class RenewalService:
         caller = await principal_of(access, context)
         forwarded = bool(request.authorization or request.certificate)
         if (forwarded or request.ended) and not caller.is_broker:
-            raise NotPermitted("only brokers may set authorization, certificate or ended")
+            raise NotPermitted(
+                "only brokers may set the request fields `authorization`, `certificate` and `ended`"
+            )
         if request.ended:
             for stream_id in request.stream_ids:
                 if login := self._logins.get(stream_id):
@@ -152,8 +154,8 @@ def _prefix(broker_id: BrokerId) -> str:
 def _refusal(login: Login, caller: Principal) -> str:
     """Return why the caller cannot renew this stream's credentials, or "" if it can.
 
-    The roles must stay the same, so that everything authorized or stored for the stream stays
-    valid.
+    The new credentials must have the same roles as the old ones, because the stream was authorized
+    for those roles.
     """
     if login.ended:
         return _ENDED

@@ -35,7 +35,10 @@ def add_standard_services(server: grpc.aio.Server, broker: Broker) -> None:
 
 
 class _Health(health_pb2_grpc.HealthServicer):  # type: ignore[misc]
-    """The health service. It polls the broker, unlike the library's, which must be notified."""
+    """The standard gRPC health service, which reports whether the broker is ready.
+
+    It replaces the gRPC library's implementation, which cannot poll for the status.
+    """
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker

@@ -16,7 +16,10 @@ MIN_KEEP_ALIVE_MS = 50
 
 
 def keep_alive_interval_ms(wanted_ms: int) -> int:
-    """Return the keep-alive interval to use for a requested one. 0 disables keep-alives."""
+    """Return the keep-alive interval to use when a client requests `wanted_ms`.
+
+    0 disables keep-alives.
+    """
     return wanted_ms and max(wanted_ms, MIN_KEEP_ALIVE_MS)
 
 
@@ -59,7 +62,7 @@ class StreamWriter:
         self._wakeup.set()
 
     def keep_alive(self, clock: Clock, wanted_ms: int, frame: Callable[[], bytes | None]) -> int:
-        """Start sending `frame()` at every interval at which the queue is empty.
+        """Start sending `frame()` periodically, whenever no other frame is queued.
 
         Nothing is sent when `frame` returns None. Returns the interval in use, in ms.
         """

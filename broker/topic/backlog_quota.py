@@ -1,9 +1,9 @@
-"""Enforces a topic's backlog quota: holds producers, rejects batches, or evicts old messages.
+"""Enforces a topic's backlog quota: blocks producers, rejects batches, or evicts old messages.
 
-The backlog extends from the slowest durable subscription or peer to the end of the topic. Without
-subscriptions and retention, it is the whole topic. Its size is computed occasionally, and in
-between estimated by adding the appended bytes, so a publish costs one comparison. Its age is
-checked only periodically, because that needs a read.
+The backlog extends from the slowest durable subscription or peer cluster to the end of the topic.
+If the topic has neither subscriptions nor retention, all its messages count. The size is computed
+occasionally, and in between estimated by adding the appended bytes, so a publish costs one
+comparison. The age is checked only periodically, because that needs a read.
 
 While the quota is exceeded, its policy decides what happens:
 
@@ -28,11 +28,17 @@ from magnetar.runtime.clock import Clock
 from tenants.policies import UNLIMITED, BacklogQuotaPolicy, TopicPolicies
 
 CHECK_PAUSE_FACTOR = 20
-"""The minimum pause after computing the backlog, as a multiple of the time that it took."""
+"""Limits the time spent computing the backlog size.
+
+After each computation, the next one waits at least this many times as long as the last one took.
+"""
 CHECK_DELAY_S = 0.05
 """The delay between an acknowledgement or a policy change and the next check."""
 AGE_CHECK_INTERVAL_S = 0.5
-"""The minimum time between two age checks of a backlog that is too old. Each needs a read."""
+"""The minimum time between two checks of the backlog's age while the age limit is exceeded.
+
+Each check reads from the log.
+"""
 
 _log = logging.getLogger(__name__)
 
@@ -69,7 +75,7 @@ class QuotaHost(Protocol):
     def durable_subscriptions(self) -> Iterable[Subscription]: ...
 
     def release_producers(self) -> None:
-        """Resume producers that were held back."""
+        """Resume the producers that the backlog quota has blocked."""
 
 
 class BacklogQuota:
@@ -95,7 +101,10 @@ class BacklogQuota:
         self.evicted: dict[str, int] = {}
         """The number of unconsumed messages that were dropped, by subscription."""
         self.evicted_below = 0
-        """The ordinal below which messages were evicted while the topic had no subscriptions."""
+        """The ordinal (message number) below which the quota has evicted all messages.
+
+        It records evictions while the topic has no subscription whose cursor could be advanced.
+        """
 
     # --- checks on publishing
 
@@ -109,7 +118,7 @@ class BacklogQuota:
 
     @property
     def holds(self) -> bool:
-        """Whether producers must wait."""
+        """Whether producers must wait because the backlog quota is exceeded."""
         self._check_if_due()
         return self._held
 
@@ -136,7 +145,10 @@ class BacklogQuota:
         self._check()
 
     def moved(self, subscription: Subscription) -> None:
-        """Check again soon if the slowest subscription advanced while the quota is exceeded."""
+        """Handle a cursor move by checking the quota again soon, if the backlog may now fit.
+
+        That is the case if the quota is exceeded and `subscription` is the slowest one.
+        """
         if self._over and (subscription is self._slowest or self._slowest is None):
             self.check_soon()
 
@@ -185,7 +197,10 @@ class BacklogQuota:
         self._next_check_s = now_s + CHECK_PAUSE_FACTOR * (now_s - started_s)
 
     def _floor(self) -> int:
-        """Return the first ordinal of the backlog, or the end of the log if there is no backlog."""
+        """Return the ordinal (message number) at which the backlog starts.
+
+        Without a backlog, this is the end of the log.
+        """
         peers = ((floor, peer) for peer, floor in self._host.replication.floors().items())
         floor, self._slowest_peer = min([(self._local_floor(), ""), *peers])
         return floor
@@ -255,7 +270,7 @@ class BacklogQuota:
             self.check_soon()  # the message that was read may be consumed by now
 
     async def _read_first_ordinals(self) -> None:
-        """Read the first ordinal of each ledger for which it is unknown."""
+        """Read the ordinal (message number) of each ledger's first message, if still unknown."""
         while (unknown := self._log.index.unknown_first()) is not None:
             if await self._log.first_ordinal_of(unknown) is None:
                 return

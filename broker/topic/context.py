@@ -15,7 +15,9 @@ from magnetar.runtime.clock import Clock
 
 
 class DispatchGate(Protocol):
-    """Reports whether the broker is sure enough of owning its topics for exclusive dispatch."""
+    """Reports whether this broker certainly still owns its topics, as exclusive dispatch
+    requires.
+    """
 
     @property
     def open(self) -> bool: ...
@@ -33,4 +35,4 @@ class TopicContext:
     schedule_memory: ScheduleMemory
     site: Site
     level: Callable[[], int]
-    """Returns the newest format level that all brokers can read."""
+    """Returns the newest version of the storage format that all brokers in the cluster can read."""

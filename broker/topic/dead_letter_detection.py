@@ -1,7 +1,7 @@
-"""Recognises a dead-letter topic by the messages that brokers have forwarded to it.
+"""Recognises a dead-letter topic by the dead letters that brokers have published to it.
 
-The name is no indication, because a policy can name any topic. No marker is stored, so topics of
-earlier releases are recognised too.
+The topic's name is no indication, because any topic can be configured to receive dead letters. The
+check needs no stored flag, so it also works for topics written by earlier releases.
 """
 
 from __future__ import annotations
@@ -16,7 +16,10 @@ from magnetar.runtime.network import Buffer
 
 
 def is_dead_letter_batch(producer_name: str, batch: Buffer) -> bool:
-    """Return whether a broker is forwarding the batch as dead letters, and not for a redrive."""
+    """Return whether a broker is publishing the batch as dead letters.
+
+    Messages that a redrive moves out of a dead-letter topic do not count.
+    """
     if not is_forwarding(producer_name):
         return False
     try:
@@ -28,8 +31,9 @@ def is_dead_letter_batch(producer_name: str, batch: Buffer) -> bool:
 async def has_dead_letters(state: TopicState, log: TopicLog) -> bool:
     """Return whether the topic has received dead letters.
 
-    This checks the last batch of each forwarding producer. An unreadable batch counts as dead
-    letters, so that an outage never causes messages to be discarded.
+    This reads the last batch of each internal producer that brokers use for dead letters and
+    redrives. An unreadable batch counts as dead letters. That is the safe answer, because a
+    dead-letter topic ignores inherited policies that would discard its messages.
     """
     for name in filter(is_forwarding, state.sources.names):
         source = state.sources.get(name)

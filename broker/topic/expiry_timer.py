@@ -1,8 +1,8 @@
-"""Dead-letters expired messages on time in subscriptions without consumers.
+"""Moves expired messages to the dead-letter topic on time, in subscriptions without consumers.
 
-In a subscription with consumers, dispatch expires messages. Without the policy
-`dead_letter_expired`, expiry affects only the size of the backlog, so it is left to periodic
-maintenance.
+In a subscription with consumers, the dispatcher does this. The timer is needed only with the policy
+`dead_letter_expired`. Without that policy, late expiry affects only the size of the backlog, so
+periodic maintenance is enough.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from magnetar.runtime.clock import Clock
 from tenants.policies import TopicPolicies
 
 PAUSE_MS: Final = 40
-"""The minimum time between two runs, so that a busy topic expires its messages in batches."""
+"""The minimum time between two expiry checks, so that a busy topic expires messages in batches."""
 
 _log = logging.getLogger(__name__)
 
@@ -50,8 +50,10 @@ class ExpiryTimer:
         self._requested = False
 
     def check_soon(self) -> None:
-        """Schedule a check, because a backlog has a new oldest message or has lost its
-        consumers."""
+        """Schedule an expiry check.
+
+        Call this when a subscription has a new oldest message, or has lost its last consumer.
+        """
         if self._topic.policies.dead_letter_expired and not self._requested:
             self._requested = True
             if self._task is None:

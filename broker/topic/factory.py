@@ -13,7 +13,7 @@ from tenants.policies import TopicPolicies
 
 
 class TopicFactory:
-    """Creates topics, and holds the meters of each one until it closes."""
+    """Creates topics, and keeps each topic's metric counters registered until the topic closes."""
 
     def __init__(
         self, context: TopicContext, meters: MeterRegistry, on_closed: Callable[[Topic], None]

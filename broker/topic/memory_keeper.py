@@ -1,8 +1,9 @@
 """Keeps non-persistent topics within their memory limits by dropping the oldest messages.
 
-There is a limit per topic and one per broker. At the broker's limit, the topic that least recently
-began a segment loses messages first. Dropped messages that were not acknowledged by every
-subscription are logged, and counted per subscription, topic and broker.
+There is a limit per topic and one per broker. At the broker's limit, the least recently active
+topic loses messages first. A topic counts as active when it starts a new in-memory segment. Dropped
+messages that were not acknowledged by every subscription are logged, and counted per subscription,
+topic and broker.
 """
 
 from __future__ import annotations
@@ -82,11 +83,14 @@ class MemoryKeeper:
         """The number of unacknowledged messages that were dropped, by subscription."""
 
     def keep(self, topic: KeptTopic, log: TopicLog, memory: MemoryLog) -> None:
-        """Attach the topic, which can only be created after this object."""
+        """Set the topic whose memory this object limits.
+
+        The constructor cannot do that, because the topic is created after this object.
+        """
         self._topic, self._log, self._memory = topic, log, memory
 
     def segment_began(self) -> None:
-        """Schedule a check of the topic's limit."""
+        """Schedule a check of the topic's memory limit, because a new segment has started."""
         self._budget.used_now(self)
         if not self._enforcing:
             self._enforcing = True

@@ -1,9 +1,11 @@
 """Deletes ledgers that every durable subscription has consumed and retention no longer keeps.
 
-A topic without subscriptions keeps its messages up to its retention, or else its backlog quota.
-Nothing after the last durable checkpoint is deleted, so an emptied log keeps its deduplication
-state and its next ordinal. Ledgers are first removed from the topic's record by compare-and-set,
-and then deleted.
+A topic without subscriptions keeps messages as its retention policy allows. Without such a policy,
+its backlog quota is the limit.
+
+Entries after the last durable checkpoint are never deleted, because recovery needs them to rebuild
+the deduplication state and the message numbering. Ledgers are first removed from the topic's record
+by compare-and-set, and then deleted.
 
 Only closed ledgers can be deleted. So the open one is closed early if it is idle and fully
 consumed, or if much of it is consumed.
@@ -27,7 +29,7 @@ from tenants.policies import UNLIMITED, TopicPolicies
 
 SMALL_LEDGER_BYTES = 1 << 20
 SMALL_LEDGER_IDLE_FACTOR = 15
-"""A small ledger must be idle this many times longer before it is closed.
+"""How many times longer than usual a small ledger must be idle before it is closed.
 
 Otherwise a quiet topic would need a ledger for each message.
 """
@@ -45,7 +47,7 @@ class RetentionHost(Protocol):
 
 
 class Retention:
-    """Rolls and trims one topic's log."""
+    """Rolls over one topic's open ledger, and deletes the ledgers that are no longer needed."""
 
     def __init__(self, host: RetentionHost, log: TopicLog, state: TopicState, clock: Clock) -> None:
         self._host = host
@@ -80,9 +82,10 @@ class Retention:
         return consumed is not None and consumed >= ordinal
 
     async def _skip_deleted_messages(self) -> None:
-        """Advance the cursors past deleted messages, which can never be acknowledged.
+        """Advance any cursor that points at deleted messages, which can never be acknowledged.
 
-        A subscription may have been created at such a message, or moved to it, during the deletion.
+        A subscription may have been created at such a message, or a seek may have moved there,
+        while the ledgers were being deleted.
         """
         if not self._state.subscriptions:
             return
@@ -164,7 +167,10 @@ class Retention:
     # --- trimming
 
     async def deletable(self, consumed: int) -> list[LedgerInfo]:
-        """Return the oldest closed ledgers, up to the first one that is not fully consumed."""
+        """Return the fully consumed closed ledgers at the start of the log, oldest first.
+
+        All messages with an ordinal below `consumed` are consumed.
+        """
         found: list[LedgerInfo] = []
         ledgers = self._log.managed.record.ledgers
         for info, following in zip_longest(ledgers, ledgers[1:]):

@@ -102,9 +102,10 @@ class Topic:
         self.policies = policies
         self._has_dead_letters = False
         self.standby = ""
-        """The reason why producers are refused, or "".
+        """Why this cluster is on standby for the topic and refuses producers, or "" if it is not.
 
-        It becomes non-empty only while the topic loads, when it has no producers.
+        A topic enters standby only while it loads, so it never has connected producers at that
+        time.
         """
         self._limits = limits
         self._clock = clock
@@ -202,7 +203,7 @@ class Topic:
 
     @property
     def is_forwarding(self) -> bool:
-        """Whether messages remain to be forwarded to other topics."""
+        """Whether dead letters or redriven messages are waiting to be published to other topics."""
         return bool(
             self.forward_queues.waiting_messages
             or any(one.is_forwarding for one in self.state.subscriptions.values())
@@ -213,7 +214,10 @@ class Topic:
         return [*self.state.subscriptions.values(), *self._temporary]
 
     def subscription_named(self, name: str, member: str = "") -> Subscription | None:
-        """Return the subscription `name`, or else that broadcast group's `member`, or else None."""
+        """Return the subscription called `name`, or None if there is none.
+
+        If `name` is a broadcast group, return the subscription of its `member`.
+        """
         found = self.state.subscriptions.get(name)
         if found is None and member:
             found = self.state.subscriptions.get(f"{name}{SEPARATOR}{member}")
@@ -229,7 +233,10 @@ class Topic:
         return broadcast_groups.shown_names(self.state.subscriptions)
 
     def queue_hosts(self) -> Mapping[str, Subscription]:
-        """Return the subscriptions that can forward messages, by name. Readers are left out."""
+        """Return the subscriptions by name, for the queues that publish their dead letters.
+
+        Readers are left out.
+        """
         return self.state.subscriptions
 
     def traffic_counters(self) -> list[TrafficCounter]:
@@ -256,9 +263,10 @@ class Topic:
         self.last_used_s = self._clock.monotonic_s()
 
     def storing(self, producer_name: str, batch: Buffer) -> None:
-        """Inspect a batch before it is appended.
+        """Check whether a batch that is about to be appended makes this a dead-letter topic.
 
-        The first batch of dead letters lifts the limits that the topic inherits from its namespace.
+        A dead-letter topic ignores inherited policies that would discard its messages, such as a
+        TTL.
         """
         if not self._has_dead_letters and is_dead_letter_batch(producer_name, batch):
             self._has_dead_letters = True
@@ -273,14 +281,19 @@ class Topic:
             self.replication.messages_stored()
 
     def entry_stored(self, size_bytes: int) -> None:
-        """Count an entry of due messages towards the next checkpoint, and wake waiting
-        producers."""
+        """Handle an entry that was appended to the log because its delayed messages became due.
+
+        Count the entry towards the next checkpoint, and wake waiting producers and replication.
+        """
         self.state.entry_stored(size_bytes)
         self.publishing.release_if_below_limit()
         self.replication.messages_stored()
 
     async def write_checkpoint(self) -> None:
-        """Write a checkpoint, which makes producer epochs durable, and wait for it."""
+        """Write a checkpoint to the state ledger, and wait until it is durable.
+
+        The checkpoint includes the producers' epochs.
+        """
         await done(self.state.checkpoint)
 
     # --- consumers
@@ -378,9 +391,10 @@ class Topic:
     def _refuse_if_deleted(self, request: OpenConsumer) -> None:
         """Raise if the consumer expects a subscription that has been deleted.
 
-        Two kinds of reconnecting consumer may create the subscription again. One is a pattern
-        consumer, whose topic may have been recreated. The other is new to this partition, which can
-        happen in a cluster with brokers of release 0.2.
+        A reconnecting consumer may still create the subscription in two cases:
+
+        - It subscribes by pattern, so the topic may have been deleted and created again.
+        - It has never connected to this partition, which can happen with brokers of release 0.2.
         """
         if request.joining is Joining.AGREED:
             raise ConnectionFailed(f"a subscription of {self._name} was just deleted; try again")
@@ -412,9 +426,10 @@ class Topic:
         *,
         durable: bool = True,
     ) -> Subscription:
-        """Return the named subscription once it is stored, creating it if necessary.
+        """Return the named subscription, creating it if necessary, and wait until it is stored.
 
-        The arguments other than `name` apply only to a new subscription.
+        The other arguments apply only to a new subscription. `floor` is the ordinal (message
+        number) at which it starts.
         """
         found = self.state.subscriptions.get(name)
         if found is None:
@@ -429,7 +444,11 @@ class Topic:
         return found
 
     def add_subscription(self, name: str, kind: SubscriptionKind, floor: int) -> Subscription:
-        """Create a subscription that exists in another cluster. Do not wait until it is stored."""
+        """Create the local copy of a subscription that is replicated from another cluster.
+
+        It starts at the ordinal (message number) `floor`. This method does not wait until the
+        subscription is stored.
+        """
         record = SubscriptionCreated(name, kind, floor, self._clock.wall_ms())
         added = self.state.subscriptions[name] = self._restored_subscription(record)
         self.state.write(record, lambda _error: None)
@@ -473,7 +492,9 @@ class Topic:
 
     async def delete_subscription(self, name: str) -> None:
         """Durably delete a subscription or a whole broadcast group. Raises SubscriptionNotFound.
-        Cancelling the caller does not stop a deletion that has begun."""
+
+        Cancelling the caller does not stop a deletion that has begun.
+        """
         found = self.state.subscriptions.get(name)
         if found is None:
             members = self.state.subscriptions.members_of(name)
@@ -529,7 +550,7 @@ class Topic:
         self.replication.acknowledged(subscription)
 
     def seeking(self, subscription: Subscription, floor: int) -> None:
-        """Notify replication that a seek is about to move a subscription's cursor."""
+        """Notify replication that a seek is about to move a cursor to the ordinal `floor`."""
         self.replication.subscriptions.seeking(subscription.name, floor)
         self.replication.acknowledged(subscription)
 
@@ -541,11 +562,11 @@ class Topic:
         self.replication.subscriptions.dropping(subscription.name, below)
 
     def peer_advanced(self) -> None:
-        """Notify the quota that another cluster has confirmed more of the log."""
+        """Notify the backlog quota that more of the log has been replicated to another cluster."""
         self.quota.peer_advanced()
 
     def release_producers(self) -> None:
-        """Wake the producers that are held back, so that they check whether they may continue."""
+        """Wake the blocked producers, so that they check whether they may publish again."""
         self.publishing.release_waiters()
         self.replication.receiver.wake()
 
@@ -563,8 +584,10 @@ class Topic:
     # --- ownership
 
     def guarded_dispatch_blocked(self) -> Block | None:
-        """Return why exclusive dispatch must wait, or None if no other broker can be
-        dispatching."""
+        """Return why exclusive dispatch must wait, or None if it may proceed.
+
+        It must wait while another broker might also be dispatching this topic's messages.
+        """
         if self._exclusive_held_back:
             return Block.HELD_BACK
         return None if self._session_gate.open else Block.SESSION_SUSPENDED
@@ -604,7 +627,7 @@ class Topic:
         await done(partial(self.state.write, records[-1]))
 
     def follow(self, policies: TopicPolicies, log_policy: LogPolicy) -> None:
-        """Apply new policies. Producers learn of a new size limit when they reconnect."""
+        """Apply new policies. Producers learn of a new message size limit when they reconnect."""
         self.policies = policies.for_dead_letters() if self._has_dead_letters else policies
         self.publishing.policies_changed()
         self.replication.follow()
@@ -617,7 +640,11 @@ class Topic:
         self.log.managed.policy = log_policy
 
     async def maintain(self) -> None:
-        """Run periodic maintenance: expire messages, checkpoint, roll, trim and compact."""
+        """Run periodic maintenance.
+
+        Expire messages, write a checkpoint, roll over and delete ledgers, and compact the state
+        log.
+        """
         if self.closing:
             return
         if self.memory is not None:
@@ -662,10 +689,10 @@ class Topic:
         return last
 
     def refusal_for_delayed_messages(self, otherwise: str) -> ResourceInUse | None:
-        """Return the error that refuses to end a topic with delayed messages, or None if it has
-        none.
+        """Return the error to raise if delayed messages prevent terminating or deleting the topic.
 
-        `otherwise` is the remedy that the error suggests.
+        Return None if there are no delayed messages. `otherwise` is the remedy that the error
+        suggests.
         """
         waiting = self.schedule.count
         return delayed_messages_error(self._name, waiting, otherwise) if waiting else None
@@ -684,8 +711,10 @@ class Topic:
         )
 
     async def mark_deleted(self) -> None:
-        """Mark the topic as deleted, and end all sessions. Raises LedgerFenced, which also closes
-        the topic."""
+        """Mark the topic as deleted in its record, and disconnect all producers and consumers.
+
+        Raises LedgerFenced if another broker has taken the topic, which is then closed here.
+        """
         await self.log.managed.mark_deleting()
         if not self.closed:
             self._end_sessions(TopicNotFound(f"{self._name} was deleted"))

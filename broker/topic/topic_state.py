@@ -128,9 +128,10 @@ class TopicState:
         self._log.restore_ledger_sizes()
 
     def _skip_lost_end(self, hole: Hole) -> None:
-        """Skip all ordinals that the lost end of the log could contain.
+        """Skip every ordinal (message number) that the lost entries could have used.
 
-        The number of lost messages is unknown, and a copy of them may become readable again.
+        The last entries of the log are unreadable, so their message count is unknown. Their
+        ordinals must not be reused, because a copy of the entries may become readable again.
         """
         acknowledged = [one.cursor.highest for one in self.subscriptions.values()]
         known = max([self._log.end_ordinal, *acknowledged])
@@ -186,10 +187,11 @@ class TopicState:
                 self.replication.apply(record)
 
     def write(self, record: StateRecord, on_done: OnDone) -> None:
-        """Append a record. A failure is passed to `on_done` and closes the topic.
+        """Append a record to the state ledger. A failure goes to `on_done` and closes the topic.
 
-        LedgerClosed only means that the topic is already closing. Records that older brokers in the
-        cluster cannot read are skipped, so that they can still load the topic.
+        LedgerClosed only means that the topic is already closing. During a rolling upgrade, a
+        record that the older brokers cannot read is not written, so that they can still load the
+        topic.
         """
         if not self._is_readable_by_all(record):
             asyncio.get_running_loop().call_soon(on_done, None)
@@ -276,7 +278,7 @@ class TopicState:
         )
 
     def forget_sources(self, now_ms: int) -> None:
-        """Forget the producers with generated names that have been idle for too long."""
+        """Drop the deduplication state of long-idle producers that have generated names."""
         names = self.sources.expire(now_ms, self._limits.automatic_source_idle_ms)
         self.schedule.sources.forget(names)
         for start in range(0, len(names), SOURCES_PER_RECORD):

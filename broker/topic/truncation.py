@@ -1,5 +1,7 @@
-"""Deletes all messages of a topic, but keeps its subscriptions, deduplication state and
-ordinals."""
+"""Deletes all messages of a topic.
+
+The subscriptions and the deduplication state are kept, and message numbering continues.
+"""
 
 from __future__ import annotations
 
@@ -27,9 +29,9 @@ async def truncate(
 ) -> int:
     """Delete the ledgers up to `last_ledger`, and return the number of their messages.
 
-    Every subscription is first moved past these ledgers, and `give_up_below` moves the cursors of
-    other clusters. `checkpointed` waits until the state ledger holds all state that could otherwise
-    be recovered only from the deleted entries. Raises LedgerFenced or NotOwner.
+    Every subscription is first moved past these ledgers, and `give_up_below` does the same for the
+    replication cursors. `checkpointed` must wait for a durable checkpoint, so that recovery no
+    longer needs the deleted entries. Raises LedgerFenced or NotOwner.
     """
     ledgers = log.managed.record.ledgers
     place = next((at for at, info in enumerate(ledgers) if info.ledger_id == last_ledger), None)
@@ -52,7 +54,7 @@ async def truncate(
 
 
 async def _ordinal_after(log: TopicLog, ledgers: int) -> int:
-    """Return the first ordinal after the given number of oldest ledgers."""
+    """Return the ordinal (message number) that follows the given number of oldest ledgers."""
     following = log.managed.record.ledgers[ledgers:]
     first = await log.first_ordinal_of(following[0].ledger_id) if following else None
     return log.end_ordinal if first is None else first

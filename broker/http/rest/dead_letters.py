@@ -14,7 +14,10 @@ from broker.http.rest.route import Call, Route
 from magnetar.dead_letter import REDRIVE, DeadLetter
 
 STALL_TIMEOUT_S: Final = 30.0
-"""A redrive stops after this long without progress. It is shorter than the default call timeout."""
+"""A redrive stops after this long without progress.
+
+The value is below the default timeout of an admin call.
+"""
 
 
 class Redrive(Model):
@@ -39,7 +42,7 @@ class Redriven(Model):
 
 
 class Oldest(Model):
-    """Selects the oldest dead letters that the subscription has not acknowledged."""
+    """The query parameters for listing the oldest dead letters that are not yet acknowledged."""
 
     subscription: str = REDRIVE
     max_messages: int = Field(default=100, ge=1, le=PEEK_MESSAGES_MAX)

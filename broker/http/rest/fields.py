@@ -11,13 +11,16 @@ from aiohttp import web
 
 MAX_SHOWN: Final = 80
 MAX_UNKNOWN: Final = 32
-"""Maximum number of unknown names in one object or query. Finding suggestions for them is slow."""
+"""The maximum number of unknown names in one JSON object or query string.
+
+The limit exists because finding a spelling suggestion for each name is slow.
+"""
 _EMPTY: Final[tuple[object, ...]] = (None, "", [], {})
 
 Defaults = Mapping[str, tuple[object, ...] | None]
-"""Maps each Pulsar field that Magnetar lacks to the values that are safe to ignore.
+"""Maps each Pulsar field that Magnetar does not support to the values that are safe to ignore.
 
-Empty values are always ignored. `ANY_VALUE` means that every value is.
+Empty values are always ignored. A field that maps to `ANY_VALUE` is ignored whatever its value.
 """
 ANY_VALUE: Final = None
 

@@ -25,9 +25,9 @@ async def _check_namespace(call: Call) -> None:
 def _routes(
     name: str, method: Literal["POST", "PUT"], body: Any, default: object, *, is_set: bool = True
 ) -> Iterator[Route]:
-    """Yield the routes of a policy that accepts only `default`.
+    """Yield the routes of a Pulsar policy for which Magnetar accepts only the value `default`.
 
-    With `is_set=False`, GET returns no content and a DELETE route exists, as in Pulsar.
+    With `is_set=False`, the policy appears unset: GET returns no content, and DELETE is accepted.
     """
     path, shown = f"{NAMESPACE}/{name}", json.dumps(default)
 

@@ -50,7 +50,11 @@ def message_response(message: StoredMessage) -> web.Response:
 
 
 def _property_headers(properties: Mapping[str, str]) -> dict[str, str]:
-    """Return a header with the properties that fit, and one that counts the omitted ones."""
+    """Return the HTTP headers for a message's properties.
+
+    One header holds as many properties as fit, as JSON. If any are left out, a second header gives
+    their number.
+    """
     shown, remaining = {}, MAX_HEADER_BYTES
     for name, value in properties.items():
         if (size := len(json.dumps(name)) + len(json.dumps(value)) + len(": , ")) <= remaining:

@@ -291,7 +291,10 @@ class Position(Model):
 
 
 class ResetPosition(Position):
-    """The position to reset a cursor to. `excluded` (start after it) is not supported."""
+    """The position to reset a cursor to.
+
+    Pulsar's `excluded` flag, which starts at the following message, is not supported.
+    """
 
     excluded: bool = False
 
@@ -351,7 +354,10 @@ class Schedule(Model):
 
 
 class Outcome(Model):
-    """The result of cancelling or moving a delayed message. `delivered` means it was too late."""
+    """The result of cancelling or rescheduling a delayed message.
+
+    `delivered` means that the message had already been delivered.
+    """
 
     outcome: Literal["cancelled", "moved", "delivered", "unknown"]
 
@@ -363,7 +369,7 @@ class Due(Model):
 
 
 PolicyChanges = MapOf[str, bool | int | str | None]
-"""New values by Magnetar's policy names. A null value removes the policy."""
+"""New policy values, keyed by Magnetar's policy names. A null value removes the policy."""
 Policies = dict[str, bool | int | str]
 
 

@@ -68,7 +68,8 @@ def wanted_grants(namespace: str, wanted: Grants | None) -> list[Permission]:
         check_prefix(prefix)
     if stray := prefixes.keys() - {(g.topic, g.role) for g in grants if "consume" in g.actions}:
         raise InvalidArgument(
-            f"subscription_prefixes names {min(stray)[1]!r}, which has no grant to consume there"
+            f"subscription_prefixes restricts role {min(stray)[1]!r} on a namespace or topic that"
+            " the role may not consume; grant it consume, or remove the prefix"
         )
     return grants
 
@@ -94,9 +95,10 @@ async def _list(call: Call) -> dict[str, list[str]]:
 
 
 async def _grant(call: Call) -> None:
-    """Grant actions to a role, and keep its existing subscription prefix.
+    """Grant actions to a role, keeping any subscription prefix to which the role is restricted.
 
-    Pulsar's format has no prefix, so writing a grant back would otherwise widen it.
+    Pulsar's request format has no prefix. A tool that reads a grant and writes it back would
+    otherwise remove the restriction.
     """
     held, prefix = await _grants_of_role(call), ""
     if "consume" in {action.strip().lower() for action in call.body}:

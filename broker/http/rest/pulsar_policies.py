@@ -1,7 +1,8 @@
 """Converts between Pulsar's policy names and units and Magnetar's.
 
-Reading returns None for a policy that is not set at the level. Writing returns changes, which
-`tenants.administration` validates.
+Conversion to Pulsar's format gives None for a policy that is not set on the namespace or topic
+itself. Conversion from Pulsar's format gives policy changes, which `tenants.administration`
+validates.
 """
 
 from __future__ import annotations
@@ -36,8 +37,9 @@ Changes = dict[str, object]
 class PulsarPolicy:
     """One Pulsar policy and its conversion to and from Magnetar's policies.
 
-    `path` and `topic_path` are its last path segments under a namespace and a topic, or None if it
-    has no route there. `settings` names the Magnetar policies that it maps to.
+    `path` is the last URL segment of the policy's namespace route, and `topic_path` that of its
+    topic route. None means that there is no such route. `settings` names the corresponding Magnetar
+    policies.
     """
 
     path: str | None
@@ -48,7 +50,7 @@ class PulsarPolicy:
     write: Callable[[Any], Changes]
     bad_value: HTTPStatus = HTTPStatus.PRECONDITION_FAILED
     unset: object = None
-    """The response of its GET route while the policy is not set."""
+    """The value that the policy's GET route returns while the policy is not set."""
 
     def of(self, found: PolicyValues) -> object:
         """Return the policy in Pulsar's format, or None if it is not set."""
@@ -79,9 +81,9 @@ def _retention(found: PolicyValues) -> Retention:
 
 
 def _is_void(minutes: int, size: int) -> bool:
-    """Return whether a limit of 0 cancels the other limit.
+    """Return whether one retention limit is 0, so that nothing is kept despite the other limit.
 
-    The default, 0 minutes with a size of -1, does not count.
+    The default, 0 minutes with a size of -1, returns False.
     """
     return (minutes == 0 and size > 0) or (size == 0 and minutes != 0)
 
@@ -122,7 +124,8 @@ def _auto_creation_changes(wanted: AutoTopicCreation) -> Changes:
     partitioned = wanted.topic_type == "partitioned"
     if wanted.allow_auto_topic_creation and partitioned != bool(wanted.default_num_partitions):
         raise InvalidArgument(
-            "topicType partitioned and a defaultNumPartitions of 1 or more must be given together"
+            "topicType and defaultNumPartitions do not match; give topicType partitioned together"
+            " with a defaultNumPartitions of 1 or more, or give neither"
         )
     return {
         "auto_create_topics": wanted.allow_auto_topic_creation,
@@ -145,7 +148,7 @@ def _plain(
 
 
 def _bound(path: str, topic_path: str | None, setting: str) -> PulsarPolicy:
-    """Define a maximum, for which Pulsar represents no limit as 0."""
+    """Define a policy that sets a maximum. In Pulsar's format, 0 means no limit."""
     return PulsarPolicy(
         path,
         topic_path,
@@ -161,7 +164,9 @@ def _rate(path: str, body: type[Model], **settings: str) -> PulsarPolicy:
 
     def write(wanted: Model) -> Changes:
         if not any("throttling" in field for field in wanted.model_fields_set):
-            raise InvalidArgument(f"{path} names no rate; give one, or -1 for no limit")
+            raise InvalidArgument(
+                f"the request for {path} names no rate; give one, or -1 for no limit"
+            )
         return {name: getattr(wanted, field) for field, name in settings.items()}
 
     return PulsarPolicy(

@@ -1,7 +1,7 @@
-"""Converts backlog quotas.
+"""Converts backlog quotas between Pulsar's format and Magnetar's policies.
 
-Pulsar has a size quota and an age quota, each with its own policy. Magnetar has the same two
-limits, but they share one policy.
+Pulsar has a size quota and an age quota, each with its own action for when it is exceeded. Magnetar
+has the same two limits, but one action for both.
 """
 
 from __future__ import annotations
@@ -54,9 +54,10 @@ def quotas_of(found: PolicyValues) -> dict[QuotaType, BacklogQuota]:
 
 
 def quota_changes(kind: QuotaType, wanted: BacklogQuota, own: PolicyValues) -> QuotaChanges:
-    """Return the policy changes that set a quota.
+    """Return the policy changes that set a backlog quota.
 
-    `own` holds the policies that are already set at this level. Raises InvalidArgument.
+    `own` holds the policies that are already set on the namespace or topic itself. Raises
+    InvalidArgument.
     """
     size = wanted.limit if wanted.limit_size is None else wanted.limit_size
     by_age = kind == "message_age"
@@ -79,7 +80,10 @@ def quota_changes(kind: QuotaType, wanted: BacklogQuota, own: PolicyValues) -> Q
 
 
 def quota_removal(kind: QuotaType, own: PolicyValues) -> QuotaChanges:
-    """Return the changes that remove a quota, and the shared policy if no other quota is left."""
+    """Return the policy changes that remove the size or age quota of a backlog.
+
+    The action for an exceeded quota is shared by both, so it is removed only with the last one.
+    """
     changes: QuotaChanges = {LIMITS[kind]: None}
     return changes if LIMITS[_OTHER[kind]] in own else {**changes, POLICY: None}
 
@@ -91,10 +95,11 @@ def check_eviction(
     own: PolicyValues,
     below: Sequence[PolicyValues] = (),
 ) -> None:
-    """Raise InvalidArgument if changing one quota would turn eviction on or off for another.
+    """Raise InvalidArgument if changing one backlog quota turns eviction on or off for another.
 
-    `above` holds the policies of the wider levels, widest first. `below` holds those of the
-    namespace's topics.
+    That can happen because the size quota and the age quota share one action. `own` holds the
+    policies of the namespace or topic being changed, and `above` the inherited ones, most general
+    first. For a namespace, `below` holds the policies of its topics.
     """
     after = {name: value for name, value in {**own, **changes}.items() if value is not None}
     other = _OTHER[kind]
@@ -119,7 +124,10 @@ def _evicts(levels: Sequence[PolicyValues]) -> bool:
 
 
 def _overruled(levels: Sequence[PolicyValues]) -> set[QuotaType]:
-    """Return the quotas whose eviction is turned on or off by a narrower level's policy."""
+    """Return the backlog quotas for which a more specific level turns eviction on or off.
+
+    `levels` holds policies from the most general (cluster) to the most specific (topic).
+    """
     found: set[QuotaType] = set()
     for kind, name in LIMITS.items():
         at = max((index for index, level in enumerate(levels) if name in level), default=None)

@@ -118,7 +118,7 @@ async def _replication(call: Call) -> object:
 def _replicating_to(call: Call, clusters: list[str] | None) -> Changes:
     """Return the policy change that replicates a namespace to `clusters`.
 
-    Pulsar's tools list only this cluster to mean no replication.
+    As in Pulsar, a list that holds only the local cluster means no replication.
     """
     others = {*(clusters or ())} - {call.broker.peers.own_name}
     return REPLICATION.write(clusters if others else None)

@@ -176,7 +176,7 @@ async def _partitioned_statistics(call: Call) -> Partitioned:
 
 
 async def _refuse_partitioned(call: Call) -> None:
-    """Raise NotSupported for a partitioned topic, in a call that applies to one partition."""
+    """Raise NotSupported if the topic is partitioned, for calls that need a single partition."""
     name = TopicName.parse(call.topic)
     if name.persistent and name.partition < 0:
         found = await call.administration.topics.topics.get(call.topic)

@@ -29,7 +29,10 @@ class BalanceCalls:
     def _peer(self, request: Request) -> Peer:
         peer = self._balancer.peer(request.broker_id)
         if request.forwarded and peer is not self._balancer:
-            raise NotOwner(f"another broker has the address of {request.broker_id} now")
+            raise NotOwner(
+                f"the call for broker {request.broker_id} reached a different broker, which now"
+                " has its address"
+            )
         return peer
 
     async def GetBrokerLoad(self, request: pb.BrokerRequest, reply: pb.BrokerLoadReply) -> None:

@@ -90,7 +90,10 @@ class _Peer:
 
 
 class _ForwardingTransport:
-    """A `Transport` to one broker. It marks each call as forwarded, so the call ends there."""
+    """A `Transport` to one other broker.
+
+    It marks each call as forwarded, so that the receiver does not forward the call again.
+    """
 
     def __init__(self, peers: Peers, address: str) -> None:
         self._peers = peers

@@ -55,7 +55,10 @@ class PermissionCalls:
 def _check_one_place(
     request: pb.GrantPermissionRequest | pb.RevokePermissionRequest | pb.ListPermissionsRequest,
 ) -> None:
-    """Require exactly one target, so that the authorized resource is the one that changes."""
+    """Raise InvalidArgument unless the request names exactly one of tenant, namespace and topic.
+
+    With several, the caller could be authorized for one resource and change another.
+    """
     if sum(bool(getattr(request, part, "")) for part in ("tenant", "namespace", "topic")) != 1:
         raise InvalidArgument("exactly one of tenant, namespace and topic must be given")
 

@@ -48,14 +48,20 @@ CALL_GROUPS = (
 SHOWN_CHARACTERS = 500
 """Requests are truncated to this length in the log."""
 UNAUDITED = frozenset({"ShareSettings", "PrepareOperation", "ApplyOperation"})
-"""Changes without an audit line.
+"""The methods that change state but get no entry of their own in the audit log.
 
-ShareSettings logs its own; the others are steps of audited calls.
+ShareSettings logs its changes itself. The others are steps of calls that are already audited.
 """
 SHOWN_ITEMS = 100
-"""Lists are cut to this many items for the log, which is more than `SHOWN_CHARACTERS` can hold."""
+"""The number of items of a list that are formatted for the log.
+
+More would never be visible, because the text is then truncated to `SHOWN_CHARACTERS`.
+"""
 LONG_LISTS = UNAUDITED | {"AdoptLedgers", "DropLedgers"}
-"""The methods whose lists grow with the cluster, and are limited only by the request size."""
+"""The methods whose requests may have lists of any length, within the request size limit.
+
+Their lists grow with the size of the cluster.
+"""
 
 _log = logging.getLogger(__name__)
 
@@ -106,7 +112,7 @@ class AdminService:
 
 
 class _Call:
-    """An incoming call, which is parsed before its authorization and checked after it."""
+    """An incoming admin call. Its request is parsed, then authorized, and only then validated."""
 
     def __init__(self, method: str, request_type: type[Any], frame: bytes) -> None:
         self._method = method
@@ -135,7 +141,10 @@ class _Call:
 
 
 def _resource_of(request: Any) -> Resource:
-    """Return the resource that a request names. Requests use the same field names for it."""
+    """Return the resource to authorize a request for.
+
+    This works for any request type, because all use the same field names for their resource.
+    """
     if isinstance(request, admin_pb2.ShareSettingsRequest):
         return Resource.parse(request.name)
     parts = ("tenant", "namespace", "topic", "subscription")
