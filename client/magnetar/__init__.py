@@ -33,7 +33,7 @@ Shared with the servers:
 
 - `entry`: the format of messages on the wire and on disk.
 - `wire`: the gRPC protocol.
-- `runtime`: the seams for time, network and disk.
+- `runtime`: the replaceable interfaces for time, network and disk.
 - `identity`, `tokens`, `users`: authentication providers, JSON Web Tokens and the users file.
 - `setting`, `quantity`: server settings, and the parsing of durations and sizes.
 - `ids`, `request_id`, `cluster_names`: identifiers.

@@ -1,8 +1,8 @@
 """The entry point of the `magnetar` command and of `python -m magnetar`.
 
-The kernel ignores signals to a container's process 1 unless it has a handler for them. This module
-therefore installs one before it imports anything else, so that a container can be stopped while it
-is still starting.
+In a container, the kernel drops any signal for which process 1 has no handler. This module
+therefore installs a signal handler before it imports anything else, so that a container can be
+stopped while it is still starting.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ def main() -> None:
 
 
 def _end(signal_number: int, _frame: object) -> None:
-    """Exit with the status of a process that the signal killed."""
+    """Exit with the status that a shell reports for a process killed by this signal."""
     os.write(2, f"magnetar: ended by {signal.Signals(signal_number).name}\n".encode())
     os._exit(128 + signal_number)
 

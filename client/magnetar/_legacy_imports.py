@@ -77,7 +77,10 @@ _NEW_PATHS: Final = _RENAMED | {
 
 
 class _AliasLoader(Loader):
-    """Loads an old path as the existing module, so that its classes are not duplicated."""
+    """An import loader that returns the moved module itself when its old path is imported.
+
+    Executing the module again would create a second copy of each class.
+    """
 
     def __init__(self, new_path: str) -> None:
         self._module = import_module(new_path)
@@ -99,5 +102,8 @@ class _LegacyFinder(MetaPathFinder):
 
 
 def install_legacy_imports() -> None:
-    """Register the finder for old paths. It runs last, so it does not slow down other imports."""
+    """Make the old paths of moved modules importable.
+
+    The import finder is added last, so it does not slow down other imports.
+    """
     sys.meta_path.append(_LegacyFinder())

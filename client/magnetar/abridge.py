@@ -6,9 +6,12 @@ from typing import Final
 
 MAX_VALUE_CHARACTERS: Final = 600
 MAX_ERROR_CHARACTERS: Final = 10_000
-"""Longer than any error message that is meant to be read in full."""
+"""The length above which an error message is shortened. Ordinary messages are much shorter."""
 KEPT_CHARACTERS: Final = 250
-"""Characters kept at each end. The problem is usually at the start, and the remedy at the end."""
+"""The number of characters kept at each end of a shortened text.
+
+An error message usually has the problem at its start and the remedy at its end.
+"""
 
 
 def abridged(text: str, max_characters: int = MAX_ERROR_CHARACTERS) -> str:

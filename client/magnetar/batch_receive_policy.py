@@ -26,7 +26,9 @@ class BatchReceivePolicy:
 
     def __post_init__(self) -> None:
         if min(self.max_num_message, self.max_num_bytes, self.timeout_ms) < 0:
-            raise InvalidArgument("the limits of a batch must not be negative")
+            raise InvalidArgument(
+                "max_num_message, max_num_bytes and timeout_ms must not be negative"
+            )
         if not (self.max_num_message or self.max_num_bytes or self.timeout_ms):
             raise InvalidArgument(
                 "a batch needs a limit; set max_num_message, max_num_bytes or timeout_ms"

@@ -112,13 +112,15 @@ class Client(Handling, Closable):
 
     Args:
         service_url: One or more brokers, as in `magnetar://host1:6650,host2:6650`. Use
-            `magnetar+tls://` for TLS. A semicolon separates sites, as in `magnetar://a1,a2;b1,b2`;
-            each namespace then uses one site at a time. The default is `MAGNETAR_SERVICE_URL`, or
+            `magnetar+tls://` for TLS. A semicolon separates sites (clusters that replicate to each
+            other), as in `magnetar://a1,a2;b1,b2`. Each namespace then uses one site at a time. The
+            default is `MAGNETAR_SERVICE_URL`, or
             else `magnetar://127.0.0.1:6650`.
         operation_timeout_seconds: The time limit of an operation, including its retries.
         connection_timeout_ms: The time limit of one attempt at one broker.
-        keep_alive_interval_seconds: How often both sides send on an idle connection, so that
-            proxies do not close it. At least 0.05. The client reconnects if a broker is silent for
+        keep_alive_interval_seconds: How often the client and the broker send a keep-alive on an
+            idle connection, so that proxies do not close it. At least 0.05. The client reconnects
+            if a broker is silent for
             three intervals and then does not respond.
         initial_backoff_interval_ms: The pause after the first failed attempt. It doubles after each
             failure, and jitter shortens it by up to half.
@@ -134,9 +136,11 @@ class Client(Handling, Closable):
         authentication: The client's credentials. The default comes from `MAGNETAR_TOKEN_FILE`,
             `MAGNETAR_TOKEN`, `MAGNETAR_OAUTH2_FILE`, or `MAGNETAR_USERNAME` with
             `MAGNETAR_PASSWORD`.
-        site_switch_seconds: With several sites, a namespace leaves a site that is on standby or has
-            failed for this long. It switches at most once in this time.
-        site_provider: A function that chooses the site instead. It is called every second with
+        site_switch_seconds: How long a site must be failing before the client switches a namespace
+            to another site. The client also leaves a site that is on standby. This is also the
+            minimum time between two switches.
+        site_provider: A function that replaces the automatic choice of site. It is called every
+            second with
             `tenant/namespace`, returns the site's index in the URL (from 0), and must not block.
         interceptors: Interceptors for all producers and consumers of this client.
         clock: Replaces the system clock, for tests.
@@ -237,9 +241,9 @@ class Client(Handling, Closable):
                 `persistent://tenant/namespace/orders`.
             producer_name: The name under which the broker detects duplicates. Sequence ids continue
                 from the last one stored under this name. By default the broker assigns a name.
-            initial_sequence_id: Makes sequence ids continue after this number (-1 or more) instead.
-                Messages that a program sends again then go to the same partitions, and are
-                recognised as duplicates.
+            initial_sequence_id: Makes sequence ids continue after this number (-1 or more), instead
+                of after the last stored one. If a restarted program sends the same messages again,
+                they go to the same partitions and are recognised as duplicates.
             send_timeout_millis: A message that is not durable within this time fails with
                 `OperationTimeout`. 0 means no limit. The timeout does not run while the topic's
                 publish rate throttles the producer.
@@ -255,7 +259,8 @@ class Client(Handling, Closable):
                 without a time limit; cancel the call to give up.
             message_routing_mode: How messages without a key are spread over partitions.
             hashing_scheme: The hash that maps a partition key to a partition.
-            message_router: A function that chooses the partition of every message instead. It takes
+            message_router: A function that replaces the built-in routing for every message. It
+                takes
                 an `OutgoingMessage` and the number of partitions, and returns the partition's
                 index.
             interceptors: Interceptors for this producer. They run after those of the client.
@@ -467,9 +472,9 @@ class Client(Handling, Closable):
 
         Args:
             topic: The name of a topic or of one partition.
-            start_message_id: An end of the topic, or the id of the message after which to start.
-                For a partitioned topic, give an end or a list with at most one id per partition;
-                partitions without an id are read from their first message.
+            start_message_id: An `InitialPosition`, or the id of the message after which to start.
+                For a partitioned topic, give an `InitialPosition` or a list with at most one id per
+                partition. Partitions without an id are read from their first message.
             start_message_id_inclusive: If True, the start message itself is read too.
             reader_name: The name under which the broker lists this reader.
             receiver_queue_size: The maximum number of prefetched messages. The default is as many
@@ -534,10 +539,11 @@ class Client(Handling, Closable):
             subscription_name: The subscription's name.
             consumer_type: How the consumers of the subscription share its messages.
             initial_position: Where a new subscription starts.
-            consumer_name: The name that holds the leases. By default a random name is generated. A
-                broadcast consumer must give one.
-            lease_millis: A pulled message that is not settled within this time counts as failed and
-                is redelivered. At most 12 hours.
+            consumer_name: The name to which the broker leases pulled messages. By default a random
+                name is generated. A broadcast consumer must give a name.
+            lease_millis: How long a pulled message is reserved for this consumer. If the message is
+                still unacknowledged after this time, it counts as failed and is redelivered. At
+                most 12 hours.
             negative_ack_redelivery_delay_ms: The delay before a failed message is redelivered,
                 unless `redelivery_backoff` is given.
             redelivery_backoff: Delays that depend on the number of failures, as for `subscribe`.
@@ -580,7 +586,10 @@ class Client(Handling, Closable):
 
     @property
     def admin(self) -> Admin:
-        """The administration client. With several sites it always uses the first one."""
+        """The administration client.
+
+        If the service URL lists several sites (clusters), it always uses the first one.
+        """
         if self._admin is None:
             from magnetar.admin.admin import Admin
             from magnetar.admin.any_broker import AnyBroker
@@ -604,8 +613,7 @@ class Client(Handling, Closable):
 
         The call covers the messages that exist when it starts. Each is written exactly once and
         then acknowledged in the dead-letter topic, so it is safe to repeat an interrupted call.
-        Dead letters stay at the site where they failed, so the call visits every site of the
-        service URL.
+        Dead letters are not replicated, so the call visits every site (cluster) in the service URL.
 
         Args:
             dead_letter_topic: The topic that holds the dead letters.
@@ -619,7 +627,7 @@ class Client(Handling, Closable):
             on_progress: Called with the totals so far whenever the broker reports progress.
 
         Returns:
-            A `RedriveReport` with the number of messages that were moved and left.
+            A `RedriveReport` with the numbers of messages that were moved and that were not.
 
         Raises:
             InvalidArgument: An argument is invalid, or `to` is the dead-letter topic itself.
@@ -656,11 +664,12 @@ class Client(Handling, Closable):
         """Stop all handlers, then close all producers, consumers, readers and connections.
 
         It is safe to call this twice. Inside a handler it returns at once, and the client closes
-        when the handler has finished; the next `close` outside a handler waits for that.
+        when the handler has finished. A later `close` outside a handler waits until the client is
+        closed.
 
         Raises:
-            MagnetarError: A message failed and its error was not raised before, even if its
-                producer has already ended. See `Producer.flush`.
+            MagnetarError: A message could not be sent, and no earlier call raised its error. This
+                includes producers that have already ended. See `Producer.flush`.
         """
         first, self._closing = not self._closing, True
         if self._in_handler:

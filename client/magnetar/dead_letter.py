@@ -1,8 +1,9 @@
-"""The properties that describe a dead letter, in addition to those its producer set.
+"""The `dead_letter.*` message properties, which record where and why a message failed.
 
-They are added when a message is dead-lettered, and removed when it is redriven to its original
-topic. If a dead letter is dead-lettered again, its earlier properties are kept with one more
-`before.` in their names. Each such set of properties is called a level.
+They are added when a message is dead-lettered, and removed when it is redriven (moved back) to its
+original topic. A message that is dead-lettered several times has one set of these properties,
+called a level, for each time. The names in the older sets have the prefixes `dead_letter.before.`,
+`dead_letter.before.before.` and so on.
 """
 
 from __future__ import annotations
@@ -27,8 +28,11 @@ PRODUCER: Final = "dead_letter.producer"
 SEQUENCE_ID: Final = "dead_letter.sequence_id"
 BEFORE: Final = "before."
 MAX_LEVELS: Final = 8
-"""The maximum number of levels in a message. The first and the latest levels are kept, so that a
-message in a dead-letter loop does not grow without limit."""
+"""The maximum number of `dead_letter.*` property sets in a message.
+
+Each dead-lettering adds one set, so without a limit a message in a dead-letter loop would grow
+forever. At the limit, the oldest set and the most recent sets are kept.
+"""
 REDRIVEN_COUNT: Final = "redriven.count"
 REDRIVEN_FROM: Final = "redriven.from"
 
@@ -92,7 +96,10 @@ class DeadLetter:
 
 
 def with_dead_letter(properties: Mapping[str, str], letter: DeadLetter) -> dict[str, str]:
-    """Return a message's properties with `letter` added as the latest level."""
+    """Return a message's properties with the `dead_letter.*` properties of `letter` added.
+
+    Existing `dead_letter.*` properties are kept, with one more `before.` in their names.
+    """
     own, levels = _levels(properties)
     if len(levels) >= MAX_LEVELS:
         del levels[MAX_LEVELS - 2 : -1]
@@ -100,10 +107,10 @@ def with_dead_letter(properties: Mapping[str, str], letter: DeadLetter) -> dict[
 
 
 def without_dead_letter(properties: Mapping[str, str], topic: str) -> dict[str, str]:
-    """Return the properties for a dead letter that is redriven to `topic`.
+    """Return the properties for a dead letter that is moved back to `topic`.
 
-    These are the properties that it had in that topic, or only its producer's if it never failed
-    there.
+    If the message failed in `topic`, it gets the properties that it had there. Otherwise all
+    `dead_letter.*` properties are removed.
     """
     own, levels = _levels(properties)
     base = TopicName.parse(topic).base
@@ -117,7 +124,11 @@ def without_dead_letter(properties: Mapping[str, str], topic: str) -> dict[str, 
 
 
 def _levels(properties: Mapping[str, str]) -> tuple[dict[str, str], list[dict[str, str]]]:
-    """Split properties into the producer's own and the dead-letter levels, latest level first."""
+    """Split a message's properties into ordinary ones and `dead_letter.*` ones.
+
+    The second result has one dict (level) for each time the message was dead-lettered, newest
+    first. The `before.` parts are removed from the names.
+    """
     own: dict[str, str] = {}
     levels: list[dict[str, str]] = [{} for _ in range(MAX_LEVELS)]
     for key, value in properties.items():
@@ -133,7 +144,11 @@ def _levels(properties: Mapping[str, str]) -> tuple[dict[str, str], list[dict[st
 
 
 def _level_properties(levels: Sequence[Mapping[str, str]], first: int) -> dict[str, str]:
-    """Flatten levels into properties, giving the first level `first` `before.` prefixes."""
+    """Merge sets of `dead_letter.*` properties, newest first, into one dict.
+
+    To keep the names distinct, `before.` is inserted `first` times in the names of the first set,
+    and once more in each following set.
+    """
     return {
         PREFIX + BEFORE * number + key[len(PREFIX) :]: value
         for number, level in enumerate(levels, start=first)
@@ -152,9 +167,9 @@ def short_reason(reason: str) -> str:
 def default_dead_letter_topic(topic: str, subscription: str) -> str:
     """Return the name TOPIC-SUBSCRIPTION-dead in the topic's namespace.
 
-    All partitions share it, and it is persistent even if the topic is not. Invalid characters
-    become `_` and an overlong name is truncated; in both cases a digest is appended to keep names
-    distinct.
+    All partitions share this dead-letter topic, and it is persistent even if `topic` is not.
+    Invalid characters become `_` and an overlong name is truncated. In both cases, a digest is
+    appended to keep names distinct.
     """
     base = TopicName.parse(topic).base
     wanted = f"{base.local}-{subscription}"

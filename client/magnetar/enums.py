@@ -17,9 +17,9 @@ class ConsumerType(Enum):
     Failover = "failover"
     """One active consumer receives all messages in order, and the others stand by."""
     KeyShared = "key_shared"
-    """The messages of a key go to one of any number of consumers at a time, in order."""
+    """Consumers share the messages by key. Each key goes to one consumer at a time, in order."""
     Broadcast = "broadcast"
-    """Every consumer receives all messages, and has its own position under its name."""
+    """Every consumer receives all messages. The broker keeps a position per consumer name."""
 
 
 class ProducerAccessMode(Enum):
@@ -32,11 +32,11 @@ class ProducerAccessMode(Enum):
     WaitForExclusive = "wait_for_exclusive"
     """Only this producer may publish. Creating it waits until the others have left."""
     ExclusiveWithFencing = "exclusive_with_fencing"
-    """Only this producer may publish. The others end with `ProducerFenced`."""
+    """Only this producer may publish. Connected producers fail with `ProducerFenced`."""
 
 
 class InitialPosition(Enum):
-    """An end of a topic, at which a new subscription, a reader or a seek starts."""
+    """The position at which a new subscription, a reader or a seek starts."""
 
     Latest = "latest"
     """After the last message."""
@@ -59,9 +59,9 @@ class PartitionsRoutingMode(Enum):
     """The way in which messages without a key are spread over partitions."""
 
     RoundRobinDistribution = "round_robin"
-    """The partitions take turns, and each receives a run of consecutive messages."""
+    """The producer sends several consecutive messages to one partition, then moves to the next."""
     UseSinglePartition = "single_partition"
-    """The producer uses one partition, chosen by its name, or at random if it has none."""
+    """The producer uses one partition, derived from the producer's name, or else random."""
 
 
 class HashingScheme(Enum):

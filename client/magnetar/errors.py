@@ -97,8 +97,10 @@ class AlreadyClosed(MagnetarError):
 
 
 class WrongEventLoop(MagnetarError):
-    """The object belongs to another event loop, or to the parent of this forked process; create a
-    client here."""
+    """The object belongs to another event loop, or was created before this process was forked.
+
+    Create a new client in the current event loop and process.
+    """
 
 
 def made_before_fork(process: int) -> str:
@@ -233,8 +235,10 @@ class ConnectionLoss(MetadataError):
 
 
 class SessionExpired(MetadataError):
-    """The metadata session and its ephemeral nodes are gone; release everything that they
-    guarded."""
+    """The metadata session has expired, and its ephemeral nodes are deleted.
+
+    Give up every lock and ownership that depended on those nodes.
+    """
 
 
 class LedgerError(MagnetarError):

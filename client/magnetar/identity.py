@@ -48,7 +48,7 @@ class Provider(Protocol):
     def accepts(self, credentials: Credentials) -> bool:
         """Return whether this provider handles this kind of credentials.
 
-        Credentials that it does not accept never wait for this provider.
+        If not, the broker skips this provider, so a slow provider does not delay other clients.
         """
 
     async def identify(self, credentials: Credentials) -> Identity | None:
@@ -77,10 +77,10 @@ def check_token_size(token: str) -> None:
 
 
 def token_id(token: str) -> str:
-    """Return an id that identifies a token in logs and revocations without revealing it.
+    """Return an id that identifies a token in logs and revocations without revealing the token.
 
-    The id ignores the signature of a JWT, because the holder can alter a signature without
-    invalidating it.
+    The id ignores the signature of a JWT. A valid signature can be rewritten into another valid
+    one, which would otherwise let a revoked token get a new id.
     """
     signed = token.rpartition(".")[0] if token.count(".") == 2 else token
     return hashlib.sha256(signed.encode()).hexdigest()[:TOKEN_ID_CHARACTERS]

@@ -14,6 +14,6 @@ BookieId = NewType("BookieId", str)
 """Stable name of a storage node, which survives restarts and address changes."""
 
 BrokerId = NewType("BrokerId", str)
-"""Stable name of a broker. Its incarnation distinguishes one run from the next."""
+"""Stable name of a broker, which survives restarts."""
 
 NO_ENTRY_ID: Final = EntryId(-1)

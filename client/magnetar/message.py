@@ -1,4 +1,4 @@
-"""Received messages. A message is a view of its entry, and copies data only on access."""
+"""Received messages. A `Message` points into its batch, and copies data only on access."""
 
 from __future__ import annotations
 
@@ -43,7 +43,10 @@ class ReceivedEntry:
         cluster: int = 0,
     ) -> None:
         self.cluster = cluster
-        """The cluster that delivered the entry; see `Sites.cluster_of`."""
+        """The number of times the namespace had switched clusters when this entry arrived.
+
+        Message ids are valid only in one cluster, so this identifies ids from before a switch.
+        """
         self.topic_name = topic_name
         self.partition = partition
         self.ledger_id = ledger_id
@@ -52,13 +55,15 @@ class ReceivedEntry:
         self.indexes = indexes
         """The batch indexes of the messages for this consumer, ascending."""
         self.next_index = 0
-        """The position in `indexes` of the next message to hand out."""
+        """The position in `indexes` of the next message to return to the application."""
         self.redelivery_count = redelivery_count
         self.epoch = epoch
         self.suspects = suspects
-        """A bitmap of the batch indexes of messages that may have crashed a worker."""
+        """A bitmap of the batch indexes of messages that may have crashed an earlier consumer."""
         self.last_chance = last_chance
-        """Whether one more crash sends the suspects to the dead-letter topic."""
+        """Whether one more consumer crash sends the messages in `suspects` to the dead-letter
+        topic.
+        """
         self.appended_ms = self.received_ms = 0
         """The times when the entry was stored (broker's clock) and received (client's clock)."""
 
@@ -159,15 +164,21 @@ class Message:
 
 
 def cluster_of(message: Message | MessageId) -> int:
-    """Return the cluster from which a message was received, or 0 for an id from another source."""
+    """Return how many times the namespace had switched clusters when a message was received.
+
+    The number identifies the cluster in which the message's id is valid. It is 0 for an id that did
+    not come from a received message.
+    """
     return (
         message.entry.cluster if isinstance(message, Message) else getattr(message, "_cluster", 0)
     )
 
 
 def epoch_of(message_id: MessageId) -> int | None:
-    """Return the seek epoch in which a message was delivered, or None if the id was not
-    received."""
+    """Return the consumer's epoch when the message was delivered. Each seek starts a new epoch.
+
+    Returns None if the id did not come from a received message.
+    """
     return getattr(message_id, "_epoch", None)
 
 
@@ -185,5 +196,9 @@ def wrong_topic_error(message: Message, topic: str) -> InvalidArgument:
 
 
 def id_of(message: Message | MessageId) -> MessageId:
-    """Return the id of a message, or the given id. Raises InvalidArgument as `stored_id` does."""
+    """Return the id of a message, or the given id.
+
+    Raises InvalidArgument if the id cannot belong to a stored message, such as
+    `MessageId.earliest`.
+    """
     return message.message_id if isinstance(message, Message) else stored_id(message)

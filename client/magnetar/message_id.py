@@ -14,7 +14,11 @@ _VERSION = 1
 
 
 class _FromCluster:
-    """Remembers the cluster and the epoch of a received message, outside the fields of its id."""
+    """Hidden attributes of a received message's id, which do not affect comparisons.
+
+    `_cluster` identifies the cluster that delivered the message. `_epoch` is the consumer's epoch
+    at delivery, which changes with each seek.
+    """
 
     __slots__ = ("_cluster", "_epoch")
 

@@ -10,7 +10,8 @@ from typing import NamedTuple
 class OutgoingMessage(NamedTuple):
     """The arguments of `Producer.send`, as interceptors and message routers see them.
 
-    A message router gets None for the last four fields.
+    For a message router, `event_timestamp`, `deliver_at`, `deliver_after` and `time_to_live` are
+    always None.
 
     Args:
         content: The payload.

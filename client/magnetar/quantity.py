@@ -43,7 +43,7 @@ _SIZES: Final = {"b": 1, "byte": 1, "bytes": 1} | {
 
 @dataclass(frozen=True, slots=True)
 class Unit:
-    """The unit of a plain number, which is `factor` milliseconds or `factor` bytes."""
+    """A unit of time or size. One unit equals `factor` milliseconds or `factor` bytes."""
 
     words: Mapping[str, int]
     factor: int

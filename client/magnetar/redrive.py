@@ -118,10 +118,12 @@ async def _redrive_other_sites(
     total: RedriveReport | None,
     on_progress: OnProgress,
 ) -> RedriveReport | None:
-    """Redrive at the sites that were not visited yet, and add their reports to `total`.
+    """Move the dead letters at the service URL's other sites (clusters), and add up the reports.
 
-    `total` is None as long as no site has the topic. Only dead letters are moved here: other
-    messages are replicated, so they are moved only at the site that serves the namespace.
+    `total` is the report so far, or None if no site visited so far has the topic.
+
+    Messages without `dead_letter.*` properties are skipped. Replication copies them to every site,
+    so they are moved only once, at the site that serves the namespace.
     """
     if options.to:
         chosen = f" AND ({options.filter})" if options.filter.strip() else ""
@@ -181,7 +183,10 @@ async def _redrive_topic(
     before: RedriveReport,
     on_progress: OnProgress,
 ) -> RedriveReport:
-    """Redrive one topic or partition, retrying until a broker has reported progress."""
+    """Redrive one topic or partition.
+
+    A failed attempt is retried only if the broker has not yet reported any progress.
+    """
     calls = OwnerCalls(connections, topic)
     attempts = connections.attempts_for()
     while True:

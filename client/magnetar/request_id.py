@@ -24,8 +24,11 @@ _VALID: Final = re.compile(r"[!-~]{1,128}")
 
 @dataclass(slots=True)
 class _Scope:
-    """Holds the current request id. It is mutable, so that tasks which outlive the request lose
-    it."""
+    """Holds the current request id.
+
+    Tasks started during a request share this object. Clearing the id when the request ends
+    therefore also clears it for tasks that are still running.
+    """
 
     request_id: str
 
@@ -51,7 +54,7 @@ def using(request_id: str) -> Iterator[None]:
 
 
 def end() -> None:
-    """Clear the current request id before its block ends, for example once a stream is open."""
+    """Clear the current request id before its `using` block ends, such as once a stream is open."""
     if (scope := _scope.get()) is not None:
         scope.request_id = ""
 

@@ -43,8 +43,8 @@ _SIZES: Final = ((1 << 40, "TiB"), (1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10,
 class Setting:
     """The declaration of one setting. Its bounds are inclusive.
 
-    `at_least` names another setting that must not exceed this one. `section` is the heading of a
-    documentation section that begins with this setting.
+    `at_least` names another setting, whose value is a lower bound for this one. If `section` is
+    set, the generated documentation starts a new section with that heading at this setting.
     """
 
     key: str
@@ -125,7 +125,10 @@ def setting(
     at_least: str = "",
     section: str = "",
 ) -> Any:
-    """Declare a dataclass field as a setting. `at_least` names a field of the same class."""
+    """Declare a dataclass field as a setting.
+
+    `at_least` names another field of the same class, whose value is a lower bound for this one.
+    """
     line = (minimum, maximum, meaning, at_least, section)
     return dataclasses.field(default=default, metadata={_SETTING: line})
 

@@ -1,7 +1,8 @@
 """Signs and verifies JSON Web Tokens.
 
-The key determines the algorithm, never the token. By default a secret uses HS256, an RSA key RS256,
-a P-256 key ES256, and an Ed25519 key EdDSA. This module needs the server dependencies.
+The algorithm always comes from the key, and is never chosen by the token's header. By default a
+secret uses HS256, an RSA key RS256, a P-256 key ES256, and an Ed25519 key EdDSA. This module needs
+the server dependencies.
 """
 
 from __future__ import annotations
@@ -35,7 +36,10 @@ CURVES: Final = {"secp256r1": "ES256", "secp384r1": "ES384", "secp521r1": "ES512
 EDWARDS: Final = "EdDSA"
 ALGORITHMS: Final = (*SECRET_ALGORITHMS, *RSA_ALGORITHMS, *CURVES.values(), EDWARDS)
 _CLOCK_SKEW_S: Final = 30
-"""The time by which the issuer's clock may be ahead. Expiry has no such allowance."""
+"""How far the token issuer's clock may be ahead of this one.
+
+A token is accepted this long before it becomes valid, but never after it expires.
+"""
 
 _SCOPE_CLAIMS: Final = ("scope", "scp")
 """Claims whose value is a space-separated list of names."""

@@ -40,7 +40,7 @@ class TopicName:
         Args:
             text: A full name such as `persistent://tenant/namespace/topic` or
                 `non-persistent://tenant/namespace/topic`. The short form `tenant/namespace/topic`
-                is persistent, and `topic` alone is also in `public/default`.
+                means a persistent topic. `topic` alone means `persistent://public/default/topic`.
 
         Returns:
             The parsed name.
@@ -130,6 +130,6 @@ def _check_local(local: str, text: str) -> None:
 
 
 def is_reply_topic(name: TopicName) -> bool:
-    """Return whether the name has the form that clients generate for their reply topics."""
+    """Return whether this is the name of a topic on which a client receives replies to requests."""
     generated = re.fullmatch(f"{REPLY_PREFIX}[0-9a-f]{{32}}", name.local)
     return not name.persistent and generated is not None

@@ -27,8 +27,10 @@ from magnetar.receiving.consuming import Consumer
 from magnetar.scheduled_id import ScheduledId
 
 MAX_OPEN_SPANS: Final = 20_000
-"""Beyond this many unacknowledged messages, the oldest span is dropped. That also disposes of the
-spans of messages that `send` refused, which are never acknowledged."""
+"""The maximum number of open `send` spans. Above it, the oldest span is dropped.
+
+The span of a message that `send` refused is never ended, so such spans would otherwise pile up.
+"""
 
 
 class Tracing(ProducerInterceptor, ConsumerInterceptor):
@@ -43,13 +45,17 @@ class Tracing(ProducerInterceptor, ConsumerInterceptor):
     def __init__(self, tracer_provider: trace.TracerProvider | None = None) -> None:
         self._tracer = trace.get_tracer("magnetar", __version__, tracer_provider)
         self._sending: OrderedDict[int, trace.Span] = OrderedDict()
-        """Open `send` spans by span id, which survives when later interceptors copy the
-        properties."""
+        """The open `send` spans, by span id.
+
+        The id is stored in the message's properties, so the span is found even if a later
+        interceptor copies the message.
+        """
 
     def before_send(self, topic: str, message: OutgoingMessage) -> OutgoingMessage:
         """Start a `send` span, and add its context to the message's properties.
 
-        If no span is current, the new span continues the trace that the properties already name.
+        If no span is current but the properties already have a trace context, the new span
+        continues that trace.
         """
         properties = dict(message.properties or {})
         in_span = trace.get_current_span().get_span_context().is_valid
@@ -119,7 +125,7 @@ class Tracing(ProducerInterceptor, ConsumerInterceptor):
 
 
 def _span_id(properties: Mapping[str, str]) -> int:
-    """Return the id of the span that the properties name, or 0 if there is none."""
+    """Return the span id from the trace context in the properties, or 0 if there is none."""
     found = propagate.extract(properties, context.Context())
     return trace.get_current_span(found).get_span_context().span_id
 

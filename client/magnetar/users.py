@@ -16,8 +16,10 @@ from magnetar.runtime.small_files import text_of
 
 
 def normalized(text: str) -> str:
-    """Return the text in Unicode NFC, as RFC 7617 requires, since systems encode accents
-    differently."""
+    """Return the text in Unicode NFC, as RFC 7617 requires.
+
+    Systems encode accents differently, so equal passwords could otherwise differ in their bytes.
+    """
     return unicodedata.normalize("NFC", text)
 
 

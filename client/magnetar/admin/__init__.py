@@ -17,7 +17,7 @@ Modules:
 - `schedule`: delayed messages.
 - `cluster`: the brokers and bookies of this cluster.
 - `clusters`: peer clusters and failover.
-- `ledgers`: ledgers that restored metadata does not list.
+- `ledgers`: ledgers that are missing from the metadata after a backup was restored.
 - `values`, `topic_values`, `schedule_values`: the result types, which brokers use too.
 - `sync`: the blocking version of the API.
 - `transport`: the interface that carries a call to a broker.

@@ -20,7 +20,7 @@ class Access:
     async def revoke_token(self, token_id: str, expires_ms: int = 0) -> None:
         """Revoke a token.
 
-        Brokers refuse it from now on, and close its streams within 2 s.
+        Brokers refuse the token from now on, and disconnect the clients that use it within 2 s.
 
         Args:
             token_id: The token's id, from `magnetar.identity.token_id`, `magnetar token show` or
@@ -66,7 +66,8 @@ class Access:
     async def refusals(self) -> tuple[Refusal, ...]:
         """List the requests that the running brokers refused.
 
-        With `--access-control log`, these are the requests that they would have refused.
+        Brokers that run with `--access-control log` refuse nothing, and list the requests that they
+        would have refused.
 
         Returns:
             The latest 1,000 refusals, newest first.

@@ -40,7 +40,7 @@ class Admin:
         schedule: Delayed messages.
         brokers: The brokers of this cluster.
         bookies: The bookies of this cluster.
-        ledgers: Ledgers that restored metadata does not list.
+        ledgers: Ledgers that are missing from the metadata after a backup was restored.
     """
 
     def __init__(self, transport: Transport) -> None:

@@ -16,8 +16,9 @@ from magnetar.wire.errors import to_exception
 class AnyBroker:
     """A `Transport` that tries each broker in turn, starting with the last that responded.
 
-    A call that is not idempotent is retried only if it certainly was not executed. The brokers are
-    those of the site that serves `namespace`, or of the first site if `namespace` is empty.
+    A call that is not idempotent is retried only if it certainly was not executed. If the service
+    URL lists several sites (clusters), calls go to the site that serves `namespace`, or to the
+    first site if `namespace` is empty.
     """
 
     def __init__(self, connections: Connections, namespace: str = "") -> None:

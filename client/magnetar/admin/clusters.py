@@ -14,11 +14,12 @@ from magnetar.wire import admin_pb2 as pb
 class PeerOptions(TypedDict, total=False):
     """The optional settings of a peer cluster.
 
-    None is the same as omitting a key.
+    Passing None for a setting is the same as omitting it.
 
     Attributes:
         admin_url: The URL of the peer's REST API, for operators and tools.
-        token: The token of a replication role or a superuser of the peer.
+        token: The token with which brokers authenticate to the peer. Its role must be a replication
+            role or a superuser there.
         tls_trust_certs: The path, on each broker of this cluster, of the certificate authorities
             for the peer. By default, each broker uses its own.
         tls_certificate: The path, on each broker, of the certificate to present to the peer. By
@@ -58,7 +59,7 @@ class Clusters:
             name: The new name.
 
         Raises:
-            ResourceInUse: The cluster has ever had a peer, which makes its name permanent.
+            ResourceInUse: The cluster has or once had a peer, so its name can no longer change.
         """
         await invoke(
             self._transport, "RenameCluster", pb.ClusterRequest(cluster=name), pb.DoneReply
@@ -114,8 +115,8 @@ class Clusters:
     async def failover(self, namespace: str, to: str, *, force: bool = False) -> FailoverStatus:
         """Make one cluster the only one that accepts a namespace's producers.
 
-        The other clusters stop accepting producers and send their remaining messages. One call does
-        not wait for that, so repeat it until `waiting` in the result is empty.
+        The other clusters stop accepting producers and replicate their remaining messages to `to`.
+        This call does not wait for them, so repeat it until `waiting` in the result is empty.
 
         Args:
             namespace: The namespace, as `tenant/namespace`.

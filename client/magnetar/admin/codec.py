@@ -93,7 +93,7 @@ def _read_field(hint: Any, message: Any, name: str) -> Any:
 
 
 def policy_message(value: PolicyValue) -> pb.PolicyValue:
-    """Convert a policy value to its message. Raises InvalidArgument for an unsupported type."""
+    """Convert a policy value to protobuf. Raises InvalidArgument for an unsupported type."""
     if isinstance(value, bool):
         return pb.PolicyValue(flag=value)
     if isinstance(value, int) and -(1 << 63) <= value < 1 << 63:
@@ -106,7 +106,7 @@ def policy_message(value: PolicyValue) -> pb.PolicyValue:
 
 
 def policy_of(message: pb.PolicyValue) -> PolicyValue:
-    """Return the policy value in a message. Raises InvalidArgument if it has none."""
+    """Convert a policy value from protobuf. Raises InvalidArgument if no field is set."""
     match message.WhichOneof("value"):
         case "number":
             return message.number
@@ -115,11 +115,13 @@ def policy_of(message: pb.PolicyValue) -> PolicyValue:
         case "text":
             return message.text
         case _:
-            raise InvalidArgument("the policy has no value")
+            raise InvalidArgument(
+                "a PolicyValue message is empty; set one of its fields number, flag and text"
+            )
 
 
 def where_message(where: Where) -> pb.Where:
-    """Convert a position in a topic to its message. Raises InvalidArgument if it is invalid."""
+    """Convert a position in a topic to protobuf. Raises InvalidArgument if it is invalid."""
     if where == MessageId.earliest:
         return pb.Where(end=broker_pb2.EARLIEST)
     if where == MessageId.latest:
@@ -138,7 +140,7 @@ def where_message(where: Where) -> pb.Where:
 
 
 def where_of(message: pb.Where) -> Where:
-    """Return the position in a message. Raises InvalidArgument if it is missing or invalid."""
+    """Convert a position from protobuf. Raises InvalidArgument if it is missing or invalid."""
     match message.WhichOneof("where"):
         case "message_id":
             return id_of(message.message_id)

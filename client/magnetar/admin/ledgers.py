@@ -1,4 +1,4 @@
-"""Ledgers that are missing from metadata that was restored from an older backup."""
+"""Ledgers that bookies still store, but that a restored metadata backup does not list."""
 
 from __future__ import annotations
 

@@ -66,8 +66,8 @@ class Permissions:
     ) -> tuple[Permission, ...]:
         """Remove a role's permissions on a tenant, a namespace or a topic.
 
-        Give exactly one of `tenant`, `namespace` and `topic`. Grants at other levels remain.
-        Clients that depend on the grant are disconnected within 2 s.
+        Give exactly one of `tenant`, `namespace` and `topic`. The role keeps its grants on all
+        other resources. Clients that depend on the removed grant are disconnected within 2 s.
 
         Args:
             role: The role. If it has no grant on the resource, nothing changes.

@@ -105,8 +105,9 @@ class Schedule:
             topic: The topic's name.
             scheduled_id: The id that `send` or `list` returned for the message.
             deliver_at_ms: The new delivery time, in milliseconds since the epoch.
-            deliver_after_ms: If positive, the delay in milliseconds by the broker's clock. It
-                overrides `deliver_at_ms`, except on older brokers, which ignore it.
+            deliver_after_ms: If positive, the delay from now in milliseconds, measured on the
+                broker's clock. It overrides `deliver_at_ms`. Brokers of older versions ignore the
+                delay and use `deliver_at_ms`.
 
         Returns:
             `MOVED`, `DELIVERED` if it is too late, `CANCELLED` if the message was cancelled
@@ -138,8 +139,8 @@ def _checked(scheduled_id: object) -> ScheduledId:
         raise InvalidArgument(f"expected a ScheduledId, got {scheduled_id!r}")
     if scheduled_id.entry_id < 0:
         raise InvalidArgument(
-            f"{scheduled_id} is a placeholder for a message that was scheduled before; find its"
-            " real id in the schedule's list"
+            f"{scheduled_id} is only a placeholder, because the message is a duplicate of one that"
+            " was scheduled before; list the topic's delayed messages to find the original's id"
         )
     return scheduled_id
 

@@ -12,14 +12,14 @@ from magnetar.scheduled_id import ScheduledId
 
 
 class ScheduleOutcome(Enum):
-    """The definite result of cancelling or moving a delayed message."""
+    """The result of cancelling or rescheduling a delayed message."""
 
     CANCELLED = "cancelled"
     """The message will not be delivered; it was cancelled now or earlier."""
     MOVED = "moved"
     """The message will be delivered only at the new time."""
     DELIVERED = "delivered"
-    """The message is already in the topic."""
+    """It is too late, because the message became due and was appended to the topic."""
     UNKNOWN = "unknown"
     """The message does not exist, or it was delivered or cancelled long ago."""
 

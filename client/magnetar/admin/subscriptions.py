@@ -68,7 +68,7 @@ class Subscriptions:
         Args:
             topic: The topic's name.
             subscription: The subscription's name.
-            member: One member of a broadcast group. Empty means all members.
+            member: For a broadcast subscription, one consumer's name. Empty means all consumers.
 
         Returns:
             The backlog, the consumers, and the reasons why delivery is blocked, summed over all
@@ -95,7 +95,7 @@ class Subscriptions:
             topic: The topic's name.
             subscription: The subscription's name.
             force: Whether to disconnect its consumers instead of failing.
-            member: One member of a broadcast group. Empty means all members.
+            member: For a broadcast subscription, one consumer's name. Empty means all consumers.
 
         Raises:
             TopicNotFound: The topic does not exist.
@@ -117,7 +117,7 @@ class Subscriptions:
             subscription: The subscription's name.
             where: The next message to deliver, as a `MessageId`, an `InitialPosition`, or a time in
                 milliseconds since the epoch.
-            member: One member of a broadcast group. Empty means all members.
+            member: For a broadcast subscription, one consumer's name. Empty means all consumers.
 
         Raises:
             TopicNotFound: The topic does not exist.
@@ -137,7 +137,7 @@ class Subscriptions:
             topic: The topic's name.
             subscription: The subscription's name.
             messages: The number of messages to skip in each partition.
-            member: One member of a broadcast group. Empty means all members.
+            member: For a broadcast subscription, one consumer's name. Empty means all consumers.
 
         Returns:
             The total number of skipped messages.
@@ -164,7 +164,7 @@ class Subscriptions:
         Raises:
             TopicNotFound: The topic does not exist.
             SubscriptionNotFound: The subscription does not exist.
-            NotSupported: The subscription is not durable, or a broker is too old for
+            NotSupported: The subscription is not durable, or a broker runs an older version without
                 replication.
         """
         request = pb.SubscriptionRequest(topic=full(topic), subscription=subscription)
@@ -176,7 +176,7 @@ class Subscriptions:
         Args:
             topic: The topic's name.
             subscription: The subscription's name.
-            member: One member of a broadcast group. Empty means all members.
+            member: For a broadcast subscription, one consumer's name. Empty means all consumers.
 
         Returns:
             The number of skipped messages.
@@ -195,14 +195,14 @@ class Subscriptions:
     ) -> int:
         """Acknowledge old messages without consuming them.
 
-        Messages that are currently delivered to a consumer are not affected.
+        Messages that a consumer has received but not yet acknowledged are not affected.
 
         Args:
             topic: The topic's name.
             subscription: The subscription's name.
             older_than_ms: Expire the messages that were stored more than this many milliseconds
                 ago.
-            member: One member of a broadcast group. Empty means all members.
+            member: For a broadcast subscription, one consumer's name. Empty means all consumers.
 
         Returns:
             The number of expired messages.
@@ -234,20 +234,22 @@ class Subscriptions:
             topic: The topic's name.
             subscription: The subscription's name.
             max_messages: The maximum number of messages, from 1 to 1,000.
-            member: The member of a broadcast group. It is required if the group has several.
+            member: For a broadcast subscription, one consumer's name. It is required if the
+                subscription has several.
             after: For the next page, the last id seen so far in each partition. Empty means the
                 start of the backlog.
 
         Returns:
             The messages that match the subscription's filter. There are fewer than `max_messages`
-            if the backlog ends, or if the broker reached a limit, which `stopped_at` then shows.
+            if the backlog ends, or if the broker reached its read limit. In the second case, the
+            result's `stopped_at` says where to continue.
 
         Raises:
             TopicNotFound: The topic does not exist.
             SubscriptionNotFound: The subscription or member does not exist.
             InvalidArgument: `max_messages` is out of range, `member` is required, or an id in
                 `after` belongs to another topic.
-            NotSupported: The broker is too old for `after`.
+            NotSupported: The broker runs an older version that does not support `after`.
         """
         request = pb.PeekMessagesRequest(
             topic=full(topic),
@@ -263,5 +265,8 @@ class Subscriptions:
         starts = {one.partition: one for one in after}
         for one in (*(message.message_id for message in found), *found.stopped_at):
             if one.partition in starts and one <= starts[one.partition]:
-                raise NotSupported("this broker cannot peek after a message; upgrade the brokers")
+                raise NotSupported(
+                    "the broker runs an older version that can only peek from the start of"
+                    " the backlog; upgrade the brokers"
+                )
         return found

@@ -177,7 +177,7 @@ class Policies:
     async def set(
         self, changes: Mapping[str, PolicyValue | None], *, namespace: str = "", topic: str = ""
     ) -> dict[str, PolicyValue]:
-        """Set or remove policies at one level.
+        """Set or remove the policies of the cluster, a namespace or a topic.
 
         Args:
             changes: The new values, by policy name. None removes a policy, so that it is inherited
@@ -186,7 +186,7 @@ class Policies:
             topic: The topic's name, for the topic level. The topic need not exist yet.
 
         Returns:
-            All policies that are now set at this level.
+            All policies that are now set on that cluster, namespace or topic.
 
         Raises:
             InvalidArgument: A policy is unknown or its value is invalid, or both `namespace` and
@@ -203,7 +203,7 @@ class Policies:
         return {name: policy_of(value) for name, value in reply.policies.items()}
 
     async def get(self, *, namespace: str = "", topic: str = "") -> dict[str, PolicyValue]:
-        """Return the policies that are set at one level, without inherited ones.
+        """Return the policies set on the cluster, a namespace or a topic, without inherited ones.
 
         Args:
             namespace: The namespace, as `tenant/namespace`, for the namespace level.
@@ -230,7 +230,7 @@ class Policies:
             topic: The topic's name, for the topic level. The topic need not exist yet.
 
         Returns:
-            Each policy with its value and the level that the value comes from.
+            Each policy with its value and the source of that value, such as the namespace.
 
         Raises:
             InvalidArgument: Both `namespace` and `topic` are given.

@@ -14,7 +14,7 @@ from magnetar.message_id import MessageId
 from magnetar.scheduled_id import ScheduledId
 
 Where = MessageId | InitialPosition | int
-"""A position in a topic, given as a message id, an end of the topic, or a time.
+"""A position in a topic: a message id, `Earliest`, `Latest`, or a time.
 
 A time is in milliseconds since the epoch, and selects the first message stored at or after it.
 """
@@ -77,8 +77,8 @@ class Traffic:
     """The traffic in one direction.
 
     Attributes:
-        messages: The number of messages since the owner loaded the topic.
-        bytes: The number of bytes since the owner loaded the topic.
+        messages: The number of messages since the broker loaded the topic.
+        bytes: The number of bytes since the broker loaded the topic.
         messages_per_second: The message rate over the last minute.
         bytes_per_second: The byte rate over the last minute.
     """
@@ -181,11 +181,11 @@ class QuotaStats:
         oldest_ms: The time when the oldest message in the backlog was stored, in milliseconds since
             the epoch. 0 if it is unknown.
         limit_age_ms: The limit on that message's age, in milliseconds. -1 means no limit.
-        policy: The action above the quota, which is `"producer_hold"`, `"producer_reject"` or
-            `"evict_oldest"`.
+        policy: The action when the quota is exceeded, which is `"producer_hold"`,
+            `"producer_reject"` or `"evict_oldest"`.
         slowest_subscription: The subscription that is furthest behind.
         problem: A description of the exceeded limit. Empty while the backlog is within its quota.
-        evicted_messages: The number of unconsumed messages that the quota dropped since the owner
+        evicted_messages: The number of unconsumed messages that the quota dropped since the broker
             loaded the topic.
     """
 
@@ -203,8 +203,8 @@ class QuotaStats:
 class SubscriptionStats:
     """The statistics of a subscription.
 
-    For a broadcast group, the backlog is that of the member furthest behind, and the other counts
-    are sums over its members.
+    In a broadcast subscription, each named consumer is a member with its own position. The backlog
+    is then that of the member furthest behind, and the other counts are sums over all members.
 
     Attributes:
         name: The name of the subscription or member.
@@ -219,21 +219,22 @@ class SubscriptionStats:
         outgoing: The traffic to consumers.
         consumers: The connected consumers.
         blocked: The reasons why delivery is blocked. Empty if it is not.
-        expired_messages: The number of messages that expired since the owner loaded the topic.
+        expired_messages: The number of messages that expired since the broker loaded the topic.
         dead_lettered_messages: The number of messages moved to the dead-letter topic since the
-            owner loaded the topic.
-        dropped_messages: The number of messages dropped unconsumed since the owner loaded the
+            broker loaded the topic.
+        dropped_messages: The number of messages dropped unconsumed since the broker loaded the
             topic.
         delayed_messages: The redelivering messages whose redelivery delay has not yet passed.
         dead_lettering_messages: The messages that are being moved to the dead-letter topic.
         set_aside_messages: The messages that wait because their key or consumer is busy.
-        held_keys: The number of keys that wait for one of their messages that failed.
-        draining_keys: The number of keys that wait for their previous consumer to finish.
+        held_keys: The number of keys that are blocked by a failed message with that key.
+        draining_keys: The number of keys that moved to another consumer, and are blocked until the
+            previous consumer has finished their messages.
         hold_failed_keys: Whether later messages of a key wait for a failed one.
         max_deliveries: The number of deliveries after which a message becomes a dead letter. 0
             means no limit.
         dead_letter_topic: The topic that receives the dead letters.
-        members: The statistics of each member of a broadcast group.
+        members: The statistics of each member of a broadcast subscription.
         replicated: Whether acknowledgements are sent to the topic's other clusters.
     """
 
@@ -320,9 +321,9 @@ class OriginStats:
 
     Attributes:
         cluster: The name of the cluster in which the messages were published.
-        complete_until_ms: A time on that cluster's clock, in milliseconds since the epoch. Every
-            message for this cluster that it acknowledged until then has arrived, unless it dropped
-            the message. 0 if it is unknown.
+        complete_until_ms: A time on that cluster's clock, in milliseconds since the epoch.
+            Replication is complete for all messages whose publish that cluster had confirmed by
+            this time, except those that were dropped there. 0 if it is unknown.
     """
 
     cluster: str
@@ -358,14 +359,14 @@ class TopicStats:
             0 if there is none.
         expired_messages: The sum of `expired_messages` over all subscriptions.
         dead_lettered_messages: The sum of `dead_lettered_messages` over all subscriptions.
-        dropped_messages: The number of messages dropped unconsumed since the owner loaded the
+        dropped_messages: The number of messages dropped unconsumed since the broker loaded the
             topic.
         quota: The backlog quota. None for a partitioned topic, because each partition has its own.
         partitions: The statistics of each partition, in order.
         replication: The replication backlog for each peer.
         origins: The progress of replication from each other cluster.
-        standby: The reason why this cluster refuses producers. It is set once the last publish has
-            finished, and is empty while producers are accepted.
+        standby: The reason why this cluster refuses producers, for example after a failover. Empty
+            while producers are accepted, and until pending publishes have finished.
     """
 
     topic: str
@@ -403,14 +404,14 @@ class FailoverStatus:
 
     Attributes:
         active_cluster: The cluster that is or becomes active.
-        waiting: The reason why the failover is not finished. Empty once it is, and only then are
-            the following fields set.
+        waiting: The reason why the failover is not finished, or empty if it is finished. The other
+            fields below are set only when it is finished.
         origins: For each other cluster, the time up to which the active cluster has its messages.
         gaps: Up to 100 descriptions of data that could not be replicated. Empty with `force`,
             because the other clusters are not checked.
         incomplete_subscriptions: The number of subscriptions, counted per partition, that are
-            missing in the active cluster or lack part of their backlog there. They come first in
-            `gaps`.
+            missing in the active cluster or lack part of their backlog there. Their descriptions
+            come first in `gaps`.
     """
 
     active_cluster: str

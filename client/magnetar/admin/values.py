@@ -85,7 +85,7 @@ class BrokerInfo:
         broker_id: The broker's id.
         address: Its address for clients, as `host:port`.
         admin_address: Its HTTP address, as `host:port`. Empty if it does not serve HTTP.
-        incarnation: An id that distinguishes this run of the broker from earlier ones.
+        incarnation: An id that changes each time the broker starts.
         leader: Whether this broker balances the load of all brokers.
         draining: Whether the broker is giving up its topics and accepts no new ones.
     """
@@ -119,7 +119,7 @@ class BrokerLoad:
         broker_id: The broker's id.
         load: Messages per second plus KiB per second, in and out, over the last 10 to 20 seconds.
         topics: The number of topics and partitions that the broker serves.
-        movable: The busiest of the topics that the leader may move now.
+        movable: The busiest of the topics that load balancing may now move to another broker.
     """
 
     broker_id: str

@@ -22,7 +22,7 @@ DEFAULT_LIFETIME_S: Final = 60
 """The lifetime assumed for a token if the provider does not state one."""
 RENEW_AT: Final = 0.5
 DISCARD_AT: Final = 0.9
-"""The fractions of its lifetime at which a token is renewed, and no longer used."""
+"""The fraction of a token's lifetime after which the token is no longer used."""
 
 _POST: Final = "client_secret_post"
 _BASIC: Final = "client_secret_basic"
@@ -82,7 +82,9 @@ class AuthenticationOauth2:
         return self._token.header
 
     def _renew(self) -> asyncio.Future[None]:
-        """Start fetching a token, or return the fetch that is already running in this loop."""
+        """Start fetching a token, or return the fetch that is already running in this event
+        loop.
+        """
         renewal = self._renewal
         if not renewal or renewal.done() or renewal.get_loop() is not asyncio.get_running_loop():
             renewal = self._renewal = in_thread(self._fetch, "magnetar oauth2")

@@ -39,7 +39,9 @@ _KUBERNETES_VARIABLE: Final = re.compile(
 
 
 class Commands(TyperGroup):
-    """The root command group, which suggests `admin X` for a misplaced admin command."""
+    """The root command group. If the user forgets `admin` before a command, it suggests
+    adding it.
+    """
 
     def main(self, *args: Any, **options: Any) -> Any:
         """Run without Typer's expansion of `*`, `~` and `$` in arguments on Windows."""
@@ -135,7 +137,8 @@ def settings(
 ) -> None:
     """Apply the global options.
 
-    A command's options come from the command line, then MAGNETAR_<COMMAND>_<OPTION>, then the file.
+    The command line overrides the environment variable MAGNETAR_<COMMAND>_<OPTION>, which overrides
+    the --config file.
     """
     if tls_trust_certs:
         os.environ[TRUST_VARIABLE] = tls_trust_certs
@@ -165,7 +168,7 @@ add_plugins(app)
 def _log_retries() -> None:
     """Log retries to stderr, so that the user sees what a command is waiting for.
 
-    A server's own logging configuration replaces this.
+    Server commands later replace this with their own logging configuration.
     """
     logging.getLogger("magnetar.links.attempts").setLevel(logging.INFO)
     if logging.lastResort is not None:
@@ -174,9 +177,10 @@ def _log_retries() -> None:
 
 
 def _forget_service_links() -> None:
-    """Remove the variables that Kubernetes sets for services named `magnetar-*`.
+    """Remove the environment variables that Kubernetes sets for services named `magnetar-*`.
 
-    A value such as MAGNETAR_BROKER_PORT=tcp://… is a service's address, not a port to listen on.
+    A variable such as MAGNETAR_BROKER_PORT=tcp://… holds a service's address, but it would be
+    mistaken for the `--port` option of `magnetar broker`.
     """
     for name, value in list(os.environ.items()):
         if _KUBERNETES_VARIABLE.match(name) or (

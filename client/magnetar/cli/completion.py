@@ -48,7 +48,10 @@ def _from_cluster(
 
 
 def _children(admin: Admin, typed: str, persistent: bool) -> list[str]:
-    """Complete the last part of tenant/namespace/topic. Tenants and namespaces end with "/"."""
+    """Return the tenants, namespaces or topics that complete the typed text.
+
+    Only the part after the last slash is completed. Tenants and namespaces end with "/".
+    """
     parent, _, start = typed.rpartition("/")
     names: list[str] = []
     with suppress(Unauthorized, ResourceNotFound):
@@ -63,9 +66,10 @@ def _children(admin: Admin, typed: str, persistent: bool) -> list[str]:
 
 
 def _descend(admin: Admin, typed: str, parts: int, persistent: bool = True) -> list[str]:
-    """Complete a name, and continue into a single match until it has `parts` parts.
+    """Complete a tenant/namespace/topic name, up to `parts` slash-separated parts.
 
-    Otherwise the shell would end the word after a tenant or namespace.
+    If only one tenant or namespace matches, the names inside it are returned instead. Given a
+    single match, the shell would add a space after the incomplete name.
     """
     found = _children(admin, typed, persistent)
     if len(found) == 1 and typed.count("/") + 1 < parts:

@@ -1,4 +1,4 @@
-"""The client of one command, with hints for misspelt topic names."""
+"""Creates the client for a command, and adds hints to errors about misspelt topic names."""
 
 from __future__ import annotations
 
@@ -22,7 +22,10 @@ if TYPE_CHECKING:
 TOPICS_COMPARED: Final = 1_000
 """The maximum number of topics to compare with a misspelt name."""
 MIN_SIMILARITY: Final = 0.8
-"""The similarity, from 0 to 1, needed for a hint. One missing letter in five gives 0.89."""
+"""The minimum similarity, from 0 to 1, of a topic name that is suggested for a misspelt one.
+
+A five-letter name with one letter missing scores 0.89.
+"""
 
 _TOPIC: Final = re.compile(r"(?:non-)?persistent://[^\s/]+/[^\s/]+/[^\s/]+")
 _DIGITS: Final = re.compile(r"\d+")

@@ -44,9 +44,10 @@ def _connection_options(command: Any) -> list[Any]:
 
 
 class _WithConnectionOptions(TyperCommand):
-    """A command that also accepts the global connection options.
+    """A command that also accepts the global connection options, such as `--token-file`.
 
-    It stores those given on the command line in `ctx.meta`, keyed by environment variable.
+    The values given on the command line are stored in `ctx.meta`, keyed by each option's
+    environment variable.
     """
 
     def get_params(self, ctx: Any) -> list[Any]:

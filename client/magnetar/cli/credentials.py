@@ -67,8 +67,8 @@ Key = Annotated[
 def export(context: typer.Context) -> None:
     """Copy the authentication options from the command line into the environment.
 
-    They replace any identity that the environment has. Raises InvalidArgument if they name several
-    identities.
+    `--token-file`, `--oauth2-file` and `--username` each replace any authentication method that the
+    environment selects. Raises InvalidArgument if more than one of the three is given.
     """
     ours = (*VARIABLES, PASSWORD_FILE_VARIABLE, CERTIFICATE_VARIABLE, KEY_VARIABLE)
     typed = {

@@ -9,7 +9,7 @@ import typer
 
 GROUP: Final = "magnetar.commands"
 FORMER_SERVERS: Final = "magnetar-server"
-"""The servers' separate distribution before 0.2, which may still be installed."""
+"""The distribution that contained the servers before version 0.2. It may still be installed."""
 
 
 def add_plugins(app: typer.Typer) -> None:

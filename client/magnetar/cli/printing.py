@@ -43,7 +43,11 @@ def plain(value: Any) -> Any:
 
 
 def readable(name: str, value: bytes) -> dict[str, str]:
-    """Return `{name: text}` for UTF-8 bytes, or else their Base64 under `NAME_base64`."""
+    """Convert a bytes field for JSON output.
+
+    Returns `{name: text}` if the bytes are valid UTF-8, and otherwise `{name + "_base64":
+    encoded}`.
+    """
     try:
         return {name: value.decode()}
     except UnicodeDecodeError:
@@ -60,8 +64,8 @@ def dump(output: Format, value: Any) -> None:
 def table(rows: Iterable[Mapping[str, Any]], none: str) -> None:
     """Print the rows as a table, with the first row's keys as headings.
 
-    Numbers are right-aligned. Without rows, `none` is printed on stderr, so that a pipe gets
-    nothing.
+    Numbers are right-aligned. If there are no rows, the text in `none` is printed on stderr and
+    stdout stays empty.
     """
     found = [{key: cell(value) for key, value in row.items()} for row in rows]
     if not found:

@@ -95,10 +95,11 @@ def _is_context(value: object) -> bool:
 
 
 def apply_context(command: typer.Context, url: str) -> str:
-    """Return the URL to use, and export the other variables of the selected context.
+    """Return the service URL to use, and export the other variables of the saved context in use.
 
-    This is the callback of `--url`. A context's credentials are sent to another URL only if both
-    `--context` and `--url` are on the command line.
+    This is the callback of `--url`. If `--url` is on the command line, a saved context is used only
+    if `--context` is there too. This keeps its credentials from being sent to another cluster by
+    accident.
     """
     root, source = command.find_root(), source_of(command, "url")
     name = root.params.get("context_name")
@@ -116,9 +117,10 @@ def apply_context(command: typer.Context, url: str) -> str:
 
 
 def _export(variables: dict[str, str]) -> None:
-    """Export the context's variables, except those that are already set.
+    """Export a saved context's environment variables, except those that are already set.
 
-    If the environment has any identity, none of the context's identity is exported.
+    If the environment already selects an authentication method, the context's token, OAuth2 file,
+    user name and password are all skipped.
     """
     overridden = {name for name, value in os.environ.items() if value}
     if overridden.intersection(VARIABLES):

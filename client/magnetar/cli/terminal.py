@@ -1,4 +1,4 @@
-"""Guards stdout and stderr, so that text from applications cannot control a terminal."""
+"""Escapes control characters on stdout and stderr, so that messages cannot control a terminal."""
 
 from __future__ import annotations
 
@@ -11,7 +11,11 @@ from contextlib import contextmanager
 from typing import Any, Final, TextIO, cast
 
 _CONTROLS: Final = r"\x00-\x08\x0b-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069"
-"""Control characters except tab and newline, line separators, and text direction overrides."""
+"""The characters to escape, as the content of a regular expression's character class.
+
+They are the control characters other than tab and newline, the Unicode line separators, and the
+text direction overrides.
+"""
 _IN_TEXT: Final = re.compile(f"[{_CONTROLS}]")
 _IN_VALUE: Final = re.compile(rf"[\t\n{_CONTROLS}]")
 _NO_SPACE: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
@@ -32,7 +36,7 @@ def _escape(found: re.Match[str]) -> str:
 
 
 class _EscapingStream:
-    """A text stream that escapes what is written to it. Its `buffer` does not."""
+    """A text stream that escapes control characters. Bytes written to `buffer` are not escaped."""
 
     def __init__(self, stream: TextIO) -> None:
         self._stream = stream
@@ -47,9 +51,11 @@ class _EscapingStream:
 
 @contextmanager
 def guarded_output() -> Iterator[None]:
-    """Escape all text that is written to a terminal inside this block.
+    """Protect stdout and stderr inside this block, in two ways.
 
-    A full disk ends the program with a one-line error and exit status 1.
+    If a stream is a terminal, control characters written to it are escaped. If a write fails
+    because the disk is full, the program exits with status 1 and a one-line error instead of a
+    traceback.
     """
     streams = sys.stdout, sys.stderr
     sys.stdout, sys.stderr = map(_guarded, streams)

@@ -29,7 +29,7 @@ _HANDLERS: Final = "GRPC_ENABLE_FORK_SUPPORT"
 
 @contextmanager
 def _without_handlers() -> Iterator[None]:
-    """Disable gRPC's fork handlers, unless the environment enables them."""
+    """Disable gRPC's fork handlers inside this block, unless GRPC_ENABLE_FORK_SUPPORT is set."""
     if _HANDLERS in os.environ:
         yield
         return
@@ -79,10 +79,10 @@ def _replace(inherited: object, again: object) -> None:
 
 
 def keep(*things: object) -> None:
-    """Prevent these objects from ever being freed in this process.
+    """Keep objects inherited from the parent process alive forever in a forked child.
 
-    They share file descriptors with the parent, or their finalizers would wait for threads that no
-    longer exist.
+    Freeing them is unsafe. They share file descriptors with the parent, or their finalizers would
+    wait for threads that do not exist in the child.
     """
     _inherited.extend(things)
 
@@ -120,9 +120,10 @@ def _is_grpc(name: str) -> bool:
 
 
 class _Finder:
-    """An import finder that loads gRPC's native library from another path.
+    """An import finder that loads gRPC's native library from a copy of its file.
 
-    The operating system loads each file only once.
+    The operating system loads each file only once per process, so a second instance of the library
+    needs a second file.
     """
 
     def __init__(self, path: str) -> None:

@@ -18,9 +18,10 @@ Parameters = ParamSpec("Parameters")
 class Opening(Coroutine[Any, Any, Opened], Generic[Opened]):
     """The pending result of a call such as `create_producer`.
 
-    Use it with `await`, or with `async with`, which also closes the result. Coroutines have a
-    `send` method as producers do, so without this wrapper a forgotten `await` would cause a
-    confusing error.
+    Use it with `await`, or with `async with`, which also closes the result.
+
+    This wrapper reports a forgotten `await` clearly. Without it, `producer.send(...)` would call
+    the coroutine's own `send` method and fail with a confusing error.
     """
 
     def __init__(self, coroutine: Coroutine[Any, Any, Opened], method_name: str) -> None:
@@ -47,7 +48,7 @@ class Opening(Coroutine[Any, Any, Opened], Generic[Opened]):
     def send(self, value: Any, *more: Any, **options: Any) -> Any:
         """Resume the coroutine.
 
-        Raises InvalidArgument if it is mistaken for a producer's `send`.
+        Raises InvalidArgument if the caller forgot `await` and meant to call `Producer.send`.
         """
         if value is not None or more or options:
             self._coroutine.close()

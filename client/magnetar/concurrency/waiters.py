@@ -8,7 +8,8 @@ import asyncio
 class Waiters:
     """A set of tasks that wait for `wake`.
 
-    A cancelled task is removed immediately, because `wake` may never be called.
+    A cancelled task is removed immediately. Otherwise cancelled tasks would pile up as long as
+    nobody calls `wake`.
     """
 
     __slots__ = ("_waiting",)

@@ -1,16 +1,16 @@
-"""The seams for time, sockets and disks, and their real implementations.
+"""The interfaces for time, sockets and disks, and their real implementations.
 
 Protocol code takes a `Clock`, a `Network`, a `Disk` and a `random.Random` as arguments, so that the
 simulator can pass deterministic ones.
 
-- `clock`: the `Clock` seam and the system clock.
-- `network`: the `Network` seam and addresses.
+- `clock`: the `Clock` interface and the system clock.
+- `network`: the `Network` interface and addresses.
 - `tcp`: framed connections over TCP.
 - `ports`: opens listening sockets and explains failures.
 - `tls`: the TLS configuration of a server, with reloading.
 - `tls_server`: a port that accepts both TLS and plain connections.
 - `pem`: reads certificates and private keys.
-- `disk`: the `Disk` seam.
+- `disk`: the `Disk` interface.
 - `file_disk`: a `Disk` backed by a real folder.
 - `file_sync`: makes files and folders durable.
 - `small_files`: reads settings, keys and credentials.

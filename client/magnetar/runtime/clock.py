@@ -1,4 +1,4 @@
-"""The seam for time."""
+"""The `Clock` interface, which lets the simulator replace real time."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The seam for files, limited to the operations that an append-only log needs.
+"""The `Disk` interface, with only the file operations that an append-only log needs.
 
 `append_and_sync` raises `DiskFull` if the append was rolled back, or `DiskFailure`, which is fatal.
 File names are relative to the disk's root folder.

@@ -91,7 +91,7 @@ class _DiskThread:
 
 
 class _Descriptors:
-    """An LRU set that limits the open files of a disk, which may have thousands."""
+    """An LRU set of open files that limits file descriptors, since a disk may hold thousands."""
 
     def __init__(self, max_open: int) -> None:
         self._max_open = max_open
@@ -360,10 +360,11 @@ def write_durably(path: Path, content: bytes) -> None:
 
 
 def _remove(path: Path) -> None:
-    """Delete a file durably, then free its space in steps.
+    """Delete a file durably, then free its space by truncating it in steps.
 
     Freeing a large file at once stalls the syncs of all other files, especially on a file system
-    that discards blocks. The file is truncated only once a crash can no longer restore its name.
+    that discards freed blocks (TRIM). Truncation starts only after the deletion is durable, so a
+    crash cannot bring back a partly truncated file.
     """
     with contextlib.ExitStack() as stack:
         file = None
@@ -383,7 +384,8 @@ def _remove(path: Path) -> None:
 def _locked(path: Path) -> int:
     """Lock the file exclusively, and return its descriptor.
 
-    Two processes that appended to the same files would destroy each other's acknowledged entries.
+    The lock keeps other processes out of the data folder. Two processes that appended to the same
+    files would destroy each other's acknowledged entries.
     """
     descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
     try:

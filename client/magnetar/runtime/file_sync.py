@@ -1,7 +1,7 @@
 """Makes files and folders durable. All functions raise OSError.
 
-On macOS, `fsync` only hands the data to the drive, which may lose it in a power cut. `F_FULLFSYNC`
-also flushes the drive's cache, including everything that was handed to it before.
+On macOS, `fsync` only moves the data to the drive's cache, which a power cut may erase.
+`F_FULLFSYNC` also flushes that whole cache, including the data of earlier `fsync` calls.
 """
 
 from __future__ import annotations

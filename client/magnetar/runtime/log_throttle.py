@@ -1,4 +1,4 @@
-"""Limits repeated log messages, such as those about peers at the wrong port."""
+"""Limits repeated log messages, such as those about clients that connect to the wrong port."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The seam for framed connections: TCP in production, a simulated network in the simulator.
+"""The `Network` interface for framed connections, implemented by TCP and by the simulator.
 
 A frame is a sequence of bytes that is delivered whole and in order, or not at all. A lost
 connection is reported once, through `on_closed`. On TCP, a frame is a big-endian u32 length
@@ -85,7 +85,7 @@ class FrameLink(Protocol):
         """Send the concatenation of `parts` as one frame, without blocking."""
 
     async def drain(self) -> None:
-        """Wait until `pending_bytes` is below the low-water mark, or the link is closed."""
+        """Wait until the send buffer has room for more frames, or the link is closed."""
 
     def close(self) -> None:
         """Close the link. The peer is notified through its `on_closed`."""

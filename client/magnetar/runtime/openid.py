@@ -44,9 +44,10 @@ class Throttle:
 
     @contextmanager
     def requests(self) -> Iterator[None]:
-        """Guard calls of `discover` and `fetch`.
+        """Wrap calls of `discover` and `fetch`, so that they obey the `Retry-After` header.
 
-        Raises ConnectionFailed until the provider's `Retry-After` time has passed.
+        Entering the block raises ConnectionFailed until the provider's `Retry-After` time has
+        passed.
         """
         if (left_s := self._until_s - self._clock.monotonic_s()) > 0:
             raise ConnectionFailed(

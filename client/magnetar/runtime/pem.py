@@ -34,7 +34,7 @@ def as_ascii(content: bytes) -> bytes:
     """Convert PEM text to ASCII with LF line endings.
 
     The input may be UTF-16 or UTF-32, with or without a byte-order mark. Non-ASCII characters are
-    garbled, but they occur only outside the PEM blocks.
+    garbled, which is harmless because they occur only outside the PEM blocks.
     """
     return re.sub(rb"\r\n?", b"\n", content.replace(b"\0", b""))
 

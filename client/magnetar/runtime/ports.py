@@ -9,7 +9,10 @@ from typing import Final
 from magnetar.runtime.network import Address
 
 EVERY_INTERFACE: Final = "::"
-"""The wildcard host. It includes IPv4, as in gRPC, although asyncio would bind only IPv6."""
+"""The host that means all IPv6 and IPv4 interfaces.
+
+gRPC binds both for this host. asyncio would bind only IPv6, so use `open_every_interface`.
+"""
 BACKLOG: Final = 1024
 
 
@@ -48,8 +51,9 @@ def open_sockets(address: Address) -> list[socket.socket]:
 def cannot_listen(address: Address, option: str, error: OSError | None = None) -> OSError:
     """Return an OSError that explains why the address cannot be bound, and what to do.
 
-    `option` is the flag that sets the port. gRPC reports no cause, so without `error`, the address
-    is bound once more to find it.
+    `option` is the command-line flag that sets the port. `error` is the cause of the failure. Pass
+    None if the cause is unknown, as with gRPC; this function then tries to bind the address itself
+    to find the cause.
     """
     found = _bind_error(address) if error is None else error
     if found.errno == errno.EADDRINUSE:

@@ -1,7 +1,8 @@
 """The TLS configuration of a server process, for the connections that it accepts and opens.
 
-The files are compared before each handshake, so a renewed certificate needs no restart. New files
-are used only after a handshake with them has succeeded in memory.
+The certificate and key files are checked for changes before each handshake, so a renewed
+certificate needs no restart. Changed files are used only after they pass an in-memory test
+handshake.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from magnetar.runtime.pem import key_kind, load_pair, read_certificates
 
 _OTHER_HOST: Final = (62, 64)
 _OUT_OF_DATE: Final = (9, 10)
-"""OpenSSL's X509_V_ERR codes."""
+"""OpenSSL's error codes for a certificate that is not yet valid or has expired."""
 _ROUND_TRIPS: Final = 3
 _GRPC_KEY_KINDS: Final = ("RSA", "P-256", "P-384")
 
@@ -32,8 +33,9 @@ _log = logging.getLogger(__name__)
 class TlsSettings:
     """The TLS mode and the paths of the PEM files.
 
-    `trust_certs` holds the authorities for server certificates, and empty means the system's. With
-    `client_ca`, clients need a certificate from one of the authorities in that file.
+    `trust_certs` is the file of certificate authorities for verifying servers. If it is empty, the
+    system's authorities are used. If `client_ca` is set, clients need a certificate from one of the
+    authorities in that file.
     """
 
     certificate: str = ""
@@ -59,7 +61,7 @@ class Loaded:
     client: ssl.SSLContext
     server: ssl.SSLContext
     http_server: ssl.SSLContext
-    """The context for HTTP. It makes client certificates optional, for health checks."""
+    """The context for the HTTP port. Client certificates are optional, so health checks work."""
     key_and_chain: tuple[bytes, bytes] = field(repr=False)
     client_key_and_chain: tuple[bytes, bytes] = field(repr=False)
     trust_certs: bytes | None
@@ -69,9 +71,10 @@ class Loaded:
 class Tls:
     """The thread-safe TLS configuration of a process, which reloads changed files.
 
-    `host` is the name that clients connect to, if it is known. With `calls_peers`, the process must
-    accept its own client certificate. With `uses_grpc`, the keys must be of a type that gRPC
-    supports. Raises InvalidArgument if the files fail these checks.
+    The files are checked when they are loaded, and the constructor raises InvalidArgument if a
+    check fails. If `host` is given, the certificate must be valid for that name. With
+    `calls_peers`, the process connects to other servers, so its client certificate must pass its
+    own client authentication. With `uses_grpc`, the keys must be of a type that gRPC supports.
     """
 
     def __init__(
@@ -107,7 +110,10 @@ class Tls:
             return self._loaded
 
     def admit_plain(self, peer: str) -> bool:
-        """Return whether to allow a peer without TLS. Each peer is logged once a minute."""
+        """Return whether to accept a connection without TLS.
+
+        A warning is logged at most once a minute for each peer.
+        """
         if self._unencrypted.should_log(peer):
             outcome = "refused" if self.required else "would be refused with --tls-mode required"
             _log.warning("%s does not use TLS: %s", peer, outcome)

@@ -1,7 +1,7 @@
-"""A port that distinguishes TLS from plain connections by their first byte.
+"""A listening port that tells TLS from plain connections by their first byte.
 
-asyncio's server can neither do that nor change its TLS context, so this server accepts the sockets
-itself and then hands them to the event loop.
+asyncio's server cannot accept both on one port, or replace its TLS context after a certificate is
+renewed. This server therefore accepts the sockets itself and then hands them to the event loop.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ from magnetar.runtime.ports import open_sockets
 
 HANDSHAKE_TIMEOUT_S: Final = 10.0
 MAX_HANDSHAKES: Final = 1_024
-"""The limit on pending handshakes.
+"""The maximum number of pending TLS handshakes.
 
-Above it the oldest is dropped, so that idle connections cannot lock others out.
+Above it, the oldest is dropped, so that idle connections cannot block new clients.
 """
 
 _ACCEPT_RETRY_S: Final = 0.5

@@ -115,12 +115,18 @@ class Client(Closable):
 
     @property
     def _created_before_fork(self) -> bool:
-        """Whether the client is unusable because of a fork. An unused client works in the child."""
+        """Whether this client was inherited from a parent process that had already connected it.
+
+        Such a client is unusable. A client that never connected still works in the forked child.
+        """
         return super()._created_before_fork and self._client._connections.used
 
     @property
     def admin(self) -> Admin:
-        """The blocking administration client. With several sites it always uses the first one."""
+        """The blocking administration client.
+
+        If the service URL lists several sites (clusters), it always uses the first one.
+        """
         if self._admin is None:
             from magnetar.admin.sync import Admin
 
@@ -442,7 +448,11 @@ class Client(Closable):
         self._run(self._client.start_listeners())
 
     def stop_listeners(self) -> None:
-        """Let running handlers finish, give back the other messages, and make `run` return."""
+        """Stop the handlers, and make `run` return.
+
+        Running handlers may finish. Messages that no handler has started are returned to the broker
+        for redelivery.
+        """
         self._run(self._client.stop_listeners())
 
     def _awaitable(

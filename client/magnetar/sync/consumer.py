@@ -57,7 +57,9 @@ class Consumer(Closable):
 
     @property
     def closed(self) -> bool:
-        """Whether the consumer has ended. Messages that have arrived can still be received."""
+        """Whether the consumer is closed or has failed. Prefetched messages can still be
+        received.
+        """
         return self._consumer.closed
 
     @property
@@ -134,7 +136,7 @@ class Consumer(Closable):
         self.negative_acknowledge(message, delay)
 
     def give_back(self, messages: Iterable[Message]) -> None:
-        """Give back unprocessed messages without counting a failure.
+        """Return unprocessed messages to the broker for redelivery, without counting a failure.
 
         See `magnetar.Consumer.give_back` for the arguments and exceptions.
         """
@@ -147,7 +149,7 @@ class Consumer(Closable):
     def seek(
         self, where: MessageId | int | InitialPosition, *, start_message_id_inclusive: bool = True
     ) -> None:
-        """Move the subscription to a message id, a publish time or an end of the topic.
+        """Move the subscription to a message id, a publish time, `Earliest` or `Latest`.
 
         See `magnetar.Consumer.seek` for the arguments and exceptions.
         """
@@ -161,8 +163,10 @@ class Consumer(Closable):
         return self._run(self._consumer.last_message_id())
 
     def last_message_ids(self) -> dict[str, MessageId | None]:
-        """Return the last message id of each topic and partition by name, or None for an empty
-        one."""
+        """Return the id of the last message in each topic or partition, keyed by its name.
+
+        The id is None if the topic or partition is empty.
+        """
         return self._run(self._consumer.last_message_ids())
 
     def unsubscribe(self) -> None:
@@ -170,7 +174,9 @@ class Consumer(Closable):
         self._run(self._consumer.unsubscribe())
 
     def close(self) -> None:
-        """Give back prefetched messages and disconnect; see `magnetar.Consumer.close`."""
+        """Return prefetched messages to the broker and disconnect; see
+        `magnetar.Consumer.close`.
+        """
         self._run_close(self._consumer.close())
 
     def __iter__(self) -> Iterator[Message]:

@@ -1,4 +1,4 @@
-"""Runs the handlers of a blocking client, so that no handler can end the SDK's thread."""
+"""Runs a blocking client's message handlers, and keeps their exceptions from ending its loop."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ Asynchronous = Callable[[Message], Coroutine[Any, Any, Any]]
 
 
 class HandlerThreads:
-    """The threads of one handler."""
+    """The thread pool that runs one message handler."""
 
     def __init__(self, concurrency: int) -> None:
         self._concurrency = max(concurrency, 1)

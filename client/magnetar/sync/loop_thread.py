@@ -61,7 +61,7 @@ class LoopThread:
     def _end(self) -> None:
         """Cancel all tasks at program exit, as `asyncio.run` does.
 
-        Clients that were not closed get the same short time to send their pending data.
+        Clients that were not closed get about LAST_CHANCE_S to send their pending data.
         """
         if self._loop is None:
             return
@@ -93,8 +93,10 @@ class LoopThread:
 
 
 def _serve(loop: asyncio.AbstractEventLoop) -> None:
-    """Run the loop, and keep it running after a callback's `sys.exit()`, since all clients need
-    it."""
+    """Run the event loop forever.
+
+    The loop survives `sys.exit()` in a callback, because all blocking clients share it.
+    """
     while True:
         try:
             loop.run_forever()

@@ -33,7 +33,7 @@ class PullConsumer(Closable):
 
     @property
     def consumer_name(self) -> str:
-        """The name that holds the leases; pullers with the same name share them."""
+        """The consumer's name. Pull consumers with the same name share their message leases."""
         return self._puller.consumer_name
 
     @property
@@ -74,7 +74,7 @@ class PullConsumer(Closable):
         self._run(self._puller.negative_acknowledge(messages, delay, reason))
 
     def give_back(self, messages: Messages) -> None:
-        """Give back unprocessed messages without counting a failure.
+        """Return unprocessed messages to the broker for redelivery, without counting a failure.
 
         See `magnetar.PullConsumer.give_back` for the arguments and exceptions.
         """
@@ -88,5 +88,8 @@ class PullConsumer(Closable):
         self._run(self._puller.extend_lease(messages, lease_millis))
 
     def close(self) -> None:
-        """Cancel waiting pulls, and give back unsettled messages without counting a failure."""
+        """Cancel waiting pulls, and return the messages that are still leased to the broker.
+
+        They are redelivered without counting a failure.
+        """
         self._run_close(self._puller.close())

@@ -72,13 +72,16 @@ class Reader(Closable):
         return self._run(self._reader.last_message_id())
 
     def last_message_ids(self) -> dict[str, MessageId | None]:
-        """Return the last message id of each partition by name, or None for an empty one."""
+        """Return the id of the last message in each partition, keyed by the partition's name.
+
+        The id is None if the partition is empty.
+        """
         return self._run(self._reader.last_message_ids())
 
     def seek(
         self, where: MessageId | int | InitialPosition, *, start_message_id_inclusive: bool = True
     ) -> None:
-        """Continue reading at a message id, a publish time or an end of the topic.
+        """Continue reading at a message id, a publish time, `Earliest` or `Latest`.
 
         See `magnetar.Reader.seek` for the arguments and exceptions.
         """

@@ -27,8 +27,10 @@ class Ticket(Blocking):
 
     @property
     def error(self) -> MagnetarError | None:
-        """The error if the message failed, or None. Reading it does not stop `flush` from raising
-        it."""
+        """The error if the message failed, or None.
+
+        `flush` still raises the error after you read this property.
+        """
         return self._ticket.error
 
     def result(self) -> MessageId | ScheduledId:
@@ -65,7 +67,10 @@ class Tickets(Blocking):
 
     @property
     def error(self) -> MagnetarError | None:
-        """The first error so far, or None. Reading it does not stop `flush` from raising it."""
+        """The first error so far, or None.
+
+        `flush` still raises the error after you read this property.
+        """
         return self._tickets.error
 
     def result(self) -> list[MessageId | ScheduledId]:

@@ -1,7 +1,8 @@
-"""Hand-written protobuf codecs for the two frames that carry messages.
+"""Hand-written protobuf codecs for batches in `ProduceRequest` and deliveries in `ConsumeReply`.
 
-The generated code would copy every entry twice per hop. A decoder returns None for a frame with any
-other field, which the caller then parses with the generated code.
+They exist because the generated protobuf code would copy every entry twice per hop. A decoder
+returns None if the frame has any other field. The caller then parses the frame with the generated
+code.
 """
 
 from __future__ import annotations

@@ -11,10 +11,11 @@ MAX_FRAME_BYTES: Final = 64 << 20
 KEEPALIVE_TIME_MS: Final = 3_000
 KEEPALIVE_TIMEOUT_MS: Final = 3_000
 PING_TIMEOUT_MS: Final = 10_000
-"""The time after which an unacknowledged ping closes a connection.
+"""How long to wait for the reply to an HTTP/2 ping before closing the connection.
 
-The keep-alive timeout alone does not detect a frozen process, and gRPC's default for this one is a
-minute. The value leaves time to send the data that is queued before the ping.
+gRPC's keep-alive timeout alone does not detect a frozen process, and its default ping timeout is a
+minute. This value is shorter, but still leaves time to send the data that is queued before the
+ping.
 """
 
 ChannelOptions = tuple[tuple[str, int | str], ...]

@@ -86,9 +86,11 @@ def refused(output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL) 
 
 
 def _id_and_expiry(file: str, id: str) -> tuple[str, int]:
-    """Return the id and the expiry in ms of the token in `file`, or `id` and 0.
+    """Return the id and the expiry (ms since the epoch) of the token to revoke or restore.
 
-    The token is parsed locally, so that it is never sent, and without the server's JWT library.
+    Exactly one of `file` and `id` must be given. The expiry is 0 if it is unknown, as it is with
+    `id`. The token is parsed here, so it is never sent to a broker. Parsing needs no JWT library,
+    which only servers have.
     """
     if bool(file) == bool(id):
         raise InvalidArgument("give either a token file or --id")

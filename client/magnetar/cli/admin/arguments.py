@@ -58,7 +58,11 @@ def administration(url: str) -> Iterator[Admin]:
 
 
 def confirm(yes: bool, what: str, name: str) -> None:
-    """Require --yes, or ask the user to type `name`. Raises InvalidArgument otherwise."""
+    """Ask the user to confirm an action by typing `name`, unless `yes` is set.
+
+    `what` describes the action. Raises InvalidArgument if the answer is wrong or stdin is not a
+    terminal.
+    """
     if yes:
         return
     import sys

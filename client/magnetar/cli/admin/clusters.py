@@ -152,8 +152,8 @@ def failover(
 ) -> None:
     """Make one cluster active for a namespace.
 
-    Without --force, the cluster first receives all messages from the others. The exit status is 1
-    if a subscription lacks part of its backlog there.
+    Without --force, the other clusters first replicate all their messages to that cluster. The exit
+    status is 1 if a subscription lacks part of its backlog in the newly active cluster.
     """
     deadline_s, shown = time.monotonic() + wait_s, ""
     with administration(url) as admin:

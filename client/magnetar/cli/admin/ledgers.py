@@ -22,7 +22,10 @@ LedgerIds = Annotated[list[int], typer.Argument(metavar="LEDGER...", min=0, help
 @app.command()
 @with_json_switch
 def unclaimed(output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL) -> None:
-    """List the ledgers that no topic claims. Bookies keep them until you adopt or drop them."""
+    """List the ledgers missing from restored metadata.
+
+    Bookies keep them until you recover them with `adopt` or delete them with `drop`.
+    """
     with administration(url) as admin:
         found = admin.ledgers.unclaimed()
     if output.structured:

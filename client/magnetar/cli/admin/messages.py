@@ -89,7 +89,10 @@ def get(
 
 
 def _whole(client: Client, found: StoredMessage) -> StoredMessage:
-    """Return the message with its full payload, using a reader if it was truncated."""
+    """Return the message with its full payload.
+
+    If the administration API truncated the payload, the message is read again with a reader.
+    """
     if len(found.data) == found.data_bytes:
         return found
     with client.create_reader(

@@ -112,7 +112,10 @@ def list_permissions(
 
 
 def _listing(tenant: str, namespace: str, topic: str) -> dict[str, str]:
-    """Return the `permissions.list` arguments for a resource, or {} unless exactly one is given."""
+    """Return the arguments for `permissions.list` that cover a tenant, namespace or topic.
+
+    A topic's grants are listed with its namespace. Returns {} unless exactly one resource is given.
+    """
     if sum(map(bool, (tenant, namespace, topic))) != 1:
         return {}
     if topic:

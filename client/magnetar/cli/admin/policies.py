@@ -45,7 +45,7 @@ def set_policies(
 ) -> None:
     """Set policies on the cluster, a namespace or a topic.
 
-    Prints all policies that are then set at that level.
+    Afterwards, prints all policies that are set there.
 
     \b
     magnetar admin policies set retention_minutes=60 --namespace shop/orders
@@ -89,7 +89,10 @@ def get(
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Show the policies set at one level, without inherited ones."""
+    """Show the policies set on the cluster, a namespace or a topic.
+
+    Inherited policies are left out.
+    """
     with administration(url) as admin:
         found = admin.policies.get(namespace=namespace, topic=topic)
         _warn_if_missing(admin, topic)

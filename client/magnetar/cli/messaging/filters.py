@@ -13,7 +13,7 @@ MESSAGE_FIELDS: Final = ("tag", "key", "producer", "sequence_id", "publish_time"
 _QUOTED: Final = re.compile(r"'[^']*'|\"[^\"]*\"")
 _NAME: Final = re.compile(r"[A-Za-z_$][\w$.]*")
 _FIELD_ALIASES: Final = ("TAGS", "KEYS")
-"""Names for a message's tag and key, unless it has a property with that name."""
+"""Aliases for a message's tag and key in filters. A property with the same name overrides them."""
 
 
 def misspelt_fields(text: str) -> list[str]:
@@ -29,7 +29,10 @@ def misspelt_fields(text: str) -> list[str]:
 
 
 def needlessly_quoted_names(text: str) -> list[str]:
-    """Return the double-quoted names that were probably meant as strings (`region = "eu"`)."""
+    """Return the double-quoted words in a filter that were probably meant as strings.
+
+    Double quotes mark a property name, so `region = "eu"` compares two properties.
+    """
     quoted = dict.fromkeys(one[1:-1] for one in _QUOTED.findall(text) if one[0] == '"')
     return [name for name in quoted if _NAME.fullmatch(name) and name not in MESSAGE_FIELDS]
 

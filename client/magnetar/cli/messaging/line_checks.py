@@ -1,4 +1,4 @@
-"""Warns about files whose lines are probably not the intended messages."""
+"""Warns if sending a file as one message per line is probably a mistake."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class LineChecks:
         return lines
 
     def finish(self) -> None:
-        """Warn if blank lines became messages."""
+        """Warn if blank lines were sent as messages."""
         if self._blank_lines:
             self._warn(
                 f"{counted(self._blank_lines, 'message')} from blank lines; to leave them out,"

@@ -59,10 +59,13 @@ def check_encoding(name: str) -> None:
 def lines_of(file: str, encoding: str, raw: bool, limit_bytes: int) -> Iterator[list[bytes]]:
     """Yield the lines of a file, or of stdin for `-`, in lists as they become available.
 
-    `encoding` applies to files without a byte-order mark. If it is empty, their bytes are not
-    converted. `raw` only splits at newlines. A line above `limit_bytes` may be cut, but its first
-    part still exceeds the limit. An empty list signals that the next read may block. Raises
-    InvalidArgument.
+    An empty list signals that the next read may block. Raises InvalidArgument.
+
+    `encoding` is the encoding of a file without a byte-order mark. If `encoding` is empty, such a
+    file is not converted. With `raw`, the bytes are split at newlines and otherwise unchanged.
+
+    A line longer than `limit_bytes` may be yielded in pieces. The first piece is still longer than
+    the limit, so the caller can detect it.
     """
     try:
         with _opened(file) as source:
@@ -126,7 +129,10 @@ def _typed(line: bytearray, raw: bool) -> bytes:
 
 
 def _blocks(source: BufferedReader) -> Iterator[bytes]:
-    """Yield blocks as they become available. The first holds any byte-order mark in full."""
+    """Yield blocks of bytes as they become available.
+
+    A byte-order mark is never split between blocks.
+    """
     block = source.read1(BLOCK_BYTES)
     while (
         block

@@ -1,7 +1,8 @@
-"""The open-loop load generator of `magnetar perf`, with one producer and one consumer.
+"""The load generator of `magnetar perf`, with one producer and one consumer.
 
-Each message starts with its intended send time. Both latencies are measured from that time, so they
-include any delay in the sender.
+The load is open-loop: messages are sent on a schedule, without waiting for earlier ones. Each
+payload starts with its intended send time. Publish latency and end-to-end latency are both measured
+from that time, so they include any delay in the sender.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ SAMPLED = 64
 """Without a fixed rate, the consumer records the latency of one in this many messages."""
 MAX_LATENCY_US = 600_000_000
 EXACT_BITS = 11
-"""The number of leading bits kept of each latency, which bounds the size of the histogram."""
+"""The number of significant bits kept of each latency. Rounding keeps the histogram small."""
 PERCENTILES = (50, 90, 99, 99.9, 100)
 
 

@@ -1,8 +1,9 @@
 """Writes lines to stdout, and tracks how many of them the other end of a pipe has read.
 
-Lines that are still in a pipe when its reader exits are lost. The pipe is therefore shrunk to one
-page, so that it becomes writable only when it is empty, which shows that the previous line was
-read. This is how `consume … | head -3` acknowledges exactly three messages.
+Lines that are still in a pipe when its reader exits are lost, so their messages must not be
+acknowledged. The pipe's buffer is therefore shrunk to one memory page. Such a pipe is writable only
+when it is empty, so polling it shows when the previous line has been read. This is how `consume … |
+head -3` acknowledges exactly three messages.
 """
 
 from __future__ import annotations
@@ -20,9 +21,10 @@ from magnetar.cli.terminal import escaped_text, write_exactly
 
 PAGE_BYTES: Final = 4096
 SINGLY_WRITTEN_LINES: Final = 10_000
-"""The number of initial lines that are written one at a time, at two context switches each.
+"""The number of lines that are written to a pipe one at a time, before batching begins.
 
-Later lines are written a page at a time, and a reader that exits may leave part of a page unread.
+Single writes show exactly which lines were read, but cost two context switches each. Later lines
+are written a memory page at a time, so a reader that exits may leave part of a page unread.
 """
 MAX_WRITE_S: Final = 1.0
 """The time after which `write` returns early, so that the caller can acknowledge messages."""
@@ -40,7 +42,7 @@ class Output:
 
     @property
     def piped(self) -> bool:
-        """Whether stdout is a pipe whose reader can be observed."""
+        """Whether stdout is a pipe for which this object can track how many lines were read."""
         return self._pipe is not None
 
     @property
@@ -83,7 +85,7 @@ class Output:
     def _write_to_pipe(self, pipe: select.poll, lines: Sequence[bytes]) -> int:
         """Write the lines, wait until they are read, and return how many were read in full.
 
-        The result is less than their number if the reader has exited.
+        The result is less than `len(lines)` if the pipe's reader has exited.
         """
         text = b"".join([line + b"\n" for line in lines])
         written = 0
@@ -101,7 +103,10 @@ class Output:
 
 
 def _small_pipe() -> select.poll | None:
-    """Shrink stdout to one page and return a poller for it, or None if it is not such a pipe."""
+    """Shrink the buffer of the stdout pipe to one memory page, and return a poller for the pipe.
+
+    Returns None if stdout is not a pipe or cannot be shrunk.
+    """
     try:
         import fcntl
 

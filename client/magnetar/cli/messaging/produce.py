@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from magnetar.sync.ticket import Tickets
 
 MAX_LINE_BYTES: Final = 8 << 20
-"""The length at which reading a line stops, because no topic accepts larger messages."""
+"""The maximum number of bytes read of one line. No topic accepts a larger message."""
 
 Files = Annotated[
     list[str] | None,
@@ -229,9 +229,10 @@ def _sources(
 
 
 def _piped(lines: Iterator[list[bytes]], whole: bool) -> Iterator[list[bytes]]:
-    """Return the lines of stdin when it is the default source.
+    """Return the lines of stdin, for a command that has neither `-m` nor `-f`.
 
-    Raises InvalidArgument if stdin is empty, before the command connects.
+    Unless stdin is a terminal, this waits for the first input. An empty stdin thus raises
+    InvalidArgument before the command connects.
     """
     if sys.stdin is not None and sys.stdin.isatty():
         what = "the message" if whole else "one message per line"
@@ -248,8 +249,8 @@ def _piped(lines: Iterator[list[bytes]], whole: bool) -> Iterator[list[bytes]]:
 def _send(producer: Producer, sources: Iterable[Source], options: dict[str, Any]) -> None:
     """Send the messages of all sources, and report how many are durable.
 
-    Reading stops at the first failure, because a program that writes to the pipe assumes that its
-    lines are delivered.
+    Reading stops at the first failure, because a program that pipes lines to this command assumes
+    that every line that was read is delivered.
     """
     pending: deque[Tickets] = deque()
     try:
@@ -287,7 +288,10 @@ def _send_source(
 
 
 def _split_before_oversized(lines: list[bytes], max_bytes: int) -> Iterator[list[bytes]]:
-    """Yield each oversized line separately, so that the lines before it are still sent."""
+    """Split the lines into lists, with each line above `max_bytes` in a list of its own.
+
+    An oversized line fails its whole list, so this lets the lines before it still be sent.
+    """
     start = 0
     if max(map(len, lines), default=0) > max_bytes:
         for at, line in enumerate(lines):
@@ -298,7 +302,7 @@ def _split_before_oversized(lines: list[bytes], max_bytes: int) -> Iterator[list
 
 
 def _any_failed(pending: deque[Tickets]) -> bool:
-    """Remove the oldest completed tickets, and return whether one of them failed."""
+    """Remove completed send results from the front of `pending`, and return whether one failed."""
     while pending and pending[0].done():
         if pending.popleft().error is not None:
             return True

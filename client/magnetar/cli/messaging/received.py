@@ -57,8 +57,8 @@ class Printer:
     ) -> int:
         """Print the messages, and return how many were read before the pipe's reader exited.
 
-        `settle` is called with the messages that were read and `give_back` with the rest, even if
-        writing fails.
+        `settle` is called to acknowledge the messages that were read. `give_back` is called to
+        return the others for redelivery. Both are called even if writing fails.
         """
         before = self._output.lines
         try:

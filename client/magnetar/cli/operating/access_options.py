@@ -13,7 +13,11 @@ from magnetar.enums import AccessControlMode
 
 
 def _whole_group_roles(context: typer.Context, values: list[str] | None) -> list[str] | None:
-    """Rejoin ROLE=DN values from the environment that were split at spaces inside a DN."""
+    """Repair the ROLE=DN values of `--ldap-group-role` if they come from the environment.
+
+    Click splits an environment variable at spaces, but an LDAP distinguished name (DN) may contain
+    spaces.
+    """
     if not values or source_of(context, "ldap_group_role") != "ENVIRONMENT":
         return values
     return re.split(r" (?=[^=, ]+=[^=, ]+=)", " ".join(values))

@@ -59,7 +59,7 @@ def show(
 
 
 def _as_started(context: typer.Context, process: str) -> Any:
-    """Build the Click context that the server's own command would have."""
+    """Build the Click context that `magnetar PROCESS` would have, without starting the server."""
     root: Any = context.find_root()
     command = root.command.commands[process]
     made = type(root)(command, parent=root, info_name=process)

@@ -1,7 +1,7 @@
 """The options of the server commands. `server.parts` implements the servers.
 
 The server packages are imported only when a command runs. That keeps `magnetar --help` fast, and
-leaves their generic names free in client processes.
+lets client programs have their own modules with names such as `broker` and `server`.
 """
 
 from __future__ import annotations
@@ -148,8 +148,8 @@ cluster_commands = typer.Typer(help="Prepare, check and change a cluster.", no_a
 def _prepare_process(log_level: LogLevel, log_format: LogFormat) -> None:
     """Load the server packages, configure logging and disable garbage collection.
 
-    Objects created at start-up live as long as the process. `server.process` enables collection
-    again once the server is running.
+    Collecting during start-up would waste time, because the objects created then live as long as
+    the process. `server.process` enables collection again once the server is running.
     """
     load_server_packages()
     from server.logs import configure_logging
@@ -237,7 +237,7 @@ def serve_metadata_command(
 ) -> None:
     """Run a metadata store for one machine.
 
-    It replaces ZooKeeper for a cluster whose processes all run there.
+    Use it instead of ZooKeeper if all brokers and bookies run on this machine.
     """
     _prepare_process(log_level, log_format)
     from magnetar.runtime.network import Address

@@ -166,7 +166,7 @@ def _time(seconds: object) -> str:
 
 
 def _write(path: Path, content: bytes, mode: int) -> None:
-    """Create a key file, but never overwrite one, which would invalidate its tokens."""
+    """Create a key file. Never overwrite one, because the old key's tokens would become invalid."""
     try:
         with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
             file.write(content)

@@ -82,7 +82,10 @@ def _password() -> str:
 
 
 def _replace(file: Path, name: str, lines: list[str]) -> None:
-    """Replace the user's line atomically. The temporary file also locks out other edits."""
+    """Replace the user's line in the file atomically, by renaming a temporary file.
+
+    The temporary file also acts as a lock: other edits fail while it exists.
+    """
     file = file.resolve()
     new = file.with_name(f"{file.name}.lock")
     try:

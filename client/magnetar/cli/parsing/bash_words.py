@@ -13,7 +13,11 @@ _BREAKS: Final = (":", "=")
 
 @contextmanager
 def whole_words() -> Iterator[None]:
-    """Rejoin split words during bash completion, and trim the results to bash's last word."""
+    """Make bash completion work for words that contain `:` or `=`, such as a service URL.
+
+    bash splits words at these characters, so they are rejoined inside this block. Each completion
+    is then trimmed to the last piece, which is all that bash replaces.
+    """
     if os.environ.get("_MAGNETAR_COMPLETE") != "complete_bash":
         yield
         return

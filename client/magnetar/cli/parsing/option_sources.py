@@ -21,14 +21,21 @@ class ServerCommand(TyperCommand):
 
 
 def add_value_source(context: Any, error: typer.BadParameter, option: Any) -> None:
-    """Append the source of the option's value to the error, unless it is the command line."""
+    """Add to the error the environment variable or the file that set the invalid value.
+
+    Nothing is added for a value from the command line.
+    """
     place = option and place_of(context, option, context.get_parameter_source(option.name))
     if place:
         error.message = f"{error.message} ({place})"
 
 
 def source_of(context: Any, name: str) -> str:
-    """Return COMMANDLINE, ENVIRONMENT, DEFAULT_MAP (the file), DEFAULT, or "" if unknown."""
+    """Return where the value of the option `name` came from.
+
+    The result is COMMANDLINE, ENVIRONMENT, DEFAULT_MAP (the settings file), DEFAULT, or "" if
+    unknown.
+    """
     return getattr(context.get_parameter_source(name), "name", "")
 
 

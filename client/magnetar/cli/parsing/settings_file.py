@@ -60,7 +60,9 @@ class SettingsFile:
         """The option values by command, in the form of Click's `default_map`."""
 
     def settings(self, command: str) -> list[RawSetting]:
-        """Return the keys in a server's table that are not options of its command."""
+        """Return the server settings in a command's table, which are the keys that are not
+        options.
+        """
         return self._settings.get(command, [])
 
     def place(self, *path: str) -> str:

@@ -14,7 +14,8 @@ WHEN: Final = f"{POINT}, or a time from now (90s, 2h, 7d)"
 MIN_PLAIN_AGE_MS: Final = 3_600_000
 """The smallest number without a unit that is accepted as an age in milliseconds.
 
-A smaller number was probably meant as seconds, and discarding messages cannot be undone.
+A smaller number was probably meant as seconds. Reading it as milliseconds would permanently discard
+too many messages.
 """
 
 _SECONDS: Final = range(1_000_000_000, 100_000_000_000)
@@ -34,7 +35,10 @@ def age_ms(text: str) -> int:
 
 
 def point_ms(text: str, meant: str) -> int:
-    """Parse like `time_ms`, but refuse a small number as a duration that lacks its unit."""
+    """Parse a point in time like `time_ms`, but refuse a number too small to be a timestamp.
+
+    Such a number is probably a duration, so the error asks for its unit.
+    """
     number = plain_number(text)
     if number is not None and 0 < number < _SECONDS.start:
         span_ms(text)  # raises, and suggests a unit
@@ -44,7 +48,7 @@ def point_ms(text: str, meant: str) -> int:
 def time_ms(text: str, meant: str = POINT) -> int:
     """Parse an ISO 8601 time or a timestamp, and return milliseconds since the epoch.
 
-    Raises InvalidArgument, whose message lists the formats in `meant`.
+    Raises InvalidArgument. `meant` describes the accepted formats for the error message.
     """
     if text.isascii() and text.isdigit():
         number = int(text)

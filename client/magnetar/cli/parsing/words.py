@@ -6,7 +6,7 @@ import re
 from typing import Final
 
 _FORMER: Final = {"admin-port": "http-port"}
-"""The current names of options that had another name in a released version."""
+"""Maps the former name of each renamed option to its current name."""
 
 _WORD_BOUNDARY = re.compile(r"(?<=[a-z0-9])(?=[A-Z])")
 
