@@ -1,7 +1,15 @@
-"""The deterministic simulator: a whole cluster in one thread, on virtual time, from one seed.
+"""A deterministic simulator that runs a whole cluster in one thread, on virtual time.
 
-`loop`, `network`, `disk` and `store` stand for the machines; `processes`, `broker_process`,
-`client_process` and `log_owner` run the real code on them; `config` and `faults` draw and place
-what goes wrong; `history`, `audit`, `values`, `checkers` and `dump` judge. Start at `world`.
-`python -m tests.sim.run` runs seeds, `python -m tests.sim.mutants` proves that it sees.
+One seed determines a run. `python -m tests.sim.run` runs seeds, and `python -m tests.sim.mutants`
+checks that they find known defects. Start reading at `world`.
+
+- `world`, `worlds`, `cluster_world`, `log_world`, `sites`: the phases of a run, by workload.
+- `loop`, `clock`, `network`, `disk`, `store`, `memory_index`: the simulated machines.
+- `processes`, `broker_process`, `log_owner`, `forwarder`: the real code on those machines.
+- `client_process`, `keyed_consumer`, `mortal_worker`, `messages`: the clients.
+- `operator_tools`, `schedule_operator`, `balancing`: administrative activity.
+- `config`, `faults`, `disk_faults`, `metadata_faults`: the choice and injection of faults.
+- `history`, `trace`, `rare_states`: the records of a run.
+- `audit`, `values`, `checkers`, `dump` and the `*_watch` modules: the invariant checks.
+- `run`, `mutants`, `mutant_catalog`: the commands.
 """

@@ -1,4 +1,4 @@
-"""`python -m tests.sim` is `python -m tests.sim.run`."""
+"""An alias of `python -m tests.sim.run`."""
 
 import os
 import sys

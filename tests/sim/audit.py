@@ -1,4 +1,4 @@
-"""Checks every metadata write as it is applied: what may follow what, and who may do it."""
+"""Checks that every metadata write is a valid transition, at the moment it is applied."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def _bare(fragments: tuple[Fragment, ...]) -> tuple[tuple[int, tuple[str, ...]],
 
 
 def _is_repair(before: LedgerMetadata, after: LedgerMetadata) -> bool:
-    """Whether only the bookies of sealed fragments changed, or an unstriped ledger got more."""
+    """Return whether only sealed fragments changed bookies, or an unstriped ledger got more."""
     old, new = _bare(before.fragments), _bare(after.fragments)
     if old == new or [first for first, _ in old] != [first for first, _ in new]:
         return False
@@ -77,8 +77,7 @@ class MetadataAudit:
             self._fail(f"M15 {path} deleted while a topic's record names it")
 
     def set_back(self, tree: MetadataTree) -> set[int]:
-        """Another tree took the place of what was observed; answers the ledgers that it lacks, or
-        that no topic in it names yet."""
+        """Adopt a restored tree, and return the ledgers that it lacks or that no topic lists."""
         seen = {*self.ledgers, *self.deleted}
         lacking = {*self.ledgers}
         self.ledgers, self.topics = {}, {}
@@ -94,13 +93,13 @@ class MetadataAudit:
         return lacking - (self.ledgers.keys() & named)
 
     def _whole(self, record: TopicRecord) -> TopicRecord:
-        """With the ledgers in its pages, which must be there."""
+        """Return the record with the ledgers of its pages inlined. A missing page violates M15."""
         older: list[LedgerInfo] = []
         named = {ledger_page(record.name, page.name): page for page in record.pages}
         for path, page in named.items():
             node = self._tree.nodes.get(path)
             if node is None:
-                self._fail(f"M15 {record.name} names {path}, which is not there")
+                self._fail(f"M15 {record.name} names {path}, which does not exist")
                 continue
             older += [one for one in decode_page(node.value) if one.ledger_id >= page.first_ledger]
         self.pages += len(named.keys() - self._named_pages.get(record.name, frozenset()))
@@ -232,7 +231,9 @@ class MetadataAudit:
         if before.schedule_ledgers and after.schedule_ledgers[:1] != before.schedule_ledgers[:1]:
             self.schedule_trims += 1
         if after.schedule_covered < before.schedule_covered:
-            self._fail(f"I15 {after.name}: what runs cover fell to {after.schedule_covered}")
+            self._fail(
+                f"I15 {after.name}: the position that runs cover fell to {after.schedule_covered}"
+            )
         old, new = _finished_runs(before), _finished_runs(after)
         if new - old:
             self.run_merges += bool(old - new)

@@ -68,14 +68,14 @@ class SimPeer:
         link.send_object(messages.PeerCall(method, arguments))
         try:
             async with asyncio.timeout(EAGER.call_timeout_s):
-                answer = await inbox.get()
+                response = await inbox.get()
         except TimeoutError:
             raise ConnectionFailed("no answer") from None
         finally:
             link.close()
-        if isinstance(answer, messages.Ended):
-            raise answer.error
-        return answer.result
+        if isinstance(response, messages.Ended):
+            raise response.error
+        return response.result
 
 
 class Ballast(Client):
@@ -85,7 +85,7 @@ class Ballast(Client):
         super().__init__(world, topic.rpartition("/")[2])
         self.topic = topic
 
-    async def converse(self, stream: Stream, relay: bool) -> None:
+    async def use_stream(self, stream: Stream, relay: bool) -> None:
         stream.send(messages.OpenProducer(self.topic, "", 0, relay))
         opened, sequence_id = await stream.receive(OPEN_TIMEOUT_S), 0
         while True:
@@ -102,11 +102,11 @@ class HandOffWatch:
     def __init__(self, world: ClusterWorld) -> None:
         self._world = world
         self._owners: defaultdict[int, set[str]] = defaultdict(set)
-        """By ledger, the brokers that have owned its topic since it was listed."""
+        """For each ledger, the brokers that have owned its topic since it was listed."""
         self._moved_s = 0.0
         self._checkpoints: dict[tuple[str, Owner], Position] = {}
-        """By topic and successor, the last checkpoint that the old owner stored."""
-        self._also_tell, world.service.on_request = world.service.on_request, self._requested
+        """The last checkpoint that the old owner stored, by topic and successor."""
+        self._chained, world.service.on_request = world.service.on_request, self._requested
         world.service.tree.observers.append(self._stored)
 
     def _stored(self, path: str, _before: bytes | None, after: bytes | None) -> None:
@@ -115,7 +115,7 @@ class HandOffWatch:
                 self._owners[ledger_id].add(record.owner.broker_id)
 
     def _requested(self, host: str, method: str, arguments: tuple[Any, ...]) -> None:
-        self._also_tell(host, method, arguments)
+        self._chained(host, method, arguments)
         brokers = {one.name: one.broker for one in self._world.broker_processes}
         if method != "put" or (broker := brokers.get(host)) is None:
             return
@@ -150,7 +150,7 @@ class HandOffWatch:
         self._world.violations.append(f"M16 {what}")
 
     async def drain_and_refill(self) -> None:
-        """Without faults, a drained broker becomes empty, and gets a share once it is resumed."""
+        """Check that a drained broker becomes empty, and gets topics again when it is resumed."""
         world, process = self._world, self._world.broker_processes[0]
 
         def ballast_there() -> int:
@@ -171,8 +171,7 @@ class HandOffWatch:
 
 
 async def operate(process: BrokerProcess) -> None:
-    """The operator of one life of a broker: repeats `drain` or `resume` until it is accepted, and
-    sends SIGTERM."""
+    """Drain, resume or stop a broker as the faults demand, retrying until it accepts."""
     broker = process.broker
     assert broker is not None
     draining: bool | None = False

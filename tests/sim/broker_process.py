@@ -49,20 +49,20 @@ BLOCKS = BlockLimits(message_bytes=400, messages=4, tombstones=2, names=3)
 
 
 class SimProbe:
-    """Asks another broker's port for a hello."""
+    """Probes another broker by sending a hello to its port."""
 
     def __init__(self, network: SimNetwork) -> None:
         self._network = network
 
     async def probe(self, address: Address, timeout_s: float) -> ProbeResult:
-        answered = asyncio.Event()
+        responded = asyncio.Event()
         try:
             async with asyncio.timeout(timeout_s):
                 link = await self._network.connect(
-                    address, lambda _: answered.set(), lambda: None, timeout_s
+                    address, lambda _: responded.set(), lambda: None, timeout_s
                 )
                 link.send_object(messages.Hello())
-                await answered.wait()
+                await responded.wait()
                 link.close()
                 return ProbeResult.ALIVE
         except TimeoutError:
@@ -72,12 +72,12 @@ class SimProbe:
             return ProbeResult.REFUSED if refused else ProbeResult.SILENT
 
     async def is_ready(self, address: Address, timeout_s: float) -> bool:
-        """Says yes too often, which must be safe."""
+        """Treat every live broker as ready. Brokers must tolerate such false positives."""
         return await self.probe(address, timeout_s) is ProbeResult.ALIVE
 
 
 class BrokerProcess(LedgerUser):
-    """One broker; its clients speak the messages of `tests.sim.messages`."""
+    """A broker whose clients send the messages of `tests.sim.messages`."""
 
     world: ClusterWorld
 
@@ -145,15 +145,15 @@ class BrokerProcess(LedgerUser):
         await self.network.listen(address, self._accept)
         self.broker = broker
         if config.hand_offs:
-            self.world.loop.spawn(self.host.lane, balancing.operate(self))
+            self.world.loop.spawn(self.host.run_queue, balancing.operate(self))
 
     def _accept(self, link: Side):  # type: ignore[no-untyped-def]
-        conversation = Conversation(self, link)
-        return conversation.on_message, conversation.on_closed
+        connection = ClientConnection(self, link)
+        return connection.on_message, connection.on_closed
 
 
-class Conversation:
-    """One client's link: a lookup, a producer's stream, a consumer's stream or a relay."""
+class ClientConnection:
+    """A connection from a client, for a lookup, a producer, a consumer or a relay."""
 
     def __init__(self, process: BrokerProcess, link: Side) -> None:
         assert process.broker is not None
@@ -175,7 +175,7 @@ class Conversation:
             case messages.Lookup():
                 self._start(self._look_up(message))
             case messages.PeerCall():
-                self._start(self._answer_peer(message))
+                self._start(self._serve_peer_call(message))
             case messages.ChangeSchedule():
                 self._change(message)
             case messages.OpenProducer() | messages.Subscribe():
@@ -227,34 +227,34 @@ class Conversation:
         return lambda error: self._link.send_object(messages.Done(request_id, error))
 
     def _change(self, request: messages.ChangeSchedule) -> None:
-        """Several at a time; each ends with its link, as a call of the real server does."""
+        """Start a schedule request in its own task, which ends with the link as a real RPC does."""
         task = asyncio.ensure_future(self._changed(request))
         self._changes.add(task)
         task.add_done_callback(self._changes.discard)
 
     async def _changed(self, request: messages.ChangeSchedule) -> None:
         world = self._process.world
-        answers: list[ScheduleResult] = []
+        results: list[ScheduleResult] = []
         failure, owned = None, world.owner_process() is self._process
         try:
             schedule = (await self._broker.existing_topic(request.topic)).schedule
             if not request.places:
                 await self._list(schedule)
             elif request.deliver_at_ms is None:
-                answers = await schedule.cancel(request.places)
+                results = await schedule.cancel(request.places)
             else:
                 (place,) = request.places
-                answers = [await schedule.move(place, request.deliver_at_ms)]
+                results = [await schedule.move(place, request.deliver_at_ms)]
         except MagnetarError as error:
             failure = error
         owned = owned and world.owner_process() is self._process
         self._link.send_object(
-            messages.ScheduleAnswers(request.request_id, answers, owned, failure)
+            messages.ScheduleResponse(request.request_id, results, owned, failure)
         )
 
     async def _list(self, schedule: Schedule) -> None:
-        """All pages. A broker that another has replaced may not know of everything."""
-        world, asked_s = self._process.world, self._process.world.loop.time()
+        """List all pages, and check the result unless this broker was replaced meanwhile."""
+        world, requested_s = self._process.world, self._process.world.loop.time()
         owned = world.owner_process() is self._process
         listed: set[SchedulePlace] = set()
         page = await schedule.list(limit=LISTED_AT_ONCE)
@@ -265,7 +265,7 @@ class Conversation:
             page = await schedule.list(limit=LISTED_AT_ONCE, cursor=page.cursor)
         if owned and world.owner_process() is self._process:
             clock_ms = max(broker.clock.latest_ms for broker in world.brokers)
-            world.schedule.listed(listed, asked_s, clock_ms)
+            world.schedule.listed(listed, requested_s, clock_ms)
 
     def _start(self, work: Any) -> None:
         self._task = asyncio.ensure_future(self._guard(work))
@@ -282,9 +282,9 @@ class Conversation:
             self._link.close()
             self.on_closed()
 
-    async def _answer_peer(self, call: messages.PeerCall) -> None:
+    async def _serve_peer_call(self, call: messages.PeerCall) -> None:
         result = await getattr(self._broker.balancer, call.method)(*call.arguments)
-        self._link.send_object(messages.PeerAnswer(result))
+        self._link.send_object(messages.PeerResponse(result))
 
     async def _look_up(self, message: messages.Lookup) -> None:
         try:
@@ -326,7 +326,7 @@ class Conversation:
             self._link.send_object(messages.Subscribed(consumer.consumer_id, consumer.return_token))
 
     async def _relay(self, message: Any) -> None:
-        """Pass the stream on to the owner, as the real relay does."""
+        """Relay the stream to the topic's owner."""
         produces = isinstance(message, messages.OpenProducer)
         topic = message.topic if produces else message.request.topic
         owner = await self._broker.owner_address(SYSTEM, topic)

@@ -1,4 +1,4 @@
-"""The judgement after heal and drain, over what clients saw and what is stored."""
+"""The final checks, which compare the clients' history with the stored data."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ class StoredMessage:
 def check_log(
     history: History, stored: list[StoredMessage], read_values: Iterable[Place], first: Place | None
 ) -> list[str]:
-    """I1, I3-I7: the final log against every receipt and every read.
+    """Check the final log against every receipt and every read (I1, I3-I7).
 
-    `first`: places before it were trimmed and are not judged. Whether and in which order delayed
-    messages come is for `ScheduleWatch` to judge.
+    Positions before `first` were trimmed and are not checked. `ScheduleWatch` checks the delivery
+    of delayed messages.
     """
     violations: list[str] = []
     places: dict[tuple[str, int], Place] = {}
@@ -45,7 +45,7 @@ def check_log(
         if sent is None:
             violations.append(f"I2 {key} at {message.place} was never sent")
         elif sent.failed:
-            violations.append(f"I2 {key} at {message.place} was answered as failed")
+            violations.append(f"I2 {key} at {message.place} is stored but was reported as failed")
     for acked in history.acks:
         key = (acked.producer, acked.sequence_id)
         if acked.delayed:
@@ -64,7 +64,7 @@ def check_log(
 
 
 def check_ack_order(history: History) -> list[str]:
-    """I5: ids strictly increase in the order of each producer's receipts."""
+    """Check that message ids strictly increase in the order of each producer's receipts (I5)."""
     violations = []
     last: dict[str, tuple[Place, int]] = {}
     for acked in history.acks:
@@ -80,7 +80,7 @@ def check_ack_order(history: History) -> list[str]:
 
 
 def check_dead_letters(history: History, dead: list[StoredMessage]) -> list[str]:
-    """I29: what was given up is a dead letter once."""
+    """Check that each dead letter was published and is stored only once (I29)."""
     violations = []
     places: dict[tuple[str, int], Place] = {}
     for message in dead:
@@ -94,10 +94,9 @@ def check_dead_letters(history: History, dead: list[StoredMessage]) -> list[str]
 
 
 def check_copies(ledger: LedgerMetadata, copies: dict[tuple[str, int], set[int]]) -> list[str]:
-    """I8 on a closed ledger: every entry has Qa copies in its fragment's write set.
+    """Check that each entry of a closed ledger has an ack quorum of copies in its write set (I8).
 
-    `copies`: (bookie, ledger) -> entries it can read. Bookies with rot are asked for less by the
-    caller, who adds what rot took away.
+    `copies` maps (bookie, ledger) to the readable entries, plus those lost to injected corruption.
     """
     if ledger.state is not LedgerState.CLOSED:
         return []

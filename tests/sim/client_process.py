@@ -1,4 +1,4 @@
-"""Clients: the SDK's resend core on a simulated stream, and a consumer that acknowledges."""
+"""Simulated clients: a producer built on the SDK's `ProducerCore`, and a plain consumer."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 OPEN_TIMEOUT_S = 2.0
 KEEPALIVE_S = 4.0
-"""A stream that owes an answer for so long is given up, as the real SDK's keepalive does."""
+"""A stream is closed when a response is overdue by this time, as the SDK's keep-alive does."""
 
 
 class Stream:
@@ -46,7 +46,7 @@ class Stream:
         )
 
     async def receive(self, timeout_s: float | None = None) -> Any:
-        """The next message; raises ConnectionFailed at the end of the stream."""
+        """Return the next message, or raise ConnectionFailed on a timeout or a lost link."""
         try:
             async with asyncio.timeout(timeout_s):
                 message = await self.inbox.get()
@@ -68,12 +68,12 @@ class Stream:
 
 
 class Client(Process):
-    """Finds the owner, opens a stream, and again whenever it is lost."""
+    """A client that looks up the owner, opens a stream, and reconnects when it is lost."""
 
     world: ClusterWorld
     network: SimNetwork
     topic = ""
-    """If it is not the world's."""
+    """The client's topic. Empty means the world's topic."""
 
     async def main(self) -> None:
         assert self.host is not None
@@ -89,7 +89,7 @@ class Client(Process):
                 stream = Stream(self)
                 try:
                     await stream.open(address)
-                    await self.converse(stream, relay)
+                    await self.use_stream(stream, relay)
                     unreachable = ""
                 finally:
                     stream.close()
@@ -108,31 +108,31 @@ class Client(Process):
         return False
 
     def lost(self, error: MagnetarError) -> None:
-        """The stream ended."""
+        """Record that the stream ended."""
         self.world.trace.note("stream lost", f"{self.name} {type(error).__name__}: {error}")
 
-    async def converse(self, stream: Stream, relay: bool) -> None:
-        """Speak on an open stream until it ends."""
+    async def use_stream(self, stream: Stream, relay: bool) -> None:
+        """Use an open stream until it ends."""
         raise NotImplementedError
 
     async def _find(self, unreachable: str) -> tuple[Address, bool]:
-        asked = Address(self.random.choice(self.world.brokers).name, 6650)
+        contacted = Address(self.random.choice(self.world.brokers).name, 6650)
         stream = Stream(self)
         try:
-            await stream.open(asked)
+            await stream.open(contacted)
             stream.send(messages.Lookup(self.topic or self.world.topic, unreachable))
-            answer = await stream.receive(OPEN_TIMEOUT_S)
+            response = await stream.receive(OPEN_TIMEOUT_S)
         finally:
             stream.close()
-        if answer.error is not None:
-            raise answer.error
-        if answer.result.relay:
-            return asked, True
-        return Address.parse(answer.result.owner_address), False
+        if response.error is not None:
+            raise response.error
+        if response.result.relay:
+            return contacted, True
+        return Address.parse(response.result.owner_address), False
 
 
 class SimProducer(Client):
-    """Publishes numbered messages through `ProducerCore`; the core survives lost streams only."""
+    """Publishes numbered messages through `ProducerCore`, which resends after a lost stream."""
 
     def __init__(self, world: ClusterWorld, name: str) -> None:
         super().__init__(world, name)
@@ -166,10 +166,10 @@ class SimProducer(Client):
 
     @property
     def unsettled(self) -> int:
-        """Batches without an outcome."""
+        """The number of batches without an outcome."""
         return len(self._numbers)
 
-    async def converse(self, stream: Stream, relay: bool) -> None:
+    async def use_stream(self, stream: Stream, relay: bool) -> None:
         core = self._core
         assert core is not None
         stream.send(messages.OpenProducer(self.world.topic, self.name, core.producer_epoch, relay))
@@ -180,8 +180,8 @@ class SimProducer(Client):
         sender = asyncio.ensure_future(self._send(stream))
         try:
             while True:
-                answer = await stream.receive(KEEPALIVE_S if self._numbers else None)
-                for receipt in answer.receipts:
+                response = await stream.receive(KEEPALIVE_S if self._numbers else None)
+                for receipt in response.receipts:
                     settled = core.receipt(
                         receipt.first_sequence_id,
                         receipt.count,
@@ -226,7 +226,7 @@ class SimProducer(Client):
             history.acked(self.name, number, place, now_s)
 
     async def _feed(self) -> None:
-        """Bursts of messages with pauses between, until enough is published."""
+        """Publish bursts of messages until the world's target is reached."""
         world, config, core = self.world, self.world.config, self._core
         assert core is not None
         while not world.subscribed:
@@ -251,8 +251,10 @@ class SimProducer(Client):
             await self.clock.sleep(config.gap_s * self.random.uniform(0.5, 1.5))
 
     def _due_ms(self) -> int | None:
-        """When the next message is to be delivered; None: at once. What is alike comes in rows,
-        so that batches are not all of one message."""
+        """Return the next message's delivery time, or None for immediate delivery.
+
+        Delayed and immediate messages come in runs, so that batches hold several messages.
+        """
         config, chance = self.world.config, self.random
         if not config.delayed_share:
             return None
@@ -264,7 +266,7 @@ class SimProducer(Client):
         return self.clock.wall_ms() + chance.randrange(-20, longest_ms)
 
     def _options(self, number: int, due_ms: int | None) -> Options | None:
-        """A key, where the seed has keys; both producers send of the same ones."""
+        """Return a message's key and delivery time. All producers share one set of keys."""
         keys = self.world.config.key_count
         key = f"k{zlib.crc32(f'{self.name}/{number}'.encode()) % keys}" if keys else None
         if key is None and due_ms is None:
@@ -273,7 +275,7 @@ class SimProducer(Client):
 
 
 class SimConsumer(Client):
-    """Consumes the subscription; acknowledges a share of what it gets."""
+    """A consumer that acknowledges a share of the messages that it receives."""
 
     def __init__(self, world: ClusterWorld, name: str, subscription: str) -> None:
         super().__init__(world, name)
@@ -283,7 +285,6 @@ class SimConsumer(Client):
 
     @property
     def kind(self) -> SubscriptionKind:
-        """Of the subscription."""
         config = self.world.config
         if config.spread:
             return SubscriptionKind[config.spread.upper()]
@@ -294,7 +295,7 @@ class SimConsumer(Client):
     def finished(self) -> bool:
         return self.world.consuming_ended and not self.final
 
-    async def converse(self, stream: Stream, relay: bool) -> None:
+    async def use_stream(self, stream: Stream, relay: bool) -> None:
         world, config = self.world, self.world.config
         stream.send(
             messages.Subscribe(
@@ -317,12 +318,12 @@ class SimConsumer(Client):
         permits = 1_000_000 if self.final else config.permits
         stream.send(messages.Permits(permits))
         while not self.finished():
-            answer = await stream.receive()
-            if isinstance(answer, messages.Deliveries):
-                for delivery in answer.deliveries:
+            response = await stream.receive()
+            if isinstance(response, messages.Deliveries):
+                for delivery in response.deliveries:
                     self._delivered(stream, delivery)
-            elif isinstance(answer, messages.Done):
-                self._done(answer)
+            elif isinstance(response, messages.Done):
+                self._done(response)
         stream.send(messages.Close())
         await self.clock.sleep(0.05)
 
@@ -344,7 +345,10 @@ class SimConsumer(Client):
             world.history.seen_messages.add(key)
             if world.is_poison(key):
                 poison.append(MessagePosition(delivery.ledger_id, delivery.entry_id, index))
-            elif not world.keeps_back(key) and self.random.random() < config.acknowledge_share:
+            elif (
+                not world.never_acknowledges(key)
+                and self.random.random() < config.acknowledge_share
+            ):
                 acknowledged.append((key, index))
         if self.final:
             return
@@ -370,13 +374,13 @@ class SimConsumer(Client):
         self._last_request += 1
         keys = [key for key, _ in acknowledged]
         self._requests[self._last_request] = keys
-        self.world.history.consume_asked.update(keys)
+        self.world.history.acknowledgements_sent.update(keys)
         ledger_id, entry_id = delivery.ledger_id, delivery.entry_id
         positions = [MessagePosition(ledger_id, entry_id, index) for _, index in acknowledged]
         stream.send(messages.Acknowledge(self._last_request, positions, None))
 
-    def _done(self, answer: messages.Done) -> None:
-        keys = self._requests.pop(answer.request_id)
-        if answer.error is None:
+    def _done(self, response: messages.Done) -> None:
+        keys = self._requests.pop(response.request_id)
+        if response.error is None:
             for key in keys:
                 self.world.history.consumed_durably.setdefault(key, self.world.loop.time())

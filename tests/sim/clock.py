@@ -10,13 +10,13 @@ WALL_START_MS = 1_700_000_000_000
 
 
 class SimClock:
-    """Time of one simulated machine."""
+    """The clock of one simulated machine."""
 
     def __init__(self, loop: SimLoop, skew_ms: int = 0) -> None:
         self._loop = loop
         self.skew_ms = skew_ms
         self.latest_ms = 0
-        """The highest time that it ever told."""
+        """The highest wall time that this clock has returned."""
 
     def monotonic_s(self) -> float:
         return self._loop.time()

@@ -1,4 +1,4 @@
-"""The whole cluster: two brokers, clients, and the topic between them."""
+"""The cluster workload: two brokers and their clients, on one topic."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ from tests.sim.world import World
 SUBSCRIPTION = "s"
 RETURN_MS = 300
 MORTAL_SHARE = 60
-"""One message of so many ends its worker, where any do."""
+"""In seeds with mortal workers, one in this many messages kills its worker."""
 DEAD = default_dead_letter_topic(TOPIC, SUBSCRIPTION)
 
 
@@ -112,8 +112,8 @@ class ClusterWorld(World):
             consumer_return_ms=RETURN_MS,
         )
         self.losses = Losses()
-        self.failed_for_good: set[tuple[str, int]] = set()
-        """Kept-back messages that some consumer has failed once."""
+        self.failed_once: set[tuple[str, int]] = set()
+        """The never-acknowledged messages that a consumer has already failed once."""
         self.broker_processes = [BrokerProcess(self, f"b{n}") for n in range(2)]
         self.brokers = [*self.broker_processes]
         self.watch = KeyedWatch()
@@ -139,7 +139,7 @@ class ClusterWorld(World):
         return [SimConsumer(self, f"c{n}", SUBSCRIPTION) for n in range(count)]
 
     def _make_operators(self) -> list[Operator]:
-        """Where the seed has delayed messages; brokers' clocks move then."""
+        """Create operators and schedule clock jumps, if the seed has delayed messages."""
         if not self.config.delayed_share:
             return []
         self.on_add = self._add_sent
@@ -163,13 +163,13 @@ class ClusterWorld(World):
         if self.config.delayed_share:
             self.schedule.read(place, body)
 
-    def keeps_back(self, key: tuple[str, int]) -> bool:
-        """Messages that are never acknowledged, so that the end can ask for them."""
+    def never_acknowledges(self, key: tuple[str, int]) -> bool:
+        """Return whether the message is never acknowledged, so that the final check expects it."""
         drawn = zlib.crc32(f"{self.config.seed}/{key}".encode()) % 1000
         return drawn >= 1000 * self.config.acknowledge_share
 
     def is_poison(self, key: tuple[str, int]) -> bool:
-        """Messages that no consumer can handle."""
+        """Return whether every consumer fails on the message."""
         drawn = zlib.crc32(f"{self.config.seed}/poison/{key}".encode())
         share = MORTAL_SHARE if self.config.mortal else 6
         return self.config.max_deliveries > 0 and drawn % share == 0
@@ -181,7 +181,7 @@ class ClusterWorld(World):
         return next(b for b in self.broker_processes if b.name == record.owner.broker_id)
 
     def move_owner(self) -> bool:
-        """Force a broker that is not the owner to load the topic: fencing alone must hold."""
+        """Force another broker to load the topic, so that only fencing stops the old owner."""
         owner, record = self.owner_process(), self.audit.topics.get(TOPIC)
         others = [b for b in self.broker_processes if b is not owner and b.running]
         if owner is None or record is None or not others or others[0].broker is None:
@@ -197,7 +197,7 @@ class ClusterWorld(World):
                 self.trace.note("forced takeover failed", type(error).__name__)
             return None
 
-        self.loop.spawn(taker.host.lane, take())
+        self.loop.spawn(taker.host.run_queue, take())
         return True
 
     def dismiss_owner(self, *, stop: bool) -> Callable[[], None] | None:
@@ -214,7 +214,7 @@ class ClusterWorld(World):
         )
 
     def _schedule_is_empty(self) -> bool:
-        """Nothing waits, nothing is kept on the bookies any more, and nothing is tried in vain."""
+        """Return whether the schedule has no messages and no ledgers, and is not blocked."""
         owner, record = self.owner_process(), self.audit.topics[TOPIC]
         broker = owner.broker if isinstance(owner, BrokerProcess) else None
         topic = broker.registry.get(TOPIC) if broker is not None else None
@@ -225,8 +225,8 @@ class ClusterWorld(World):
             or topic.schedule.blocked_reason
         )
 
-    def _owed(self) -> set[tuple[str, int]]:
-        """What was acknowledged to its producer, and not cancelled."""
+    def _expected(self) -> set[tuple[str, int]]:
+        """Return the messages that got a receipt and cannot have been cancelled."""
         return {
             key
             for m in self.history.acks
@@ -238,26 +238,25 @@ class ClusterWorld(World):
         await self.within(
             "consumers receive every acknowledged message",
             60.0,
-            lambda: self._owed() <= history.seen_messages,
+            lambda: self._expected() <= history.seen_messages,
         )
         if self.config.spread:
             await self.within(
-                "what failed and was given back comes again until it is acknowledged",
+                "failed messages are redelivered until they are acknowledged",
                 60.0,
                 lambda: all(
-                    key in history.consume_asked or self.keeps_back(key) for key in self._owed()
+                    key in history.acknowledgements_sent or self.never_acknowledges(key)
+                    for key in self._expected()
                 ),
             )
         if self.operators:
-            await self.within("nothing is left of the schedule", 30.0, self._schedule_is_empty)
+            await self.within("the schedule is empty", 30.0, self._schedule_is_empty)
         await asyncio.sleep(0.5)
         self.consuming_ended = True
         await asyncio.sleep(0.5)
         if self._hand_offs is not None:
             await self._hand_offs.drain_and_refill()
-        await self.within(
-            "what was given up reaches the dead-letter topic", 60.0, self._nothing_is_forwarded
-        )
+        await self.within("dead letters reach their topic", 60.0, self._nothing_is_forwarded)
 
     def _nothing_is_forwarded(self) -> bool:
         brokers = (one.broker for one in self.broker_processes if one.running)
@@ -284,17 +283,17 @@ class ClusterWorld(World):
         self.violations += self.watch.violations
         self.violations += check_log(self.history, auditor.stored, self.read_places, first)
         self.violations += check_ack_order(self.history)
-        self.violations += self.schedule.judge(
+        self.violations += self.schedule.check(
             [(m.producer, m.sequence_id) for m in self.history.acks], self.history.seen_messages
         )
         self.violations += check_dead_letters(self.history, dead)
         if self.config.mortal:
-            self.violations += self.losses.judge(dead_keys, self.config.max_deliveries)
+            self.violations += self.losses.check(dead_keys, self.config.max_deliveries)
         self.violations += self._check_cursor(auditor.stored, final.received, dead_keys)
         self.violations += await check_all_copies(self)
 
     async def _dead_letters(self) -> list[StoredMessage]:
-        """What lies in the dead-letter topic, if there is one."""
+        """Return the messages of the dead-letter topic, if it exists."""
         if not self.audit.topics.get(DEAD):
             return []
         auditor = TopicAuditor(self, DEAD)
@@ -305,16 +304,16 @@ class ClusterWorld(World):
         return auditor.stored
 
     async def _final_consumer(self, dead: set[tuple[str, int]]) -> SimConsumer:
-        """After a restart of all brokers: what does the subscription still owe?"""
+        """Restart all brokers, and receive the subscription's backlog with a new consumer."""
         for broker in self.broker_processes:
             broker.start()
         final = SimConsumer(self, "final", SUBSCRIPTION)
         final.final = True
         final.start()
         history = self.history
-        owed = self._owed() - history.consume_asked - dead
+        expected = self._expected() - history.acknowledgements_sent - dead
         await self.within(
-            "what was not acknowledged is delivered again", 60.0, lambda: owed <= final.received
+            "unacknowledged messages are redelivered", 60.0, lambda: expected <= final.received
         )
         await asyncio.sleep(0.6)
         final.stop()
@@ -326,8 +325,10 @@ class ClusterWorld(World):
         received: set[tuple[str, int]],
         dead: set[tuple[str, int]],
     ) -> list[str]:
-        """I16: nothing acknowledged durably comes again, nothing else is skipped, unless it is a
-        dead letter."""
+        """Check that no durably acknowledged message is redelivered, and none is skipped (I16).
+
+        Dead letters do not count as skipped.
+        """
         history = self.history
         violations = [
             f"I16 {key} was acknowledged durably and delivered again"
@@ -337,6 +338,6 @@ class ClusterWorld(World):
         violations += [
             f"I16 {(m.producer, m.sequence_id)} at {m.place} was skipped"
             for m in stored
-            if (m.producer, m.sequence_id) not in received | history.consume_asked | dead
+            if (m.producer, m.sequence_id) not in received | history.acknowledgements_sent | dead
         ]
         return violations[:20]

@@ -1,4 +1,4 @@
-"""What one seed runs: a swarm of sizes, speeds, limits and faults, all drawn from the seed."""
+"""The sizes, speeds, limits and faults of a run, all drawn from its seed."""
 
 from __future__ import annotations
 
@@ -67,14 +67,14 @@ LAGGING_SHARE = 0.05
 REPAIR_SHARE = 0.2
 HAND_OFF_SHARE = 0.25
 REPLACING = ("slow_beside_dead", "replace_and_takeover", "lost_ensemble_write")
-"""These teach something only where a bookie is left to replace another with."""
+"""Faults that need a spare bookie to replace a failed one."""
 COPIES_MATTER = ("slow_beside_dead", "rot_and_restart")
-"""Here the ack quorum is often the write quorum, so that one copy too few shows."""
+"""Faults for which the ack quorum often equals the write quorum, so that a lost copy shows."""
 
 
 @dataclass(frozen=True, slots=True)
 class PlannedFault:
-    """Begins at `at_s` and is undone `lasts_s` later."""
+    """A fault that begins at `at_s` and is undone `lasts_s` later."""
 
     at_s: float
     kind: str
@@ -83,7 +83,7 @@ class PlannedFault:
 
 @dataclass(frozen=True, slots=True)
 class ClockMove:
-    """At `at_s` the wall clock of a broker is so far ahead, or behind, from then on."""
+    """A jump of a broker's wall clock, which is off by `skew_ms` from `at_s` on."""
 
     at_s: float
     broker: int
@@ -92,7 +92,7 @@ class ClockMove:
 
 @dataclass(slots=True)
 class Config:
-    """Everything a world needs to know."""
+    """The parameters of one run."""
 
     seed: int
     workload: str
@@ -106,7 +106,7 @@ class Config:
     store: StoreTimes = field(default_factory=StoreTimes)
     max_ledger_entries: int = 1_000
     page_ledgers: int = 500
-    """Of a topic's record; see `metadata.ledger_pages`."""
+    """Ledgers per page of a topic's record; see `metadata.ledger_pages`."""
     slow_bookie_bytes: int = 64 << 20
     add_timeout_s: float = 1.0
     burst: int = 4
@@ -122,26 +122,26 @@ class Config:
     checkpoint_entries: int = 2_000
     permits: int = 100
     spread: str = ""
-    """"key_shared" or "failover" in place of what `subscription_shared` says."""
+    """The subscription type "key_shared" or "failover", which overrides `subscription_shared`."""
     key_count: int = 0
     negative_share: float = 0.0
     max_deliveries: int = 0
-    """Above 0 some messages are poison, and go to the dead-letter topic after so many."""
+    """If positive, some messages are poison and become dead letters after this many deliveries."""
     mortal: bool = False
-    """Poison ends its worker, without a word; see `tests.sim.mortal_worker`."""
+    """Whether a poison message kills its worker; see `tests.sim.mortal_worker`."""
     delayed_share: float = 0.0
-    """Of the messages; above 0 operators cancel and move some of them, and clocks move."""
+    """The share of delayed messages. If positive, operators change some, and clocks jump."""
     schedule_memory_bytes: int = 1 << 20
     schedule_runs: int = 32
     clock_moves: list[ClockMove] = field(default_factory=list)
     hand_offs: bool = False
     """Whether brokers balance their load, and are drained and stopped."""
     repair: RepairLimits | None = None
-    """None: bookies do not repair, so that no lost copy is hidden from the checks."""
+    """None turns repair off, so that it cannot hide a lost copy from the checks."""
 
 
 def draw(seed: int, workload: str) -> Config:
-    """The configuration of a seed."""
+    """Return the configuration of a seed."""
     chance = random.Random(f"{seed}/config")
     phase_s = chance.uniform(4.0, 5.5)
     faults = _draw_faults(chance, phase_s)
@@ -186,7 +186,7 @@ def draw(seed: int, workload: str) -> Config:
         config.store.delay_max_s = min(config.store.delay_max_s, 0.005)
         config.links.delay_max_s = min(config.links.delay_max_s, 0.002)
     _draw_spread(config)
-    # Drawn apart, so that seeds keep what they drew before.
+    # A separate generator, so that the other draws of a seed are unaffected.
     dead = random.Random(f"{seed}/dead letters")
     config.max_deliveries = dead.choice((0, 0, 1, 3))
     if config.max_deliveries and not config.spread and workload == "cluster":
@@ -202,7 +202,7 @@ def draw(seed: int, workload: str) -> Config:
 
 
 def _draw_hand_offs(config: Config) -> None:
-    """Topics move in some seeds, beside the planned faults or in their place."""
+    """In some seeds, add hand-offs to the planned faults or replace the faults with them."""
     chance = random.Random(f"{config.seed}/hand-offs")
     if config.workload != "cluster" or chance.random() >= HAND_OFF_SHARE:
         return
@@ -212,7 +212,7 @@ def _draw_hand_offs(config: Config) -> None:
 
 
 def _draw_repair(config: Config) -> None:
-    """Bookies repair in some seeds, with so little patience that they meet all other faults."""
+    """In some seeds, turn on repair with timeouts so short that it overlaps the other faults."""
     chance = random.Random(f"{config.seed}/repair")
     if chance.random() >= REPAIR_SHARE:
         return
@@ -234,7 +234,7 @@ def _draw_repair(config: Config) -> None:
 
 
 def _draw_lagging(config: Config) -> None:
-    """Replicas of the metadata lag behind in some seeds, for less time than bookies allow for."""
+    """In some seeds, let metadata replicas lag, for less time than bookies tolerate."""
     chance = random.Random(f"{config.seed}/lagging")
     if chance.random() < LAGGING_SHARE:
         config.garbage_interval_s = 0.2
@@ -245,7 +245,7 @@ def _draw_lagging(config: Config) -> None:
 
 
 def _draw_set_back(config: Config) -> None:
-    """Some seeds are about a disk that is set back, alone or beside what was planned."""
+    """In some seeds, restore a disk or the metadata from a backup."""
     chance = random.Random(f"{config.seed}/set back")
     if config.quorums.ack_quorum < 2 or chance.random() >= SET_BACK_SHARE:
         return
@@ -261,7 +261,7 @@ def _draw_set_back(config: Config) -> None:
 
 
 def _draw_spread(config: Config) -> None:
-    """Its own chance: every seed keeps what was drawn for it before."""
+    """Draw the subscription type with a separate generator, so that other draws are unaffected."""
     chance = random.Random(f"{config.seed}/spread")
     config.spread = chance.choice(("", "", "key_shared", "key_shared", "failover"))
     config.key_count = chance.choice((2, 5, 20)) if config.spread else 0
@@ -311,7 +311,7 @@ def _draw_faults(chance: random.Random, phase_s: float) -> list[PlannedFault]:
 
 
 def _draw_scenario(chance: random.Random, phase_s: float) -> list[PlannedFault]:
-    """One combination of faults, again and again, with nothing else in its way."""
+    """Repeat one combination of faults, with no other fault to disturb it."""
     return _repeated(chance, phase_s, chance.choice(COMBINATIONS), chance.randrange(3, 5))
 
 

@@ -1,9 +1,9 @@
-"""A simulated disk: what was synced survives, the rest may vanish, tear or stay.
+"""A simulated disk on which synced data survives and other data may vanish, tear or stay.
 
-A file is its content as the processes see it and the length known to be durable. A killed
-process leaves its unsynced bytes in the page cache (visible to the next life, not durable); a
-power cut drops or tears them. A failed fsync leaves its bytes visible, and no later sync makes
-them durable (the kernel took them for clean): only writing them anew does.
+A file consists of its visible content and its durable length. A killed process leaves its unsynced
+bytes in the page cache, where they are visible after a restart but not durable. A power cut drops
+or tears them. After a failed fsync the bytes stay visible, but the kernel considers them clean, so
+they become durable only if they are written again.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ class DiskTimes:
 
 
 class FileState:
-    """One file, shared by every handle on it and by all lives of the machine."""
+    """A file, shared by all its handles and kept across restarts."""
 
     __slots__ = ("append_starts", "content", "durable_bytes", "name", "unwritten")
 
@@ -43,7 +43,7 @@ class FileState:
         self.unwritten: list[tuple[int, int]] = []
 
     def cut_to(self, length: int) -> None:
-        """Shorten, for good."""
+        """Truncate the file durably."""
         del self.content[length:]
         self.durable_bytes = min(self.durable_bytes, length)
         self.append_starts = [start for start in self.append_starts if start < length]
@@ -52,20 +52,20 @@ class FileState:
         ]
 
     def rot_limit(self) -> int:
-        """Offset below which every byte lies before the newest durable append."""
+        """Return the offset at which the newest durable append starts."""
         starts = [start for start in self.append_starts if start < self.durable_bytes]
         return starts[-1] if starts else 0
 
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """Files as a copy of the disk has them, made while it is in use or not."""
+    """A copy of a disk's files, taken while the process runs or is stopped."""
 
     files: dict[str, bytes]
 
     @property
     def log_end(self) -> tuple[int, int]:
-        """Id of the newest log file, and how long it is."""
+        """The id and the length of the newest log file."""
         logs = {name: content for name, content in self.files.items() if name.startswith("log-")}
         if not logs:
             return 0, 0
@@ -74,7 +74,7 @@ class Snapshot:
 
 
 class Machine:
-    """The disk of one node through all its lives, and the faults put on it."""
+    """The disk of one node and its injected faults, kept across restarts."""
 
     def __init__(
         self,
@@ -103,7 +103,7 @@ class Machine:
         self._flying: list[Append] = []
 
     def boot(self) -> SimDisk:
-        """The disk for a new life of the process; handles of older lives do nothing more."""
+        """Return the disk for a new incarnation. The I/O of older ones never completes."""
         self._life += 1
         return SimDisk(self, self._life)
 
@@ -122,7 +122,7 @@ class Machine:
 
     # --- faults -----------------------------------------------------------------------------
     def stop(self, power_cut: bool) -> None:
-        """End the life of the process on this machine; `power_cut` takes the page cache too."""
+        """End the process on this machine. A power cut also loses the page cache."""
         self._life += 1
         flying, self._flying = self._flying, []
         for append in flying:
@@ -159,13 +159,13 @@ class Machine:
         file.append_starts = [s for s in file.append_starts if s < file.durable_bytes]
 
     def snapshot(self) -> Snapshot:
-        """What is durable now."""
+        """Return a copy of the durable data."""
         return Snapshot(
             {name: bytes(file.content[: file.durable_bytes]) for name, file in self.files.items()}
         )
 
     def set_back(self, snapshot: Snapshot) -> None:
-        """Everything since then is gone, as if it never was."""
+        """Replace the disk's content with the snapshot."""
         self.files = {}
         for name, content in snapshot.files.items():
             file = self.files[name] = FileState(name)
@@ -175,9 +175,10 @@ class Machine:
         self.trace.note(f"set back {self.name}", snapshot.log_end)
 
     def rot(self, recent: bool = False) -> bool:
-        """Flip one byte of durable data before the newest append; False if there is none.
+        """Flip a bit of the durable data before the newest append, and return whether there was
+        any.
 
-        `recent`: in the later half of the file written last.
+        With `recent`, choose it from the second half of the file that was written last.
         """
         places = [(n, f.rot_limit()) for n, f in sorted(self.files.items()) if f.rot_limit() > 0]
         if recent:
@@ -193,7 +194,7 @@ class Machine:
 
 
 class Append:
-    """A write and its fsync under way."""
+    """A write and its fsync in flight."""
 
     __slots__ = ("data", "done", "fails", "file")
 
@@ -206,7 +207,7 @@ class Append:
         self.fails = fails
 
     def abandon(self, chance: random.Random) -> None:
-        """The process died in it: some prefix reached the page cache."""
+        """Leave a random prefix in the page cache, because the process died during the write."""
         reached = len(self.data)
         if chance.random() < 0.5:
             reached = chance.randrange(reached + 1)
@@ -214,7 +215,7 @@ class Append:
 
 
 class SimFile:
-    """`AppendFile` of one life."""
+    """The `AppendFile` of one incarnation of a process."""
 
     def __init__(self, disk: SimDisk, state: FileState) -> None:
         self._disk = disk
@@ -233,7 +234,7 @@ class SimFile:
         data = b"".join(parts)
         if machine.full or machine.used_bytes() + len(data) > machine.capacity_bytes:
             await self._disk.pass_time(machine.times.sync_min_s)
-            raise DiskFull(f"{machine.name}: no room for {len(data)} bytes")
+            raise DiskFull(f"{machine.name}: no space for {len(data)} bytes")
         fails, machine.fail_next_sync = machine.fail_next_sync, False
         append = Append(state, data, machine.loop.create_future(), fails)
         machine._flying.append(append)
@@ -274,14 +275,14 @@ class SimFile:
 
 
 class SimDisk:
-    """`Disk` of one life of a process."""
+    """The `Disk` of one incarnation of a process."""
 
     def __init__(self, machine: Machine, life: int) -> None:
         self.machine = machine
         self._life = life
 
     def later(self, delay_s: float, callback: Callable[..., None], *args: object) -> None:
-        """Run a step of the hardware, unless the process died before."""
+        """Run the callback after a delay, unless the process has died by then."""
         machine = self.machine
 
         def step() -> None:
@@ -302,7 +303,7 @@ class SimDisk:
         if name in self.machine.files:
             raise FileExistsError(name)
         if self.machine.full:
-            raise DiskFull(f"{self.machine.name}: no room for a new file")
+            raise DiskFull(f"{self.machine.name}: no space for a new file")
         await self.pass_time(self.machine.sync_delay_s())
         state = self.machine.files[name] = FileState(name)
         return SimFile(self, state)

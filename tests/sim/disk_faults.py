@@ -1,6 +1,6 @@
-"""Faults of disks: slow, full, failing, rotten, wiped, retired, or set back.
+"""Disk faults: slow, full, failing, corrupted, wiped, decommissioned or restored disks.
 
-Only one bookie of a run rots or is set back, so the copies lost stay below the ack quorum.
+Only one bookie of a run loses data, so fewer copies are lost than the ack quorum stores.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from tests.sim.world import World
 
 Undo = Callable[[], None]
-LOOK_AGAIN_S = 0.05
+RECHECK_S = 0.05
 
 
 def nothing() -> None:
@@ -30,7 +30,7 @@ def nothing() -> None:
 
 
 class DiskFaults:
-    """The part of the `FaultInjector` that strikes disks."""
+    """The part of `FaultInjector` that injects disk faults."""
 
     _world: World
     _chance: random.Random
@@ -65,7 +65,7 @@ class DiskFaults:
         return undo
 
     def _rot(self) -> Undo | None:
-        """Damage old data of the one rotting bookie; half of the time it restarts at once."""
+        """Corrupt old data on the one bookie that may lose data, and sometimes restart it."""
         if self._world.config.quorums.ack_quorum < 2:
             return None  # the only copy could be hit
         machine = self._world.machines[self._rotting]
@@ -77,7 +77,7 @@ class DiskFaults:
         return nothing
 
     def _wipe_disk(self) -> Undo | None:
-        """The rotting bookie comes back with a new, empty disk."""
+        """Restart the one bookie that may lose data with an empty disk."""
         world = self._world
         bookie = world.bookies[self._rotting]
         if world.config.quorums.ack_quorum < 2 or bookie.node is None:
@@ -91,7 +91,7 @@ class DiskFaults:
         return self._keep_quiet()
 
     def _lose_ensemble(self) -> Undo | None:
-        """All bookies of an idle ledger are away for so long that they count as lost."""
+        """Stop all bookies of an idle ledger for long enough that they count as lost."""
         world = self._world
         if not world.history.acks or (place := world.history.acks[-1].place) is None:
             return None
@@ -112,12 +112,12 @@ class DiskFaults:
         return undo
 
     def _keep_quiet(self) -> Undo:
-        """Idle writers notice no failure, so their open ledgers are left to repair."""
+        """Pause publishing. Idle writers notice no failure, so repair must close their ledgers."""
         self._world.quiet = True
         return lambda: setattr(self._world, "quiet", False)
 
     def _decommission(self) -> Undo | None:
-        """An operator retires a bookie that the ensembles can do without."""
+        """Decommission a bookie that the ensembles can do without."""
         world = self._world
         if len(world.bookies) <= world.config.quorums.ensemble_size:
             return None
@@ -126,7 +126,7 @@ class DiskFaults:
         return nothing
 
     def _fsck(self) -> Undo:
-        """An operator deletes orphans, and brokers stall between creating and listing a ledger."""
+        """Run fsck to delete orphans while brokers stall between creating and listing a ledger."""
         world, tool = self._world, Fsck(self._world, "fsck")
 
         def stall(ledger: LedgerMetadata) -> None:
@@ -143,8 +143,7 @@ class DiskFaults:
         return undo
 
     def _set_back_disk(self) -> Undo | None:
-        """An operator restores a snapshot of a bookie, taken while it ran or stopped, just when a
-        successor must recover and other bookies are late."""
+        """Restore a snapshot of a bookie just before a takeover, while other bookies are down."""
         world, chance = self._world, self._chance
         bookie = world.bookies[self._rotting]
         if world.config.quorums.ack_quorum < 2 or not bookie.running:
@@ -154,7 +153,7 @@ class DiskFaults:
         snapshot, index = bookie.machine.snapshot(), bookie.index.crash(0)
         bookie.start()
         if COOKIE_NAME not in snapshot.files:
-            return None  # no start ever finished: nobody keeps a copy of an empty disk
+            return None  # the bookie has never finished starting, so its disk is empty
         others = [other for other in world.bookies if other is not bookie]
         late, gone = chance.sample(others, 2)
         if chance.random() < 0.7:
@@ -165,7 +164,7 @@ class DiskFaults:
             if over or world.healed:
                 return
             if not self._is_missed(bookie, snapshot):
-                world.loop.after(LOOK_AGAIN_S, restore)
+                world.loop.after(RECHECK_S, restore)
                 return
             bookie.stop(chance.random() < 0.5)
             if chance.random() < 0.5:
@@ -184,8 +183,10 @@ class DiskFaults:
         return undo
 
     def _is_missed(self, bookie: BookieProcess, snapshot: Snapshot) -> bool:
-        """Whether the bookie told of more than the snapshot holds. What it stored since it told
-        last, nobody could miss."""
+        """Return whether the bookie's mark in the metadata is ahead of the snapshot.
+
+        The loss of data that was stored after the last reported mark cannot be detected.
+        """
         node = self._world.service.tree.nodes.get(bookie_mark(bookie.name))
         if node is None:
             return False

@@ -1,4 +1,4 @@
-"""What the bookies hold at the end, read straight from their storage."""
+"""Checks of the bookies' final content, read directly from their storage."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 async def check_all_copies(world: World) -> list[str]:
-    """I3 and I8 over all bookies, sparing what injected rot took."""
+    """Check I3 and I8 on all bookies, allowing for injected corruption."""
     # Restored metadata name ledgers that were deleted since, which nothing can bring back.
     if world.config.repair and not world.injector.counts["set_back_metadata"]:
         await world.repair.finished()
@@ -46,7 +46,7 @@ async def check_all_copies(world: World) -> list[str]:
 
 
 async def check_kept(world: World) -> list[str]:
-    """R19: what the metadata lack because they were set back is on the disks still."""
+    """Check that the disks still hold the entries that restored metadata lack (R19)."""
     places = world.history.kept
     copies: Counter[Place] = Counter()
     for ledger_id in sorted({place.ledger_id for place in places}):
@@ -81,6 +81,6 @@ async def _entries(
             at = reply.entries[-1].entry_id + 1
             continue
         if rotten and reply.status in (Status.UNKNOWN, Status.DAMAGED):
-            found.add(at)  # taken by the injected rot, and not denied
+            found.add(at)  # lost to injected corruption, but the bookie does not deny it
         at += 1
     return found

@@ -1,7 +1,7 @@
-"""Puts the planned faults on a running world, and takes every one of them off again.
+"""Injects the planned faults into a running world, and undoes them.
 
-One rule keeps the promises of the product testable: only one bookie of a run ever rots, so the
-copies lost stay below the ack quorum. Everything else may happen to everybody at once.
+Only one bookie of a run loses data, so fewer copies are lost than the ack quorum stores and the
+product's guarantees must hold. All other faults may hit all processes at once.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ FAULTS_MIN = 3
 
 
 class FaultInjector(DiskFaults, MetadataFaults):
-    """Runs a plan; `counts` says what was really done."""
+    """Runs a plan of faults. `counts` holds those that really were injected."""
 
     def __init__(self, world: World, chance: random.Random) -> None:
         self._world = world
@@ -42,13 +42,13 @@ class FaultInjector(DiskFaults, MetadataFaults):
             self._world.loop.after(fault.at_s, self._begin, fault)
 
     async def complete(self) -> None:
-        """Some planned faults found nothing to strike: break links until there were enough."""
+        """Add network faults up to the minimum, since planned faults may find no target."""
         while sum(self.counts.values()) < FAULTS_MIN:
             self._begin(PlannedFault(0.0, self._chance.choice(("break_links", "isolate")), 0.3))
             await asyncio.sleep(0.3)
 
     def heal(self) -> None:
-        """Undo what still lasts; everything is running and connected afterwards."""
+        """Undo all active faults, so that every process runs and is connected."""
         self._world.fabric.strikes.clear()
         self._world.rare.forget()
         undo, self._undo = list(self._undo.values()), {}
@@ -75,13 +75,13 @@ class FaultInjector(DiskFaults, MetadataFaults):
 
         self._world.loop.after(fault.lasts_s, end)
 
-    # --- who --------------------------------------------------------------------------------
+    # --- targets ----------------------------------------------------------------------------
     def _one(self, processes: Sequence[P]) -> P | None:
         running = [process for process in processes if process.running]
         return self._chance.choice(running) if running else None
 
     def _owner_or_any(self) -> Process | None:
-        """Mostly the broker at work: faults elsewhere teach little."""
+        """Choose a broker, usually the owner, because faults of the others reveal little."""
         owner = self._world.owner_process()
         if owner is not None and owner.running and self._chance.random() < 0.7:
             return owner
@@ -98,7 +98,7 @@ class FaultInjector(DiskFaults, MetadataFaults):
         return self._stop(self._one(self._world.bookies), power_cut=False)
 
     def _cut_bookie(self) -> Undo | None:
-        """A power cut, mostly in the middle of the next write."""
+        """Cut a bookie's power, usually in the middle of its next write."""
         bookie = self._one(self._world.bookies)
         if bookie is None or self._chance.random() < 0.3:
             return self._stop(bookie, power_cut=True)
@@ -120,7 +120,7 @@ class FaultInjector(DiskFaults, MetadataFaults):
         return self._all_of(first, second)
 
     def _cut_all_bookies(self) -> Undo | None:
-        """The room loses power: each bookie in the middle of its next write, if one comes."""
+        """Cut the power of every bookie in the middle of its next write."""
         steps = [self._cut_at_write(bookie) for bookie in self._world.bookies if bookie.running]
         return self._all_of(*steps)
 
@@ -139,9 +139,9 @@ class FaultInjector(DiskFaults, MetadataFaults):
     def _pause(self, process: Process | None) -> Undo | None:
         if process is None or process.host is None:
             return None
-        lane = process.host.lane
-        self._world.loop.pause(lane)
-        return lambda: self._world.loop.resume(lane)
+        run_queue = process.host.run_queue
+        self._world.loop.pause(run_queue)
+        return lambda: self._world.loop.resume(run_queue)
 
     def _pause_bookie(self) -> Undo | None:
         return self._pause(self._one(self._world.bookies))
@@ -153,7 +153,7 @@ class FaultInjector(DiskFaults, MetadataFaults):
         return nothing if self._world.move_owner() else None
 
     def _hand_off(self) -> Undo | None:
-        """The owner leaves. Sometimes a broker dies or freezes around the next record write."""
+        """Drain or stop the owner, and sometimes add a fault around the next topic record write."""
         world, chance = self._world, self._chance
         resume = world.dismiss_owner(stop=chance.random() < 0.3)
         if resume is None or chance.random() < 0.5:
@@ -168,8 +168,10 @@ class FaultInjector(DiskFaults, MetadataFaults):
 
     # --- combinations that single faults reach too seldom ------------------------------------
     def _zombie_owner(self) -> Undo | None:
-        """An owner that cannot hear the metadata goes on writing, slowly, beside its successor,
-        while bookies restart."""
+        """Cut the owner off from the metadata, so that it writes slowly beside its successor.
+
+        Bookies may restart meanwhile.
+        """
         owner = self._world.owner_process()
         if owner is None or not owner.running:
             return None
@@ -191,7 +193,7 @@ class FaultInjector(DiskFaults, MetadataFaults):
         return self._all_of(*steps)
 
     def _slow_beside_dead(self) -> Undo | None:
-        """One bookie answers and dies, the others answer late, metadata is slow."""
+        """Let one bookie respond and die while the other bookies and the metadata are slow."""
         owner = self._world.owner_process()
         bookies = [bookie for bookie in self._world.bookies if bookie.running]
         if owner is None or len(bookies) < 3:
@@ -209,7 +211,7 @@ class FaultInjector(DiskFaults, MetadataFaults):
             steps.append(self._slow_ensemble_write())
 
         def die() -> None:
-            # A power cut is noticed by a timeout only, when the late answers are in.
+            # A power cut is noticed by a timeout only, when the late responses have arrived.
             dead.stop(self._chance.random() < 0.2)
 
         if self._chance.random() < 0.5:
@@ -223,8 +225,10 @@ class FaultInjector(DiskFaults, MetadataFaults):
         return self._all_of(*steps, dead.start)
 
     def _forgotten_fence(self) -> Undo | None:
-        """An owner that cannot hear the metadata is idle while a successor recovers its ledgers;
-        when one is closed all bookies restart. Then producers wake, and the old owner writes."""
+        """Let a replaced owner write after the bookies that fenced it have restarted.
+
+        The owner is idle and cut off from the metadata while its successor recovers the ledgers.
+        """
         owner, world = self._world.owner_process(), self._world
         if owner is None or not owner.running:
             return None
@@ -234,9 +238,9 @@ class FaultInjector(DiskFaults, MetadataFaults):
         slow_s = chance.choice((0.0, 0.3, 0.3))
         left = chance.randrange(1, 3)
 
-        def once_idle(patience: int) -> None:
-            if world.rare.adds_in_flight[owner.name] and patience:
-                loop.after(0.005, self._unless_healed(lambda: once_idle(patience - 1)))
+        def once_idle(checks_left: int) -> None:
+            if world.rare.adds_in_flight[owner.name] and checks_left:
+                loop.after(0.005, self._unless_healed(lambda: once_idle(checks_left - 1)))
                 return
             for machine in world.machines:
                 machine.slow_s = slow_s
@@ -267,7 +271,7 @@ class FaultInjector(DiskFaults, MetadataFaults):
         return undo
 
     def _replace_and_takeover(self) -> Undo | None:
-        """Bookies of the newest ensemble die, and their writer just when it replaced them."""
+        """Kill bookies of an open ledger, and then its writer right after it has replaced them."""
         owner, audit = self._world.owner_process(), self._world.audit
         still_open = [
             ledger for ledger in audit.ledgers.values() if ledger.state is LedgerState.OPEN
@@ -299,7 +303,7 @@ class FaultInjector(DiskFaults, MetadataFaults):
         return undo
 
     def _slow_ensemble_write(self) -> Undo:
-        """The metadata become slow just when an ensemble is written."""
+        """Slow the metadata down when the next ensemble is written."""
         rare = self._world.rare
         slow: list[Undo] = []
         rare.on_ensemble_write = lambda: slow.append(self._shared_store_delay())
@@ -312,7 +316,7 @@ class FaultInjector(DiskFaults, MetadataFaults):
         return undo
 
     def _kill_replacement(self) -> Undo:
-        """The bookie that comes into the next new ensemble dies before it stores anything."""
+        """Kill the bookie that joins the next ensemble, before it stores anything."""
         world = self._world
         before = {
             name
@@ -337,8 +341,10 @@ class FaultInjector(DiskFaults, MetadataFaults):
         return undo
 
     def _lost_ensemble_write(self) -> Undo | None:
-        """The write of a new ensemble, or of a ledger's end, is lost while its writer cannot
-        hear the metadata; a successor comes meanwhile."""
+        """Cut the owner off from the metadata during a write, and start a takeover.
+
+        The write is of a new ensemble, a ledger's end or the topic's record.
+        """
         owner, world = self._world.owner_process(), self._world
         bookie = self._one(world.bookies)
         if owner is None or bookie is None or not owner.running:
@@ -375,7 +381,7 @@ class FaultInjector(DiskFaults, MetadataFaults):
         return undo
 
     def _failed_sync_then_cut(self) -> Undo | None:
-        """Syncs fail on several bookies, and a little later the power does."""
+        """Fail a sync on every running bookie, and cut the power a little later."""
         running = [bookie for bookie in self._world.bookies if bookie.running]
         if not running:
             return None
@@ -404,7 +410,7 @@ class FaultInjector(DiskFaults, MetadataFaults):
         return undo
 
     def _stall_and_takeover(self) -> Undo | None:
-        """The indexes of most bookies take no writes when a successor must recover."""
+        """Stall the indexes of most bookies while a successor recovers the ledgers."""
         world, chance = self._world, self._chance
         stalled = chance.sample(world.bookies, len(world.bookies) - chance.choice((0, 0, 0, 1)))
         for bookie in stalled:
@@ -418,7 +424,7 @@ class FaultInjector(DiskFaults, MetadataFaults):
         return undo
 
     def _rot_and_restart(self) -> Undo | None:
-        """Damage that the rotting bookie meets in the replay of what its index lacks."""
+        """Corrupt recent data and restart the bookie, so that its replay finds the damage."""
         bookie = self._world.bookies[self._rotting]
         if self._world.config.quorums.ack_quorum < 2 or not bookie.running:
             return None
@@ -431,7 +437,7 @@ class FaultInjector(DiskFaults, MetadataFaults):
         return bookie.start
 
     def _takeover_and_strike(self) -> Undo | None:
-        """A successor recovers while bookies fall over just when they answered its fence."""
+        """Start a takeover, and restart bookies right after they have responded to its fence."""
         running = [bookie for bookie in self._world.bookies if bookie.running]
         if len(running) < 2 or not self._world.move_owner():
             return None
@@ -444,7 +450,7 @@ class FaultInjector(DiskFaults, MetadataFaults):
         self._world.fabric.strikes[bookie.name] = strike
 
     def _bounce(self, bookie: BookieProcess, power_cut: bool = False) -> Callable[[], None]:
-        """Stop a bookie and start it again soon."""
+        """Return a function that stops the bookie and starts it again soon."""
 
         def bounce() -> None:
             bookie.stop(power_cut or self._chance.random() < 0.5)
@@ -465,7 +471,7 @@ class FaultInjector(DiskFaults, MetadataFaults):
         return lambda: fabric.slow_down(source, target, 0.0)
 
     def _stall_index(self) -> Undo | None:
-        """The index of a bookie takes no writes for a while; its log does."""
+        """Make a bookie's index reject writes while its log still accepts them."""
         bookie = self._chance.choice(self._world.bookies)
         bookie.index_stalled = True
 
@@ -487,7 +493,7 @@ class FaultInjector(DiskFaults, MetadataFaults):
         return undo
 
     def _between(self, first: str, second: str) -> list[tuple[str, str]]:
-        """Both directions, or only one."""
+        """Choose one or both directions between two hosts."""
         fate = self._chance.random()
         if fate < 0.5:
             return [(first, second), (second, first)]
@@ -517,11 +523,11 @@ class FaultInjector(DiskFaults, MetadataFaults):
         return self._block(self._between(client.name, broker.name))
 
     def _isolate(self) -> Undo | None:
-        everybody = self._world.bookies + self._world.brokers
-        victim = self._owner_or_any() if self._chance.random() < 0.5 else self._one(everybody)
+        servers = self._world.bookies + self._world.brokers
+        victim = self._owner_or_any() if self._chance.random() < 0.5 else self._one(servers)
         if victim is None:
             return None
-        others = [p.name for p in everybody + self._world.clients if p is not victim]
+        others = [p.name for p in servers + self._world.clients if p is not victim]
         others.append(STORE_HOST)
         return self._block(
             [(victim.name, name) for name in others] + [(name, victim.name) for name in others]

@@ -1,4 +1,4 @@
-"""How a simulated broker publishes to topics that another one may own."""
+"""The `Forwarder` with which a simulated broker publishes to topics of any owner."""
 
 from __future__ import annotations
 
@@ -18,8 +18,10 @@ if TYPE_CHECKING:
 
 
 class SimForwarder:
-    """Asks its own broker who owns the topic, as the real one does. One attempt at a time: a lost
-    stream is an unknown outcome, which the queue has to find out about."""
+    """Looks up the owner at its own broker and publishes there, as the real forwarder does.
+
+    It never retries. After a lost stream, the forward queue must find out what was stored.
+    """
 
     def __init__(self, network: SimNetwork, broker: Address, rare: RareStates) -> None:
         self.network = network
@@ -50,15 +52,17 @@ class SimForwarder:
         try:
             await lookup.open(self._broker)
             lookup.send(messages.Lookup(topic))
-            answer = await lookup.receive(OPEN_TIMEOUT_S)
+            response = await lookup.receive(OPEN_TIMEOUT_S)
         finally:
             lookup.close()
-        if answer.error is not None:
-            raise answer.error
-        relay = answer.result.relay
+        if response.error is not None:
+            raise response.error
+        relay = response.result.relay
         stream = _Opened(self)  # type: ignore[arg-type]
         try:
-            await stream.open(self._broker if relay else Address.parse(answer.result.owner_address))
+            await stream.open(
+                self._broker if relay else Address.parse(response.result.owner_address)
+            )
             stream.send(first(relay))
             stream.first = await stream.receive(OPEN_TIMEOUT_S)
         except BaseException:
@@ -72,7 +76,7 @@ class _Opened(Stream):
 
 
 class SimForwardProducer:
-    """A producer's stream."""
+    """The producer stream of a `SimForwarder`."""
 
     def __init__(self, stream: Stream, opened: messages.ProducerOpened, rare: RareStates) -> None:
         self._stream = stream
@@ -84,14 +88,14 @@ class SimForwardProducer:
     async def publish(self, batch: bytes) -> None:
         self._stream.send(messages.Publish([batch]))
         try:
-            answer = await self._stream.receive(KEEPALIVE_S)
+            response = await self._stream.receive(KEEPALIVE_S)
         except BaseException:
             self._rare.counts[DEAD_LETTER_UNKNOWN] += 1
             raise
         self._rare.counts[DEAD_LETTER] += 1
-        if not isinstance(answer, messages.Receipts) or len(answer.receipts) != 1:
-            raise ConnectionFailed(f"no receipt for one batch: {answer!r}")
-        [receipt] = answer.receipts
+        if not isinstance(response, messages.Receipts) or len(response.receipts) != 1:
+            raise ConnectionFailed(f"no receipt for one batch: {response!r}")
+        [receipt] = response.receipts
         if receipt.error is not None:
             raise receipt.error
         self.last_sequence_id = parse_header(batch).last_sequence_id

@@ -1,4 +1,4 @@
-"""What clients saw, in the order of virtual time, for the checkers to judge."""
+"""The history of the clients' operations in virtual time, which the checkers read."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 @dataclass(frozen=True, slots=True, order=True)
 class Place:
-    """An entry of a log."""
+    """The position of an entry in a log."""
 
     ledger_id: int
     entry_id: int
@@ -15,8 +15,7 @@ class Place:
 
 @dataclass(slots=True)
 class Appended:
-    """One message of one producer. `place` is known once it was acknowledged, unless it is
-    delayed: then it will get one."""
+    """A published message. Its receipt sets `place`, unless the message is delayed."""
 
     producer: str
     sequence_id: int
@@ -29,19 +28,19 @@ class Appended:
 
 @dataclass(slots=True)
 class History:
-    """All that was published, read and acknowledged on one topic."""
+    """The publishes, reads and acknowledgements on one topic."""
 
     messages: dict[tuple[str, int], Appended] = field(default_factory=dict)
     acked_places: set[Place] = field(default_factory=set)
     acks: list[Appended] = field(default_factory=list)
     violations: list[str] = field(default_factory=list)
     consumed_durably: dict[tuple[str, int], float] = field(default_factory=dict)
-    consume_asked: set[tuple[str, int]] = field(default_factory=set)
+    acknowledgements_sent: set[tuple[str, int]] = field(default_factory=set)
     seen_messages: set[tuple[str, int]] = field(default_factory=set)
     read_places: dict[Place, str] = field(default_factory=dict)
     in_flight: dict[str, int] = field(default_factory=dict)
     kept: set[Place] = field(default_factory=set)
-    """Acknowledged in ledgers that the metadata lack since they were set back."""
+    """The acknowledged entries in ledgers that the restored metadata lack."""
 
     def sent(self, producer: str, sequence_id: int, now_s: float, delayed: bool = False) -> None:
         key = (producer, sequence_id)
@@ -50,7 +49,7 @@ class History:
             self.in_flight[producer] = self.in_flight.get(producer, 0) + 1
 
     def acked(self, producer: str, sequence_id: int, place: Place | None, now_s: float) -> None:
-        """A receipt; the position may be unknown for one recognised as a resend."""
+        """Record a receipt. The receipt of a recognised resend may lack the position."""
         message = self.messages.get((producer, sequence_id))
         if message is None:
             self.violations.append(f"receipt for {producer}/{sequence_id}, which was never sent")
@@ -69,8 +68,10 @@ class History:
         self.acks.append(message)
 
     def forget(self, ledgers: set[int]) -> None:
-        """The metadata lack these since they were set back: nobody reads them any more, and the
-        disks must keep them. What had failed when its ledger was closed may turn up in it."""
+        """Expect the ledgers that restored metadata lack only on the disks, no longer in the log.
+
+        A message that failed when its ledger was closed may now appear in that ledger.
+        """
         self.kept |= {place for place in self.acked_places if place.ledger_id in ledgers}
         self.acked_places -= self.kept
         self.acks = [one for one in self.acks if one.place not in self.kept]
@@ -81,14 +82,14 @@ class History:
             message.failed = False
 
     def unsettled(self, producer: str) -> int:
-        """Messages sent and not yet answered."""
+        """Return the number of the producer's messages that have no outcome yet."""
         return self.in_flight.get(producer, 0)
 
     def unknown(self, producer: str, sequence_id: int) -> None:
-        """The producer gave up on it: it may or may not be stored."""
+        """Record that a message may or may not be stored."""
         self.in_flight[producer] -= 1
 
     def failed(self, producer: str, sequence_id: int) -> None:
-        """A definite failure: it must never be read."""
+        """Record that a message definitely failed, so it must never be read."""
         self.in_flight[producer] -= 1
         self.messages[producer, sequence_id].failed = True

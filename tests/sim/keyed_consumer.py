@@ -17,21 +17,20 @@ if TYPE_CHECKING:
 
 TICK_S = 0.03
 HOLD_S = 0.15
-"""A message is with its consumer for twice that at most, unless it is kept until it leaves."""
-AGAIN_MS = 30_000
-"""What is never acknowledged must not keep fresh messages from their turn for ever."""
+"""A consumer holds a message for at most twice this time, unless publishing is paused."""
+REDELIVERY_DELAY_MS = 30_000
+"""The redelivery delay of never-acknowledged messages, so that they do not starve new ones."""
 DELAYS_MS = (0, 0, 20, 120, 400)
 
 
 class KeyedConsumer(SimConsumer):
-    """Each message is, a little later, acknowledged by its index, failed with a delay or without,
-    or given back uncounted."""
+    """A consumer that holds each message briefly, then acknowledges, fails or releases it."""
 
     def __init__(self, world: ClusterWorld, name: str, subscription: str) -> None:
         super().__init__(world, name, subscription)
         self._held: list[tuple[float, Delivered]] = []
 
-    async def converse(self, stream: Stream, relay: bool) -> None:
+    async def use_stream(self, stream: Stream, relay: bool) -> None:
         world, config = self.world, self.world.config
         hold = HoldFailedKeys.HOLD if config.acknowledge_share == 1.0 else HoldFailedKeys.PASS
         stream.send(
@@ -56,12 +55,12 @@ class KeyedConsumer(SimConsumer):
         try:
             while not self.finished() and self.clock.monotonic_s() < leaves_s:
                 try:
-                    answer = await stream.receive(TICK_S)
+                    response = await stream.receive(TICK_S)
                 except ConnectionFailed as error:
                     if "no answer" not in str(error):
                         raise
                     continue
-                self._take(answer)
+                self._take(response)
         finally:
             settling.cancel()
         if self.finished() or self.random.random() < 0.5:
@@ -72,12 +71,12 @@ class KeyedConsumer(SimConsumer):
         stays_s = self.random.uniform(0.3, 3.0)
         return self.clock.monotonic_s() + (30.0 if self.world.healed else stays_s)
 
-    def _take(self, answer: object) -> None:
-        if isinstance(answer, messages.Deliveries):
-            for delivery in answer.deliveries:
+    def _take(self, response: object) -> None:
+        if isinstance(response, messages.Deliveries):
+            for delivery in response.deliveries:
                 self._note(delivery)
-        elif isinstance(answer, messages.Done):
-            self._done(answer)
+        elif isinstance(response, messages.Done):
+            self._done(response)
 
     def _note(self, delivery: Delivery) -> None:
         history, now_s = self.world.history, self.clock.monotonic_s()
@@ -90,7 +89,7 @@ class KeyedConsumer(SimConsumer):
             self._held.append((now_s + self.random.uniform(0.0, 2 * HOLD_S), message))
 
     async def _settle(self, stream: Stream) -> None:
-        """What has been here for long enough."""
+        """Acknowledge or give back the messages whose holding time is over."""
         while True:
             await self.clock.sleep(TICK_S)
             if self.world.quiet:
@@ -102,7 +101,7 @@ class KeyedConsumer(SimConsumer):
                 stream.send(messages.Permits(len(due)))
             done: list[Delivered] = []
             for message in due:
-                if self.world.keeps_back(message.name):
+                if self.world.never_acknowledges(message.name):
                     self._give_back(stream, message, 1.0)
                 elif self.random.random() < self.world.config.negative_share:
                     self._give_back(stream, message, self.random.random())
@@ -112,12 +111,15 @@ class KeyedConsumer(SimConsumer):
                 self._acknowledge_all(stream, done)
 
     def _give_back(self, stream: Stream, message: Delivered, drawn: float) -> None:
-        """Some uncounted; what is kept back for good (`drawn` 1.0) fails, and comes later."""
+        """Give a message back, sometimes without counting a failure.
+
+        `drawn` is 1.0 for a never-acknowledged message, which fails with a long delay.
+        """
         counted = drawn >= 0.3
         delay_ms = self.random.choice(DELAYS_MS)
         if drawn >= 1.0:
-            delay_ms = AGAIN_MS if message.name in self.world.failed_for_good else 700
-            self.world.failed_for_good.add(message.name)
+            delay_ms = REDELIVERY_DELAY_MS if message.name in self.world.failed_once else 700
+            self.world.failed_once.add(message.name)
         stream.send(
             messages.GiveBack([MessagePosition(*message.spot)], delay_ms if counted else 0, counted)
         )
@@ -126,6 +128,6 @@ class KeyedConsumer(SimConsumer):
         self._last_request += 1
         names = [message.name for message in done]
         self._requests[self._last_request] = names
-        self.world.history.consume_asked.update(names)
+        self.world.history.acknowledgements_sent.update(names)
         positions = [MessagePosition(*message.spot) for message in done]
         stream.send(messages.Acknowledge(self._last_request, positions, None))

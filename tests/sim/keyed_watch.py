@@ -1,8 +1,8 @@
-"""I16 to I18 where they can be judged exactly: at the broker that serves the subscription.
+"""Checks I16 to I18 at the broker that serves the subscription, where the order is exact.
 
-Every delivery, acknowledgement and return passes here in the order in which the broker sees it.
-A message is with a consumer from its delivery until it is acknowledged, given back, or the
-session ends. In a failover subscription one consumer has messages at a time, of whatever key.
+Every delivery, acknowledgement and return passes here in the order in which the broker sees it. A
+consumer holds a message from its delivery until it is acknowledged or given back, or the session
+ends. In a failover subscription, only one consumer at a time may hold messages of any key.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from magnetar.entry import EntryView, indexes_of, parse_prefix
 from magnetar.errors import MagnetarError
 
 ONE_KEY = "all messages"
-MOST_VIOLATIONS = 20
+MAX_VIOLATIONS = 20
 
 Spot = tuple[int, int, int]
 """Ledger, entry and index of a message."""
@@ -28,11 +28,11 @@ class Delivered(NamedTuple):
     spot: Spot
     key: str | None
     name: tuple[str, int]
-    """Its producer and number."""
+    """The producer and the number of the message."""
 
 
 def messages_in(delivery: Delivery) -> Iterator[Delivered]:
-    """What of an entry is meant."""
+    """Yield the messages of a delivery that are meant for the consumer."""
     _, batch = parse_prefix(delivery.entry)
     view = EntryView(batch)
     keys = view.keys()
@@ -51,7 +51,7 @@ def messages_in(delivery: Delivery) -> Iterator[Delivered]:
 
 
 class OwnerView:
-    """What one owner did with the subscription, from its load to its end."""
+    """The history of the subscription at one owner, from loading to unloading."""
 
     def __init__(self, owner: str, epoch: int, kind: SubscriptionKind) -> None:
         self.owner = owner
@@ -61,23 +61,23 @@ class OwnerView:
         self.keys: dict[str, dict[Spot, None]] = {}
         self.seen: dict[Spot, str] = {}
         self.highest: dict[str, Spot] = {}
-        self.asked: set[Spot] = set()
+        self.acknowledged: set[Spot] = set()
         self.durable: set[Spot] = set()
 
 
 class KeyedWatch:
-    """Over all owners of one topic's subscription."""
+    """Checks one subscription across all owners of its topic."""
 
     def __init__(self) -> None:
         self.violations: list[str] = []
         self.passed_on = 0
-        """Times that a key came to another consumer than the one before."""
+        """The number of times that a key moved to another consumer."""
         self.handovers: dict[str, str] = {}
         self._serving_epoch = 0
-        """The newest owner that has delivered anything: by then all before it are fenced."""
+        """The epoch of the newest owner that has delivered a message. Older owners are fenced."""
         self._views: dict[object, OwnerView] = {}
         self._delayed: set[Spot] = set()
-        """Later ones of their keys may pass them, also at the next owner, unless keys hold."""
+        """Messages given back with a delay, which later ones may overtake unless keys are held."""
 
     def _view(self, session: ConsumerSession) -> OwnerView:
         subscription = session._subscription
@@ -91,14 +91,13 @@ class KeyedWatch:
         view.kind = subscription.kind
         return view
 
-    # --- what the broker sees, in its order
+    # --- events at the broker, in its order
 
     def delivered(self, session: ConsumerSession, deliveries: Sequence[Delivery]) -> None:
         for delivery in deliveries:
             self.delivered_messages(session, messages_in(delivery))
 
     def delivered_messages(self, session: ConsumerSession, found: Iterable[Delivered]) -> None:
-        """As `delivered`."""
         view = self._view(session)
         self._serving_epoch = max(self._serving_epoch, view.epoch)
         for message in found:
@@ -107,18 +106,18 @@ class KeyedWatch:
     def acknowledged(
         self, session: ConsumerSession, positions: Sequence[MessagePosition], on_done: OnDone
     ) -> OnDone:
-        """To be called before the broker is; answers what it is to call when done."""
+        """Record an acknowledgement before the broker gets it, and return the broker's callback."""
         view = self._view(session)
         spots = [(p.ledger_id, p.entry_id, p.batch_index) for p in positions]
         for spot in spots:
             self._free(view, spot)
-        fenced = view.epoch < self._serving_epoch and not view.asked.issuperset(spots)
-        view.asked.update(spots)
+        fenced = view.epoch < self._serving_epoch and not view.acknowledged.issuperset(spots)
+        view.acknowledged.update(spots)
 
         def done(error: MagnetarError | None) -> None:
             if error is None:
                 if fenced:
-                    self._tell(
+                    self._report(
                         f"I17 {spots} were acknowledged durably at {view.owner} after"
                         f" owner {self._serving_epoch} had begun to deliver"
                     )
@@ -130,7 +129,7 @@ class KeyedWatch:
     def returned(
         self, session: ConsumerSession, positions: Sequence[MessagePosition], delay_ms: int = 0
     ) -> None:
-        """To be called before the broker is."""
+        """Record messages that are given back, before the broker gets them."""
         view = self._view(session)
         for position in positions:
             spot = (position.ledger_id, position.entry_id, position.batch_index)
@@ -139,13 +138,13 @@ class KeyedWatch:
             if view.holders.get(spot) is session:
                 self._free(view, spot)
 
-    # --- inside
+    # --- checks
 
     def _delivered(self, view: OwnerView, session: ConsumerSession, message: Delivered) -> None:
         spot, number = message.spot, "I17" if view.kind is SubscriptionKind.FAILOVER else "I18"
         key = message.key
         if spot in view.durable:
-            self._tell(
+            self._report(
                 f"I16 {message.name} at {spot} was acknowledged durably at {view.owner}"
                 " and delivered again there"
             )
@@ -154,14 +153,14 @@ class KeyedWatch:
         together = ONE_KEY if view.kind is SubscriptionKind.FAILOVER else key
         holder = self._other_holder(view, together, session)
         if holder is not None:
-            self._tell(
+            self._report(
                 f"{number} {message.name} of {together} at {spot} goes to {session.name}"
                 f" while {holder.name} has messages of it ({view.owner})"
             )
         if spot not in view.seen:
             passed = spot in self._delayed and not session._subscription.dispatcher.mode.hold
             if spot < view.highest.get(key, spot) and not passed:
-                self._tell(
+                self._report(
                     f"{number} {message.name} of {key} at {spot} comes for the first time"
                     f" after {view.highest[key]} ({view.owner})"
                 )
@@ -176,7 +175,7 @@ class KeyedWatch:
     def _other_holder(
         self, view: OwnerView, key: str, session: ConsumerSession
     ) -> ConsumerSession | None:
-        """Who else has messages of the key; those of sessions that ended are nobody's."""
+        """Return another open session that holds messages of the key, if there is one."""
         for spot in list(view.keys.get(key, ())):
             holder = view.holders[spot]
             if holder.closed:
@@ -189,6 +188,6 @@ class KeyedWatch:
         view.holders.pop(spot, None)
         view.keys.get(view.seen.get(spot, ""), {}).pop(spot, None)
 
-    def _tell(self, violation: str) -> None:
-        if len(self.violations) < MOST_VIOLATIONS:
+    def _report(self, violation: str) -> None:
+        if len(self.violations) < MAX_VIOLATIONS:
             self.violations.append(violation)

@@ -1,4 +1,4 @@
-"""Brokers without topics: competing owners of one managed log, straight on the ledger room."""
+"""Competing owners of one managed log, which use the ledger package without a broker."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class LedgerUser(Process):
     """A process with a ledger store of its own."""
 
     async def open_ledgers(self) -> LedgerStore:
-        """Directory, client and store, as a broker puts them together."""
+        """Build a ledger store as a broker does."""
         assert self.host is not None and self.store is not None
         world, chance = self.world, self.chance()
         directory = BookieRepository(self.store).directory()
@@ -86,7 +86,7 @@ class LedgerUser(Process):
 
 
 class LogOwner(LedgerUser):
-    """Appends numbered bodies while it is told to lead, until another fences it."""
+    """Appends numbered entries once it is made leader, until another owner fences it."""
 
     def __init__(self, world: World, name: str) -> None:
         super().__init__(world, name)
@@ -162,8 +162,10 @@ class LogOwner(LedgerUser):
         return done
 
     async def _check_state(self, log: ManagedLog, producer: str) -> None:
-        """A new owner sees every state record whose write was confirmed (M4); one that has been
-        replaced while it opened cannot, and is fenced by its first ledger."""
+        """Check that a new owner replays every confirmed state record (M4).
+
+        An owner that was replaced while it opened the log is exempt, because it is fenced anyway.
+        """
         world = self.world
         confirmed = world.state_confirmed()
         record = world.audit.topics.get(TOPIC)
@@ -173,7 +175,7 @@ class LogOwner(LedgerUser):
         world.check_state([bytes(one) for one in records], confirmed, producer)
 
     async def _tail(self, log: ManagedLog, fenced: asyncio.Event) -> None:
-        """Reads behind the appends; what is read must be in the log for good (I7)."""
+        """Read behind the appends. Every entry that is read must stay in the log (I7)."""
         world = self.world
         at = log.first_position
         while not fenced.is_set():

@@ -1,4 +1,4 @@
-"""The ledger and bookie rooms alone: owners compete for one managed log and its state log."""
+"""The log workload: owners compete for one managed log and its state log, without brokers."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.sim.store import MetadataTree
 from tests.sim.world import World
 
 WATCHDOG_S = 0.8
-"""A leader that cannot be seen working for so long is replaced, whether it lives or not."""
+"""A leader that makes no progress for this time is replaced, even if it is alive."""
 
 
 class Auditor(LedgerUser):
@@ -61,7 +61,7 @@ def parse(entry: LogEntry) -> StoredMessage:
 
 
 class LogWorld(World):
-    """Two or three owners, of which one is told to lead."""
+    """Two or three owners, one of which is the leader."""
 
     def __init__(self, config: Config, keep_trace: bool = False) -> None:
         super().__init__(config, keep_trace)
@@ -77,9 +77,9 @@ class LogWorld(World):
         self._state_confirmed: list[tuple[int, bytes]] = []
         self.loop.after(WATCHDOG_S, self._watch)
 
-    # --- who leads --------------------------------------------------------------------------
+    # --- leadership -------------------------------------------------------------------------
     async def leading(self, owner: LogOwner) -> None:
-        """Wait until told to lead."""
+        """Wait until the owner is made leader."""
         while self.owners[self._leader] is not owner:
             await owner.clock.sleep(0.05)
 
@@ -97,22 +97,22 @@ class LogWorld(World):
         return True
 
     def _watch(self) -> None:
-        """Stands for the lookup: replaces a leader that brings nothing about."""
+        """Replace a leader that makes no progress, as a lookup would."""
         acks = len(self.history.acks)
         idle = acks == self._acks_seen and not self.enough_published()
-        patience_s = WATCHDOG_S * (10 if self.healed else 1)
-        if idle and self.loop.time() - self._leader_since_s > patience_s:
+        timeout_s = WATCHDOG_S * (10 if self.healed else 1)
+        if idle and self.loop.time() - self._leader_since_s > timeout_s:
             self.move_owner()
         self._acks_seen = acks
         self.loop.after(WATCHDOG_S, self._watch)
 
-    # --- what owners tell -------------------------------------------------------------------
+    # --- reports from owners ----------------------------------------------------------------
     def note_entry(self, reader: str, entry: LogEntry) -> None:
         place = Place(entry.position.ledger_id, entry.position.entry_id)
         self.note_read(reader, place, bytes(entry.body))
 
     def check_confirmed(self, reader: str, place: Place) -> None:
-        """I7: while its writer lives, only what it confirmed may be read of an open ledger."""
+        """Check that only confirmed entries are read from an open ledger (I7)."""
         ledger = self.audit.ledgers.get(place.ledger_id)
         if (
             ledger is not None
@@ -135,7 +135,7 @@ class LogWorld(World):
         return [record for _, record in self._state_confirmed]
 
     def set_back_metadata(self, backup: MetadataTree) -> None:
-        """All processes are stopped; what the backup lacks is out of sight from now on."""
+        """Restore the metadata from a backup, while all processes are stopped."""
         self.service.tree.set_back(backup)
         lacking = self.audit.set_back(self.service.tree)
         self.trace.note("metadata set back", sorted(lacking))
@@ -143,7 +143,7 @@ class LogWorld(World):
         self._state_confirmed = [one for one in self._state_confirmed if one[0] not in lacking]
 
     def check_state(self, replayed: list[bytes], confirmed: list[bytes], who: str) -> None:
-        """M4: what was confirmed before the takeover began is replayed, once, in order."""
+        """Check that records confirmed before the takeover are replayed once, in order (M4)."""
         present = set(replayed)
         if len(present) != len(replayed):
             self.violations.append(f"M4 {who} replays a state record twice")

@@ -1,9 +1,9 @@
-"""An event loop of virtual time on which a whole cluster runs in one thread.
+"""An event loop with virtual time, on which a whole cluster runs in one thread.
 
-Every simulated process is a `Lane`: its callbacks run in the order asyncio promises, while the
-choice between lanes is drawn from the seed, as between processes of one machine. A lane can be
-paused (timers and callbacks pile up and run in a burst later) or killed (nothing of it ever
-runs again, not even a `finally`).
+Every simulated process has a `RunQueue`, whose callbacks run in the order that asyncio guarantees.
+The seed decides which queue runs next, as a scheduler does for real processes. A queue can be
+paused, so that its timers and callbacks run later in a burst. It can also be killed, after which
+none of its code runs again, not even a `finally` block.
 """
 
 from __future__ import annotations
@@ -29,42 +29,42 @@ class Deadlock(SimulationError):
 
 
 class Livelock(SimulationError):
-    """Work without end at one instant, or more of it than the budget allows."""
+    """The program spins at one instant of virtual time, or exceeds the step limit."""
 
 
-class Lane:
+class RunQueue:
     """The callbacks of one simulated process."""
 
-    __slots__ = ("dead", "listed", "name", "paused", "queue")
+    __slots__ = ("dead", "listed", "name", "paused", "ready")
 
     def __init__(self, name: str) -> None:
         self.name = name
-        self.queue: deque[SimHandle] = deque()
+        self.ready: deque[SimHandle] = deque()
         self.paused = False
         self.dead = False
         self.listed = False
 
 
-LANE: ContextVar[Lane] = ContextVar("lane")
+RUN_QUEUE: ContextVar[RunQueue] = ContextVar("run_queue")
 
 
 class SimHandle:
     """A scheduled callback, with the interface of asyncio's own handles."""
 
-    __slots__ = ("_args", "_callback", "_context", "_when_s", "lane")
+    __slots__ = ("_args", "_callback", "_context", "_when_s", "run_queue")
 
     def __init__(
         self,
         callback: Callable[..., object] | None,
         args: tuple[Any, ...],
         context: Context,
-        lane: Lane,
+        run_queue: RunQueue,
         when_s: float,
     ) -> None:
         self._callback = callback
         self._args = args
         self._context = context
-        self.lane = lane
+        self.run_queue = run_queue
         self._when_s = when_s
 
     def cancel(self) -> None:
@@ -79,20 +79,20 @@ class SimHandle:
 
 
 class SimLoop(asyncio.AbstractEventLoop):
-    """Runs lanes in a seeded order; jumps to the next timer when all are idle."""
+    """Runs the queues in a seeded order, and jumps to the next timer when all are idle."""
 
     def __init__(self, chance: random.Random, step_limit: int = 5_000_000) -> None:
         self._chance = chance.random
         self._now_s = 0.0
         self._timers: list[tuple[float, int, SimHandle]] = []
         self._timer_count = 0
-        self._runnable: list[Lane] = []
+        self._runnable: list[RunQueue] = []
         self._step_limit = step_limit
         self.steps = 0
-        self.world = Lane("world")
+        self.world = RunQueue("world")
         self.errors: list[str] = []
         self.outside = Context()
-        self.outside.run(LANE.set, self.world)
+        self.outside.run(RUN_QUEUE.set, self.world)
 
     # --- time -------------------------------------------------------------------------------
     def time(self) -> float:
@@ -103,9 +103,9 @@ class SimLoop(asyncio.AbstractEventLoop):
     ) -> SimHandle:
         if context is None:
             context = copy_context()
-        lane = context.get(LANE) or self.world
-        handle = SimHandle(callback, args, context, lane, self._now_s)
-        self._enqueue(lane, handle)
+        run_queue = context.get(RUN_QUEUE) or self.world
+        handle = SimHandle(callback, args, context, run_queue, self._now_s)
+        self._enqueue(run_queue, handle)
         return handle
 
     def call_at(  # type: ignore[override]
@@ -117,8 +117,8 @@ class SimLoop(asyncio.AbstractEventLoop):
     ) -> SimHandle:
         if context is None:
             context = copy_context()
-        lane = context.get(LANE) or self.world
-        handle = SimHandle(callback, args, context, lane, when)
+        run_queue = context.get(RUN_QUEUE) or self.world
+        handle = SimHandle(callback, args, context, run_queue, when)
         self._timer_count += 1
         heapq.heappush(self._timers, (when, self._timer_count, handle))
         return handle
@@ -133,53 +133,53 @@ class SimLoop(asyncio.AbstractEventLoop):
         return self.call_at(self._now_s + delay, callback, *args, context=context)
 
     def call_in(self, context: Context, callback: Callable[..., object], *args: Any) -> None:
-        """Run a callback soon in the lane of `context`; drops it when the lane is dead."""
-        lane = context[LANE]
-        if not lane.dead:
-            self._enqueue(lane, SimHandle(callback, args, context, lane, self._now_s))
+        """Schedule a callback in the run queue of `context`, unless that queue is dead."""
+        run_queue = context[RUN_QUEUE]
+        if not run_queue.dead:
+            self._enqueue(run_queue, SimHandle(callback, args, context, run_queue, self._now_s))
 
     def after(self, delay_s: float, callback: Callable[..., object], *args: Any) -> SimHandle:
-        """A timer of the world itself, not of the lane that sets it."""
+        """Set a timer that belongs to the world, so that it outlives the calling process."""
         return self.call_at(self._now_s + delay_s, callback, *args, context=self.outside)
 
-    # --- lanes ------------------------------------------------------------------------------
-    def lane_context(self, lane: Lane) -> Context:
-        """A fresh context whose callbacks and tasks belong to `lane`."""
+    # --- run queues -------------------------------------------------------------------------
+    def context_of(self, run_queue: RunQueue) -> Context:
+        """Return a new context whose callbacks and tasks belong to `run_queue`."""
         context = Context()
-        context.run(LANE.set, lane)
+        context.run(RUN_QUEUE.set, run_queue)
         return context
 
-    def spawn(self, lane: Lane, coroutine: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
-        """Start a task in a lane."""
-        return self.create_task(coroutine, context=self.lane_context(lane))
+    def spawn(self, run_queue: RunQueue, coroutine: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
+        """Start a task in a run queue."""
+        return self.create_task(coroutine, context=self.context_of(run_queue))
 
-    def pause(self, lane: Lane) -> None:
-        lane.paused = True
+    def pause(self, run_queue: RunQueue) -> None:
+        run_queue.paused = True
 
-    def resume(self, lane: Lane) -> None:
-        lane.paused = False
-        self._list(lane)
+    def resume(self, run_queue: RunQueue) -> None:
+        run_queue.paused = False
+        self._list(run_queue)
 
-    def kill(self, lane: Lane) -> None:
-        lane.dead = True
-        lane.queue.clear()
+    def kill(self, run_queue: RunQueue) -> None:
+        run_queue.dead = True
+        run_queue.ready.clear()
 
-    def _enqueue(self, lane: Lane, handle: SimHandle) -> None:
-        if lane.dead:
+    def _enqueue(self, run_queue: RunQueue, handle: SimHandle) -> None:
+        if run_queue.dead:
             return
-        lane.queue.append(handle)
-        if not lane.listed and not lane.paused:
-            lane.listed = True
-            self._runnable.append(lane)
+        run_queue.ready.append(handle)
+        if not run_queue.listed and not run_queue.paused:
+            run_queue.listed = True
+            self._runnable.append(run_queue)
 
-    def _list(self, lane: Lane) -> None:
-        if lane.queue and not lane.listed and not lane.paused and not lane.dead:
-            lane.listed = True
-            self._runnable.append(lane)
+    def _list(self, run_queue: RunQueue) -> None:
+        if run_queue.ready and not run_queue.listed and not run_queue.paused and not run_queue.dead:
+            run_queue.listed = True
+            self._runnable.append(run_queue)
 
     # --- running ----------------------------------------------------------------------------
     def run_until_complete(self, future: Any) -> Any:
-        """Run until the coroutine, started in the world's lane, is done."""
+        """Run the coroutine in the world's run queue until it is done."""
         asyncio._set_running_loop(self)
         try:
             task = (
@@ -201,25 +201,25 @@ class SimLoop(asyncio.AbstractEventLoop):
                 self._advance()
                 continue
             index = int(chance() * len(runnable))
-            lane = runnable[index]
+            run_queue = runnable[index]
             runnable[index] = runnable[-1]
             runnable.pop()
-            lane.listed = False
-            self._run_lane(lane)
+            run_queue.listed = False
+            self._run_iteration(run_queue)
             if self.steps > self._step_limit:
                 raise Livelock(f"more than {self._step_limit} steps")
             if self._now_s != instant_s:
                 instant_s, instant_steps = self._now_s, self.steps
             elif self.steps - instant_steps > STEPS_AT_ONE_INSTANT_MAX:
-                raise Livelock(f"lane {lane.name} spins at {self._now_s:.6f} s")
+                raise Livelock(f"process {run_queue.name} spins at {self._now_s:.6f} s")
 
-    def _run_lane(self, lane: Lane) -> None:
-        """One turn of a process's own loop: what was ready when the turn began."""
-        queue = lane.queue
-        if lane.paused:
+    def _run_iteration(self, run_queue: RunQueue) -> None:
+        """Run one iteration of a process's loop: the callbacks that were ready at its start."""
+        queue = run_queue.ready
+        if run_queue.paused:
             return
         count = len(queue)
-        while count and queue and not lane.paused:
+        while count and queue and not run_queue.paused:
             count -= 1
             handle = queue.popleft()
             callback = handle._callback
@@ -232,14 +232,14 @@ class SimLoop(asyncio.AbstractEventLoop):
                 except BaseException as error:
                     frames = traceback.extract_tb(error.__traceback__)[-3:]
                     way = " < ".join(f"{f.filename[-24:]}:{f.lineno}" for f in reversed(frames))
-                    self.errors.append(f"{lane.name}: callback raised {error!r} at {way}")
-        self._list(lane)
+                    self.errors.append(f"{run_queue.name}: callback raised {error!r} at {way}")
+        self._list(run_queue)
 
     def _advance(self) -> None:
         timers = self._timers
         while timers:
             when_s, _, handle = timers[0]
-            if handle._callback is None or handle.lane.dead:
+            if handle._callback is None or handle.run_queue.dead:
                 heapq.heappop(timers)
                 continue
             if when_s > self._now_s:
@@ -247,11 +247,11 @@ class SimLoop(asyncio.AbstractEventLoop):
                     return
                 self._now_s = when_s
             heapq.heappop(timers)
-            self._enqueue(handle.lane, handle)
+            self._enqueue(handle.run_queue, handle)
         if not self._runnable:
             raise Deadlock(f"nothing left to run at {self._now_s:.6f} s")
 
-    # --- what asyncio asks of a loop --------------------------------------------------------
+    # --- asyncio's loop interface -----------------------------------------------------------
     def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=self)
 

@@ -10,7 +10,7 @@ from magnetar.ids import NO_ENTRY_ID, EntryId, LedgerId
 
 
 class MemoryIndex:
-    """In memory, for tests and the simulator. `crash` loses what was not flushed."""
+    """An index for tests and the simulator, which can lose its unflushed batches in a crash."""
 
     def __init__(self) -> None:
         self._entries: dict[LedgerId, dict[EntryId, Location]] = {}
@@ -35,7 +35,7 @@ class MemoryIndex:
         return len(self._unflushed)
 
     def crash(self, kept_batches: int) -> MemoryIndex:
-        """The index as after a restart: the flushed batches and the first few after them."""
+        """Return the index after a restart, with only `kept_batches` of the unflushed batches."""
         survivor = MemoryIndex()
         for batch in (*self._durable, *self._unflushed[:kept_batches]):
             survivor._apply(batch)
@@ -54,7 +54,7 @@ class MemoryIndex:
         self.flush()
 
     def reopen(self, reached: LogPosition | None) -> None:
-        """Does nothing: no write fails here."""
+        """Do nothing, because writes to memory never fail."""
 
     def close(self) -> None:
         self.flush()

@@ -1,6 +1,6 @@
-"""What a client and a broker of the simulator send each other: objects in place of protobuf.
+"""The messages between simulated clients and brokers, as plain objects.
 
-The conversation is that of `proto/magnetar/wire/broker.proto`; only its coding is left out.
+They follow the protocol of `proto/magnetar/wire/broker.proto`, without its encoding.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from magnetar.errors import MagnetarError
 
 @dataclass(frozen=True, slots=True)
 class Hello:
-    """Is there a broker?"""
+    """A probe of whether a broker is alive, and its response."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,7 +99,7 @@ class Redeliver:
 
 @dataclass(frozen=True, slots=True)
 class GiveBack:
-    """A negative acknowledgement; `counted`: as a failure."""
+    """A negative acknowledgement, which counts as a failed delivery if `counted` is set."""
 
     positions: list[MessagePosition]
     delay_ms: int
@@ -108,7 +108,7 @@ class GiveBack:
 
 @dataclass(frozen=True, slots=True)
 class Begin:
-    """The application gets these suspects now."""
+    """A report that the application now starts to handle these suspect messages."""
 
     request_id: int
     positions: list[MessagePosition]
@@ -122,7 +122,10 @@ class Done:
 
 @dataclass(frozen=True, slots=True)
 class ChangeSchedule:
-    """Cancel these, or, with a time, move the only one; with none, list what waits."""
+    """A request to cancel `places`, or to move the only one if `deliver_at_ms` is set.
+
+    Without places, it lists the schedule.
+    """
 
     request_id: int
     topic: str
@@ -131,28 +134,28 @@ class ChangeSchedule:
 
 
 @dataclass(frozen=True, slots=True)
-class ScheduleAnswers:
-    """`by_owner`: not by a broker that was replaced and has not heard of it."""
+class ScheduleResponse:
+    """The response to `ChangeSchedule`. `by_owner` is false if the broker had been replaced."""
 
     request_id: int
-    answers: list[ScheduleResult]
+    results: list[ScheduleResult]
     by_owner: bool
     error: MagnetarError | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class Close:
-    """The client leaves in good order."""
+    """An orderly close of the stream by the client."""
 
 
 @dataclass(frozen=True, slots=True)
 class PeerCall:
-    """A method of `broker.balance.peer.Peer`."""
+    """A call of a method of `broker.balance.peer.Peer`."""
 
     method: str
     arguments: tuple[object, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class PeerAnswer:
+class PeerResponse:
     result: object

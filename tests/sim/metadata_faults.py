@@ -1,4 +1,4 @@
-"""Faults of metadata: silent, slow, lagging behind, or set back to a backup."""
+"""Metadata faults: outages, delays, lagging replicas and restores from a backup."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from bookie.restore_detector import REPORTED_MARK_NAME
 from metadata.bookie_marks import decode_mark
 from metadata.paths import bookie_mark
-from tests.sim.disk_faults import LOOK_AGAIN_S, Undo, nothing
+from tests.sim.disk_faults import RECHECK_S, Undo, nothing
 from tests.sim.store import MetadataTree
 
 if TYPE_CHECKING:
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class MetadataFaults:
-    """The part of the `FaultInjector` that strikes metadata."""
+    """The part of `FaultInjector` that injects metadata faults."""
 
     _world: World
     _chance: random.Random
@@ -39,7 +39,7 @@ class MetadataFaults:
         return nothing
 
     def _shared_store_delay(self) -> Undo:
-        """Slow metadata: much happens while a compare-and-set is in flight."""
+        """Slow the metadata down, so that much happens while a compare-and-set is in flight."""
         times = self._world.service.times
         before = times.delay_max_s
         times.delay_max_s = 0.3
@@ -50,7 +50,7 @@ class MetadataFaults:
         return undo
 
     def _lagging_replica(self) -> Undo | None:
-        """A bookie is at a server that answers from the past, while new ledgers come into being."""
+        """Serve stale metadata to a bookie while new ledgers are created."""
         bookie = self._chance.choice(self._world.bookies)
         store = bookie.store
         if store is None or not bookie.running:
@@ -60,8 +60,10 @@ class MetadataFaults:
         return store.catch_up
 
     def _set_back_metadata(self) -> Undo | None:
-        """An operator stops everything, puts an earlier backup in the place of the metadata, and
-        starts everything. Since the backup ledgers were made, and others got new ensembles."""
+        """Stop all processes, restore an older metadata backup, and start them again.
+
+        Between the backup and the restore, ledgers are created and ensembles change.
+        """
         world, chance = self._world, self._chance
         if not hasattr(world, "set_back_metadata"):
             return None
@@ -78,7 +80,7 @@ class MetadataFaults:
             if over or world.healed:
                 return
             if not self._is_older(backup):
-                world.loop.after(LOOK_AGAIN_S, restore)
+                world.loop.after(RECHECK_S, restore)
                 return
             over.append(True)
             for process in everyone:
@@ -96,8 +98,10 @@ class MetadataFaults:
         return undo
 
     def _is_older(self, backup: MetadataTree) -> bool:
-        """Whether every disk remembers more than the backup has. What bookies told since they last
-        remembered it, nobody could miss."""
+        """Return whether every disk has stored a newer mark than the backup has.
+
+        Otherwise a bookie could not detect the restore.
+        """
         for bookie in self._world.bookies:
             remembered = bookie.machine.files.get(REPORTED_MARK_NAME)
             recorded = backup.nodes.get(bookie_mark(bookie.name))

@@ -1,7 +1,7 @@
-"""Workers that some messages end: they die without a word, and new ones take their place.
+"""Workers that crash on poison messages and are replaced by new ones.
 
-One message after the other is handled. As the SDK does, a worker tells the broker of suspects
-before it handles them, handles those on their last chance alone, and comes back after a cut.
+A worker handles one message at a time. Like the SDK, it reports a suspect message before handling
+it, handles a message alone on its last attempt, and reconnects after a lost link.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ Name = tuple[str, int]
 
 
 class Died(ConnectionFailed):
-    """The message ended its worker."""
+    """A message killed its worker."""
 
 
 class Job(NamedTuple):
@@ -36,15 +36,15 @@ class Job(NamedTuple):
 
 
 class Death(NamedTuple):
-    """A message ended the worker whose stream had this return token."""
+    """The crash of a worker on a message. `token` is the return token of the worker's stream."""
 
     name: Name
     token: str
-    in_peace: bool
+    after_heal: bool
 
 
 class Losses:
-    """How often workers were lost with which messages in hand, which is all that may count."""
+    """The workers that were lost while handling each message. Only these losses may count."""
 
     def __init__(self) -> None:
         self.of: Counter[Name] = Counter()
@@ -52,26 +52,29 @@ class Losses:
         self.unnoticed: set[str] = set()
         """Return tokens of the streams whose topic began to close before their end was seen."""
 
-    def judge(self, dead: set[Name], max_deliveries: int) -> list[str]:
-        """I30. Deaths are limited under each owner, whatever faults there are, and over all owners
-        once the faults are healed. An owner that is giving the topic up cannot count a death."""
+    def check(self, dead: set[Name], max_deliveries: int) -> list[str]:
+        """Check the number of workers that each message killed (I30).
+
+        The limit holds under each owner despite any faults, and across owners once the faults are
+        healed. An owner that is unloading the topic cannot count a death.
+        """
         by_owner = Counter((one.name, one.token.partition("-")[0]) for one in self.deaths)
-        in_peace = Counter(
-            one.name for one in self.deaths if one.in_peace and one.token not in self.unnoticed
+        after_heal = Counter(
+            one.name for one in self.deaths if one.after_heal and one.token not in self.unnoticed
         )
         return (
             [
-                f"I30 {name} was given up, though only {self.of[name]} workers were lost with it"
+                f"I30 {name} is a dead letter after only {self.of[name]} lost workers"
                 for name in sorted(dead)
                 if self.of[name] < max_deliveries
             ]
             + [
-                f"I30 {name} ended {deaths} workers and was not given up"
-                for name, deaths in sorted(in_peace.items())
+                f"I30 {name} killed {deaths} workers and is not a dead letter"
+                for name, deaths in sorted(after_heal.items())
                 if deaths > max_deliveries + 1
             ]
             + [
-                f"I30 {name} ended {deaths} workers in epoch {epoch} and was not given up"
+                f"I30 {name} killed {deaths} workers in epoch {epoch} and is not a dead letter"
                 for (name, epoch), deaths in sorted(by_owner.items())
                 if deaths > max_deliveries + 1
             ]
@@ -79,16 +82,16 @@ class Losses:
 
 
 class MortalWorker(SimConsumer):
-    """See above."""
+    """A consumer that crashes on poison messages."""
 
     def __init__(self, world: ClusterWorld, name: str, subscription: str) -> None:
         super().__init__(world, name, subscription)
         self._jobs: deque[Job] = deque()
-        self._in_hand: dict[Name, MessagePosition] = {}
-        """Begun, and not known to be durably acknowledged."""
+        self._in_flight: dict[Name, MessagePosition] = {}
+        """The messages that were begun and are not known to be durably acknowledged."""
         self._return_token = ""
 
-    async def converse(self, stream: Stream, relay: bool) -> None:
+    async def use_stream(self, stream: Stream, relay: bool) -> None:
         world, config = self.world, self.world.config
         self._jobs.clear()
         self._requests, self._last_request = {}, 0
@@ -104,7 +107,7 @@ class MortalWorker(SimConsumer):
                     max_deliveries=config.max_deliveries,
                     reports_begun=True,
                     return_token=self._return_token,
-                    unacknowledged=[*self._in_hand.values()],
+                    unacknowledged=[*self._in_flight.values()],
                 ),
                 relay,
             )
@@ -112,7 +115,7 @@ class MortalWorker(SimConsumer):
         opened = await stream.receive(OPEN_TIMEOUT_S)
         self._return_token = opened.return_token
         world.subscribed = True
-        if self._in_hand:
+        if self._in_flight:
             self._acknowledge_again(stream)
         stream.send(messages.Permits(config.permits))
         try:
@@ -122,9 +125,9 @@ class MortalWorker(SimConsumer):
                     continue
                 await self._handle(stream, self._jobs.popleft())
         except ConnectionFailed as error:
-            world.losses.of.update(list(self._in_hand))
+            world.losses.of.update(list(self._in_flight))
             if isinstance(error, Died):
-                self._in_hand, self._return_token = {}, ""
+                self._in_flight, self._return_token = {}, ""
                 await self.clock.sleep(self.random.uniform(0.0, 0.2))
             raise
         stream.send(messages.Close())
@@ -133,48 +136,48 @@ class MortalWorker(SimConsumer):
     async def _handle(self, stream: Stream, job: Job) -> None:
         world = self.world
         if job.last_chance:
-            await self._answered(stream)
+            await self._await_responses(stream)
         if job.suspect:
             stream.send(messages.Begin(self._request([]), [job.position]))
-            await self._answered(stream, all_but=len(self._requests) - 1)
-        self._in_hand[job.name] = job.position
+            await self._await_responses(stream, all_but=len(self._requests) - 1)
+        self._in_flight[job.name] = job.position
         if world.is_poison(job.name):
-            in_peace = world.healed and not world.repair.refilling
-            world.losses.deaths.append(Death(job.name, self._return_token, in_peace))
+            after_heal = world.healed and not world.repair.refilling
+            world.losses.deaths.append(Death(job.name, self._return_token, after_heal))
             raise Died(f"{job.name} ended it")
         await self.clock.sleep(self.random.uniform(0.0, 0.004))
-        world.history.consume_asked.add(job.name)
+        world.history.acknowledgements_sent.add(job.name)
         stream.send(messages.Acknowledge(self._request([job.name]), [job.position], None))
         stream.send(messages.Permits(1))
         if job.last_chance:
-            await self._answered(stream)
+            await self._await_responses(stream)
 
     def _acknowledge_again(self, stream: Stream) -> None:
-        """What was done when the link was lost."""
-        names = [*self._in_hand]
-        self.world.history.consume_asked.update(names)
-        stream.send(messages.Acknowledge(self._request(names), [*self._in_hand.values()], None))
+        """Resend the acknowledgements that were in flight when the link was lost."""
+        names = [*self._in_flight]
+        self.world.history.acknowledgements_sent.update(names)
+        stream.send(messages.Acknowledge(self._request(names), [*self._in_flight.values()], None))
 
     def _request(self, names: list[Name]) -> int:
         self._last_request += 1
         self._requests[self._last_request] = names
         return self._last_request
 
-    async def _answered(self, stream: Stream, all_but: int = 0) -> None:
-        """Until no more than so many requests are under way."""
+    async def _await_responses(self, stream: Stream, all_but: int = 0) -> None:
+        """Wait until at most `all_but` requests are in flight."""
         while len(self._requests) > all_but:
             self._take(stream, await stream.receive(OPEN_TIMEOUT_S))
 
-    def _take(self, stream: Stream, answer: object) -> None:
-        if isinstance(answer, messages.Deliveries):
-            for delivery in answer.deliveries:
+    def _take(self, stream: Stream, response: object) -> None:
+        if isinstance(response, messages.Deliveries):
+            for delivery in response.deliveries:
                 self._queue(stream, delivery)
-        elif isinstance(answer, messages.Done):
-            names = self._requests[answer.request_id]
-            self._done(answer)
-            if answer.error is None:
+        elif isinstance(response, messages.Done):
+            names = self._requests[response.request_id]
+            self._done(response)
+            if response.error is None:
                 for name in names:
-                    self._in_hand.pop(name, None)
+                    self._in_flight.pop(name, None)
 
     def _queue(self, stream: Stream, delivery: Delivery) -> None:
         place = Place(delivery.ledger_id, delivery.entry_id)
@@ -189,7 +192,7 @@ class MortalWorker(SimConsumer):
             name = (producer, int(number))
             self.received.add(name)
             self.world.history.seen_messages.add(name)
-            if name in self._in_hand:  # on another link; the acknowledgement is under way
+            if name in self._in_flight:  # on another link; the acknowledgement is under way
                 stream.send(messages.Permits(1))
                 continue
             self._jobs.append(

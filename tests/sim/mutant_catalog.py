@@ -1,7 +1,7 @@
-"""The defects that the simulator must find: each as text replaced in a scratch copy.
+"""The defects that the simulator must find, each as replacements of source text.
 
 R numbers are the rules of docs/protocol.md. The first ones are defects that BookKeeper had or
-its model checker found; the others break one rule each whose breach loses or doubles data.
+its model checker found. Each of the others breaks a rule that prevents lost or duplicated data.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True)
 class Change:
-    """`old` must occur exactly once in `file`."""
+    """A replacement of `old`, which must occur exactly once in `file`."""
 
     file: str
     old: str
@@ -58,7 +58,7 @@ CATALOG: tuple[Mutant, ...] = (
     ),
     _mutant(
         "fence_answered_before_durable",
-        "R9: a fence is answered before its record is on the disk",
+        "R9: a fence is confirmed before its record is on the disk",
         (
             "bookie/states.py",
             "        if await self._pending.settled(record) is not Status.OK:\n"
@@ -115,7 +115,7 @@ CATALOG: tuple[Mutant, ...] = (
     ),
     _mutant(
         "garbage_on_doubt",
-        "R19: a ledger's data go when the metadata did not answer",
+        "R19: a ledger's data are deleted when the metadata do not respond",
         (
             "bookie/garbage.py",
             "                listed = await self._listed_beside(ledgers[0])\n",
@@ -194,7 +194,7 @@ CATALOG: tuple[Mutant, ...] = (
     ),
     _mutant(
         "recovered_entries_not_stored_again",
-        "R12: recovery closes without adding what it found to the ack quorum",
+        "R12: recovery closes without writing the entries that it found to an ack quorum",
         (
             "ledger/recovery.py",
             "        if self._acks.last_add_confirmed < end:\n            return NOTHING\n",
@@ -208,7 +208,7 @@ CATALOG: tuple[Mutant, ...] = (
     ),
     _mutant(
         "ack_quorum_lowered",
-        "with few bookies the ack quorum is lowered to what is there",
+        "with few bookies the ack quorum is lowered to their number",
         (
             "ledger/quorum.py",
             "        if writable < self.ack_quorum:\n",
@@ -235,7 +235,7 @@ CATALOG: tuple[Mutant, ...] = (
     ),
     _mutant(
         "tail_beyond_mark_dropped",
-        "replay drops what lies behind the last durable mark, though it may be acknowledged",
+        "replay drops records after the last durable mark, though they may be acknowledged",
         (
             "bookie/replay.py",
             "        for commit in self._tail:\n            self._carry(commit)\n",
@@ -277,7 +277,7 @@ CATALOG: tuple[Mutant, ...] = (
     ),
     _mutant(
         "forgotten_ensembles_not_asked",
-        "R8: after the metadata were set back, only the ensemble they know is asked",
+        "R8: after the metadata were set back, recovery reads only their ensemble",
         (
             "ledger/driver.py",
             "        if metadata.ledger_id >= (await self._restorations.read()).end:\n",
@@ -318,7 +318,7 @@ CATALOG: tuple[Mutant, ...] = (
     ),
     _mutant(
         "logged_not_indexed_unseen",
-        "reads look in the index only and miss what is logged and not indexed yet",
+        "reads look in the index only and miss entries that are logged but not indexed yet",
         (
             "bookie/entry_reader.py",
             "            record = recent.get(entry_id)\n            if record is None:\n",
@@ -391,7 +391,7 @@ CATALOG: tuple[Mutant, ...] = (
     ),
     _mutant(
         "ordinal_starts_over",
-        "ordinals go on from the checkpoint, not from the last entry",
+        "ordinals continue from the checkpoint, not from the last entry",
         (
             "broker/topic/topic_state.py",
             "self._log.resume(end, prefix.append_time_ms, prefix.mark)",
@@ -410,7 +410,7 @@ CATALOG: tuple[Mutant, ...] = (
     ),
     _mutant(
         "acknowledgement_answered_before_durable",
-        "an acknowledgement is answered before its delta is on the ack quorum",
+        "an acknowledgement is confirmed before its delta is on the ack quorum",
         (
             "broker/subscriptions/acknowledging.py",
             "            self._waiting.append(complete)\n            self.schedule_flush()\n",
@@ -439,7 +439,7 @@ CATALOG: tuple[Mutant, ...] = (
     ),
     _mutant(
         "left_consumer_keeps_an_entry",
-        "of what a consumer had when it left, an entry is not taken back",
+        "one unacknowledged entry of a consumer that left is never redelivered",
         (
             "broker/dispatch/outcomes.py",
             "        for key in list(consumer.held):\n"
@@ -451,7 +451,7 @@ CATALOG: tuple[Mutant, ...] = (
     ),
     _mutant(
         "failed_message_overtaken",
-        "what came back goes behind what its key has waiting",
+        "a returned message is queued behind later messages of its key",
         (
             "broker/dispatch/key_order.py",
             "        heappush(state.waiting, (ordinal, fresh, token))\n",
@@ -495,7 +495,7 @@ CATALOG: tuple[Mutant, ...] = (
     ),
     _mutant(
         "lost_answer_taken_for_success",
-        "a compare-and-set that failed after a lost answer is taken for applied",
+        "a compare-and-set that failed after a lost response counts as applied",
         (
             "metadata/cas.py",
             "            return record.version == version and record.value == value\n",
@@ -513,7 +513,7 @@ CATALOG: tuple[Mutant, ...] = (
     ),
     _mutant(
         "failed_sync_survived",
-        "a failed fsync is passed over and the process goes on",
+        "a failed fsync is ignored and the process keeps running",
         (
             "bookie/log.py",
             "        await self._file.append_and_sync(parts)\n",
@@ -532,7 +532,7 @@ CATALOG: tuple[Mutant, ...] = (
     ),
     _mutant(
         "dead_letter_acknowledged_before_stored",
-        "what is given up is acknowledged before the dead-letter topic has it",
+        "a dead letter is acknowledged before the dead-letter topic has stored it",
         (
             "broker/forwarding/forward_queue.py",
             "            await producer.publish(encoded)\n",
@@ -542,7 +542,7 @@ CATALOG: tuple[Mutant, ...] = (
     ),
     _mutant(
         "waiting_counts_as_delivered",
-        "what only waited at a worker that was lost counts as a delivery: good ones are given up",
+        "messages that a lost worker only prefetched count as delivered and become dead letters",
         (
             "broker/dispatch/outcomes.py",
             "            self.take_back(consumer, key, -1, LOST)\n",
@@ -552,7 +552,7 @@ CATALOG: tuple[Mutant, ...] = (
     ),
     _mutant(
         "death_in_hand_not_counted",
-        "what a worker was handling when it was lost never counts: it ends one after the other",
+        "the message that a lost worker was handling never counts, so it kills every worker",
         (
             "broker/dispatch/outcomes.py",
             "                self.take_back(consumer, key, known, LEFT)\n",
@@ -572,7 +572,7 @@ CATALOG: tuple[Mutant, ...] = (
     ),
     _mutant(
         "fired_past_what_is_in_flight",
-        "what is due fires past records whose write is in flight",
+        "due messages overtake records whose write is in flight",
         (
             "broker/schedule/core.py",
             "        barrier = self._in_flight.barrier\n        messages: list[Due] = []\n",
@@ -637,7 +637,7 @@ CATALOG: tuple[Mutant, ...] = (
     ),
     _mutant(
         "schedule_trimmed_by_its_end",
-        "ledgers of the schedule are deleted by what is stored, not by what waits",
+        "ledgers of the schedule are deleted although their messages still wait",
         (
             "broker/schedule/schedule.py",
             "unneeded = min(self._positions.durable_position, self._before(self.core.oldest))",
@@ -662,7 +662,7 @@ CATALOG: tuple[Mutant, ...] = (
     ),
     _mutant(
         "floor_of_the_schedule_ignored",
-        "a message may come to stand before what has fired, which a new owner takes for fired",
+        "a message is ordered before fired ones, so a new owner considers it fired",
         (
             "broker/schedule/core.py",
             "        return max(self.taken_up_to.due_ms, self._held_back_ms, 0)\n",
@@ -672,7 +672,7 @@ CATALOG: tuple[Mutant, ...] = (
     ),
     _mutant(
         "fired_by_the_next_tick",
-        "what is due until the clock is looked at again fires now",
+        "messages that are due before the next timer fire early",
         (
             "broker/schedule/schedule.py",
             "            taken = self.core.take(\n                now_ms,",
@@ -682,7 +682,7 @@ CATALOG: tuple[Mutant, ...] = (
     ),
     _mutant(
         "what_goes_to_a_run_is_unknown",
-        "a message that leaves memory for a run while others are looked for is called unknown",
+        "a message that is flushed to a run during a search is reported as unknown",
         (
             "broker/schedule/requests.py",
             "                if known is None and place not in in_runs:\n",
@@ -692,7 +692,7 @@ CATALOG: tuple[Mutant, ...] = (
     ),
     _mutant(
         "cancelled_message_listed",
-        "a list of what waits does not see that a flush took tombstones away while it read runs",
+        "a listing misses tombstones that were flushed while it read the runs",
         (
             "broker/schedule/schedule.py",
             "            if runs != list(core.runs.values()):\n                bound = after",
@@ -702,7 +702,7 @@ CATALOG: tuple[Mutant, ...] = (
     ),
     _mutant(
         "run_dropped_while_it_is_merged",
-        "a run all of which fired is dropped while one is made of it, which is tried for ever",
+        "a fully fired run is dropped during its merge, which is then retried for ever",
         ("broker/schedule/compaction.py", " or run.ledger_id in self._merged\n", "\n"),
         workload="cluster",
     ),
@@ -747,7 +747,7 @@ CATALOG: tuple[Mutant, ...] = (
     ),
     _mutant(
         "balance_never_starts",
-        "the leader forgets since when the load is uneven, so its patience never ends",
+        "the leader forgets since when the load is uneven, so it never starts to balance",
         ("broker/balance/decision.py", "History(since_s, False,", "History(None, False,"),
         workload="cluster",
     ),
@@ -858,7 +858,7 @@ CATALOG: tuple[Mutant, ...] = (
     ),
     _mutant(
         "copy_of_fired_entry",
-        "G4: what a schedule fired is copied as well",
+        "G4: entries that a schedule fired are copied as well",
         (
             "broker/replication/selection.py",
             "continue\n            mask ^= 1 << index\n",
@@ -880,7 +880,7 @@ CATALOG: tuple[Mutant, ...] = (
     ),
     _mutant(
         "copy_not_sent_again_after_restore",
-        "G9: a link does not notice that the peer has lost what it confirmed",
+        "G9: a link does not notice that the peer has lost confirmed messages",
         ("broker/replication/comparison.py", "and (lost or is_first)", "and is_first"),
         workload="sites",
     ),
@@ -934,7 +934,7 @@ CATALOG: tuple[Mutant, ...] = (
     ),
     _mutant(
         "complete_by_former_owner",
-        "G7: an owner that was replaced goes on claiming times",
+        "G7: an owner that was replaced keeps claiming times",
         (
             "broker/replication/sender.py",
             "await replica.record_durably(state.cursors[self._route.peer])",

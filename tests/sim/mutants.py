@@ -1,4 +1,4 @@
-"""Proof that the simulator sees: historic defects, put back into a scratch copy, must be found.
+"""Checks that the simulator finds known defects, each planted in a scratch copy of the tree.
 
     python -m tests.sim.mutants --jobs 2
     python -m tests.sim.mutants --only ack_before_sync --keep
@@ -40,7 +40,7 @@ COPIED = (
 
 @dataclass(frozen=True)
 class Verdict:
-    """What became of one mutant."""
+    """The result of running the simulator on one mutant."""
 
     mutant: Mutant
     seed: int | None
@@ -50,7 +50,7 @@ class Verdict:
 
 
 def plant(mutant: Mutant, root: Path) -> str:
-    """Apply the replacements below `root`; answers what is wrong, or nothing."""
+    """Apply the mutant's replacements below `root`. Return an error message, or "" on success."""
     for change in mutant.changes:
         path = root / change.file
         text = path.read_text() if path.exists() else ""
@@ -137,7 +137,7 @@ def main() -> int:
         )
         for verdict in verdicts:
             missed += verdict.seed is None
-            _tell(verdict)
+            _report(verdict)
     print(
         f"\n{len(chosen) - missed} of {len(chosen)} mutants found in "
         f"{time.perf_counter() - started:.1f} s ({cpu_s():.1f} s of CPU)"
@@ -145,7 +145,7 @@ def main() -> int:
     return 1 if missed else 0
 
 
-def _tell(verdict: Verdict) -> None:
+def _report(verdict: Verdict) -> None:
     name = f"{verdict.mutant.name:38}"
     if verdict.seed is not None:
         print(

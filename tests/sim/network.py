@@ -1,8 +1,8 @@
-"""Simulated links: ordered within a link, and able to die between any two frames.
+"""Simulated links, which keep frames in order and can fail between any two of them.
 
-A blocked direction keeps its frames, as TCP would, and delivers them late after the heal; a
-link that stays blocked dies. So a request may be executed and its answer lost, and a write of
-a process long replaced may still arrive.
+A blocked direction keeps its frames, as TCP would, and delivers them when it is unblocked. A link
+that stays blocked is closed. So a request may be executed although its response is lost, and a
+write may arrive long after its process was replaced.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Any
 from ledger.wire import Kind
 from magnetar.errors import ConnectionFailed
 from magnetar.runtime.network import Accept, Address, Buffer, OnClosed, OnFrame
-from tests.sim.loop import Lane, SimLoop
+from tests.sim.loop import RunQueue, SimLoop
 from tests.sim.trace import Trace
 
 
@@ -32,7 +32,7 @@ class LinkTimes:
 
 
 class Pipe:
-    """One direction of a link: frames in flight to one side."""
+    """One direction of a link, with its frames in flight."""
 
     __slots__ = ("closing", "frames", "last_due_s", "source", "stalled", "target", "timer_set")
 
@@ -54,12 +54,12 @@ class Side:
         "context",
         "host",
         "link",
+        "notified",
         "on_closed",
         "on_frame",
         "open",
         "out",
         "peer",
-        "told",
     )
 
     def __init__(self, fabric: Fabric, host: Host, peer: str) -> None:
@@ -67,7 +67,7 @@ class Side:
         self.host = host
         self.peer = peer
         self.open = True
-        self.told = False
+        self.notified = False
         self.on_frame: Callable[[Any], None] = _ignore_frame
         self.on_closed: OnClosed = _ignore
         self.context = host.context
@@ -87,7 +87,7 @@ class Side:
             )
 
     def send_object(self, message: object) -> None:
-        """Send a message that needs no bytes (client links, whose codec is not simulated)."""
+        """Send an object without encoding it. The codec of client links is not simulated."""
         if self.open and self.host.alive:
             self._fabric.send(self.out, message)
 
@@ -122,12 +122,12 @@ class Link:
 
 
 class Host:
-    """One life of a simulated process: its lane, its port table and its open links."""
+    """One incarnation of a simulated process, with its run queue, ports and open links."""
 
     def __init__(self, fabric: Fabric, name: str) -> None:
         self.name = name
-        self.lane = Lane(name)
-        self.context = fabric.loop.lane_context(self.lane)
+        self.run_queue = RunQueue(name)
+        self.context = fabric.loop.context_of(self.run_queue)
         self.alive = True
         self.links: list[Link] = []
         self.ports: dict[int, Accept] = {}
@@ -149,20 +149,22 @@ class Fabric:
         self._link_delay_s: dict[tuple[str, str], float] = {}
         self.frames_delivered = 0
         self.strikes: dict[str, Callable[[], None]] = {}
-        """What befalls a host just after it sent the answer to a fence."""
+        """For each host, a fault to inject right after it has responded to a fence."""
 
     # --- hosts ------------------------------------------------------------------------------
     def boot(self, name: str) -> Host:
-        """Start a life of a process under `name`."""
+        """Start a new incarnation of the process `name`."""
         host = Host(self, name)
         self._hosts[name] = host
         return host
 
     def kill(self, host: Host, silent: bool) -> None:
-        """End a life. What it had sent may still arrive. `silent`: the peers learn of its end
-        late, as after a power cut."""
+        """Kill a host. Frames that it has sent may still arrive.
+
+        With `silent`, its peers notice only after a delay, as after a power cut.
+        """
         host.alive = False
-        self.loop.kill(host.lane)
+        self.loop.kill(host.run_queue)
         host.ports.clear()
         self.strikes.pop(host.name, None)
         for link in list(host.links):
@@ -202,7 +204,7 @@ class Fabric:
 
     # --- links ------------------------------------------------------------------------------
     def open_link(self, client: Host, server: Host, accept: Accept, port: int) -> Side:
-        """Join two hosts; the server's side is handed to `accept` in the server's lane."""
+        """Connect two hosts, and pass the server's side to `accept` in the server's run queue."""
         near = Side(self, client, f"{server.name}:{port}")
         far = Side(self, server, f"{client.name}:0")
         link = Link(near, far)
@@ -217,7 +219,7 @@ class Fabric:
         return near
 
     def live_links(self) -> list[Link]:
-        """Every open link once, in a fixed order."""
+        """Return every open link once, in a fixed order."""
         seen: dict[int, Link] = {}
         for name in sorted(self._hosts):
             for link in self._hosts[name].links:
@@ -283,7 +285,7 @@ class Fabric:
             side.on_frame(memoryview(frame) if type(frame) is bytes else frame)
 
     def _expect_death(self, pipe: Pipe) -> None:
-        """A link that stays blocked is given up by its sender at a seeded moment."""
+        """Break the link after a random time if it is still blocked then."""
         link = pipe.source.link
 
         def check() -> None:
@@ -296,7 +298,7 @@ class Fabric:
         self.loop.after(self.times.stall_death_s * self._chance.uniform(0.2, 2.0), check)
 
     def kill_link(self, link: Link, late_s: float) -> None:
-        """Break a connection: what is in flight is lost, each side learns of it on its own."""
+        """Break a connection. Frames in flight are lost, and each side notices separately."""
         if link.dead:
             return
         link.dead = True
@@ -307,7 +309,7 @@ class Fabric:
             self.loop.after(delay_s, self.loop.call_in, side.host.context, self._end, side)
 
     def close_from(self, side: Side) -> None:
-        """Orderly close: what `side` sent arrives, what is under way to it is lost."""
+        """Close in order. Frames from `side` still arrive, and frames to it are lost."""
         side.open = False
         self.loop.call_in(side.context, self._end, side)
         self._close(side)
@@ -333,8 +335,8 @@ class Fabric:
 
     def _end(self, side: Side) -> None:
         side.open = False
-        if not side.told:
-            side.told = True
+        if not side.notified:
+            side.notified = True
             side.on_closed()
 
 
@@ -355,7 +357,7 @@ class SimListener:
 
 
 class SimNetwork:
-    """`Network` as one host sees it."""
+    """The `Network` of one host."""
 
     def __init__(self, fabric: Fabric, host: Host) -> None:
         self._fabric = fabric
@@ -367,7 +369,7 @@ class SimNetwork:
         fabric, host = self._fabric, self._host
         loop = fabric.loop
         started_s = loop.time()
-        answer: Any = loop.create_future()
+        connected: Any = loop.create_future()
 
         def arrive() -> None:
             target = fabric._hosts.get(address.host)
@@ -382,17 +384,17 @@ class SimNetwork:
                 loop.call_in(host.context, succeed, side)
 
         def fail(why: str) -> None:
-            if not answer.done():
-                answer.set_exception(ConnectionFailed(f"{address}: {why}"))
+            if not connected.done():
+                connected.set_exception(ConnectionFailed(f"{address}: {why}"))
 
         def succeed(side: Side) -> None:
-            if answer.done():
+            if connected.done():
                 side.close()
             else:
-                answer.set_result(side)
+                connected.set_result(side)
 
         loop.after(2 * fabric.delay_s(host.name, address.host), arrive)
-        side: Side = await answer
+        side: Side = await connected
         return side
 
     async def listen(self, address: Address, accept: Accept) -> SimListener:

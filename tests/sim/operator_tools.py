@@ -1,4 +1,4 @@
-"""An operator runs the real `decommission` and `fsck` while other faults go on."""
+"""Runs the real `decommission` and `fsck` tools while other faults are active."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.sim.processes import Process
 
 
 class _Tool(Process):
-    """Is started again after an error."""
+    """An operator's tool, which is restarted after an error."""
 
     async def connect(self) -> RepairParts:
         keys, chance = ClusterKeys(), self.chance()
@@ -41,7 +41,7 @@ class _Tool(Process):
 
 
 class Decommission(_Tool):
-    """Keeps the bookie's cookie, since every bookie must run for the final checks."""
+    """Decommissions a bookie but keeps its cookie, since the final checks need every bookie."""
 
     async def main(self) -> None:
         parts, watch = await self.connect(), self.world.repair
@@ -51,7 +51,7 @@ class Decommission(_Tool):
 
 
 class Fsck(_Tool):
-    """Its clock is so far ahead that only the creator's session protects a new ledger (R21)."""
+    """Runs fsck with a fast clock, so that only its creator's session protects a ledger (R21)."""
 
     async def main(self) -> None:
         self.clock.skew_ms = 2 * ORPHAN_AFTER_MS

@@ -1,4 +1,4 @@
-"""Processes that live, die and start again: the common part, and the bookie."""
+"""The base class of simulated processes, and the bookie process."""
 
 from __future__ import annotations
 
@@ -41,18 +41,18 @@ class Process:
 
     @property
     def running(self) -> bool:
-        return self.host is not None and self.host.alive and not self.host.lane.paused
+        return self.host is not None and self.host.alive and not self.host.run_queue.paused
 
     @property
     def incarnation(self) -> str:
         return f"{self.name}.{self.life}"
 
     def chance(self) -> random.Random:
-        """The process's own randomness, another in each life."""
+        """Return a random generator that is specific to this process and incarnation."""
         return random.Random(f"{self.world.config.seed}/{self.name}/{self.life}")
 
     def start(self) -> None:
-        """Begin a life, unless one goes on."""
+        """Start a new incarnation, unless one is alive."""
         self.wanted = True
         if self.host is not None and self.host.alive:
             return
@@ -61,10 +61,10 @@ class Process:
         self.host = self.world.fabric.boot(self.name)
         self.store = self.world.service.connect(self.host)
         self.begin()
-        self.world.loop.spawn(self.host.lane, self._live())
+        self.world.loop.spawn(self.host.run_queue, self._live())
 
     def stop(self, power_cut: bool = False) -> None:
-        """End the life at once, as SIGKILL or a power cut does."""
+        """Kill the process at once, as SIGKILL or a power cut does."""
         self.wanted = False
         self.crash(power_cut)
 
@@ -77,13 +77,13 @@ class Process:
         self.ended(power_cut)
 
     def begin(self) -> None:
-        """What happens before the first step of a life."""
+        """Prepare a new incarnation, before `main` runs."""
 
     def ended(self, power_cut: bool) -> None:
-        """What happens to the machine when a life ends."""
+        """Update the machine after an incarnation has ended."""
 
     async def main(self) -> None:
-        """The life itself."""
+        """Run one incarnation."""
         raise NotImplementedError
 
     async def _live(self) -> None:
@@ -93,7 +93,7 @@ class Process:
             self.exit(f"{type(error).__name__}: {error}")
 
     def exit(self, why: str) -> None:
-        """The process ended itself; its supervisor starts it again a little later."""
+        """End the process from within, and restart it a little later as a supervisor would."""
         world, life = self.world, self.life
         world.trace.note("exit", f"{self.incarnation} {why}")
         self.crash(False)
@@ -106,7 +106,7 @@ class Process:
 
 
 class SimIndex(MemoryIndex):
-    """May refuse writes for a while, as an index that stalls does."""
+    """An index that rejects writes while it is stalled."""
 
     process: BookieProcess
 
@@ -117,7 +117,7 @@ class SimIndex(MemoryIndex):
 
     @classmethod
     def of(cls, process: BookieProcess, survivor: MemoryIndex) -> SimIndex:
-        """What a restart finds, as this class."""
+        """Wrap the index that survived a restart."""
         index = cls()
         index.__dict__.update(survivor.__dict__)
         index.process = process
@@ -151,7 +151,7 @@ class BookieProcess(Process):
         self.node = None
 
     def set_back(self, snapshot: Snapshot, index: MemoryIndex) -> None:
-        """The stopped bookie finds its disk as it was at an earlier moment."""
+        """Restore the disk and the index of the stopped bookie from a snapshot."""
         self.machine.set_back(snapshot)
         self.index = SimIndex.of(self, index.crash(0))
 

@@ -1,4 +1,4 @@
-"""Counts how often the states that hide the defects were reached, from what crosses the seams."""
+"""Counts how often a run reaches the rare states in which defects hide."""
 
 from __future__ import annotations
 
@@ -38,9 +38,9 @@ REQUIRED = (
     TOO_FEW_BOOKIES,
 )
 ENSEMBLE_CHANGE = "ensemble change"
-UNANSWERED_CAS = "applied CAS without an answer"
+UNANSWERED_CAS = "applied CAS without a response"
 LOST_INDEX = "index lost a suffix"
-FENCED_WRITER = "writer told that it is fenced"
+FENCED_WRITER = "add refused: fenced"
 ABORTED_OWNERSHIP = "takeover"
 TRIM = "trim"
 REPAIR = "copies moved by repair"
@@ -68,7 +68,7 @@ class RareStates:
         self.on_close_write: Callable[[], None] | None = None
         self.on_ensemble_write: Callable[[], None] | None = None
         self.ack_strikes: dict[str, Callable[[], None]] = {}
-        """What befalls a bookie just when a writer hears its next ack."""
+        """For each bookie, a fault to inject when a writer receives its next acknowledgement."""
 
     # --- metadata ---------------------------------------------------------------------------
     def request_sent(self, host: str, method: str, arguments: tuple[Any, ...]) -> None:
@@ -88,7 +88,7 @@ class RareStates:
             strike()
 
     def forget(self) -> None:
-        """No fault waits for anything any more."""
+        """Drop all faults that wait for a trigger."""
         self.ack_strikes.clear()
         self.on_ensemble_write = self.on_close_write = self.on_record_write = None
 
@@ -136,12 +136,12 @@ class RareStates:
             self._recovering.setdefault(ledger_id, host)
 
     def fence_done(self, bookie: str, ledger_id: int, reply: ReadLacReply) -> None:
-        answered = reply.status is Status.OK or reply.status in NEGATIVES
-        if answered and reply.last_entry_id < 0 and (bookie, ledger_id) not in self._added:
+        responded = reply.status is Status.OK or reply.status in NEGATIVES
+        if responded and reply.last_entry_id < 0 and (bookie, ledger_id) not in self._added:
             self.counts[FENCE_OF_UNKNOWN] += 1
 
     def collect(self) -> Counter[str]:
-        """All counters, with those that others keep."""
+        """Return all counters, including those that other components keep."""
         world, counts = self._world, self.counts
         counts[TORN_TAIL] = sum(machine.torn_tails for machine in world.machines)
         counts[ROLL] = world.audit.rolls
@@ -161,7 +161,7 @@ class RareStates:
 
 
 class RecordingClient:
-    """A `BookieClient` that tells the counters, and keeps one value a (ledger, entry) (I3)."""
+    """A `BookieClient` that updates the counters and checks the entries that it reads (I3)."""
 
     def __init__(self, inner: BookieClient, host: str, world: World) -> None:
         self._inner = inner

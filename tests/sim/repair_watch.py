@@ -1,4 +1,4 @@
-"""Judges repair (R18): what it writes into records, when it ends a limbo, and that it finishes."""
+"""Checks repair (R18): the records that it writes, when it ends limbo, and that it finishes."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ FINISH_S = 30.0
 
 
 def promised(ledger: LedgerMetadata) -> set[tuple[str, int]]:
-    """(bookie, entry) of the sealed fragments."""
+    """Return the (bookie, entry) pairs that the sealed fragments promise."""
     closed = ledger.state is LedgerState.CLOSED
     end = ledger.last_entry + 1 if closed else ledger.fragments[-1].first_entry
     return {
@@ -33,7 +33,7 @@ def _serves(bookie: BookieProcess, ledger_id: int, entry_id: int) -> bool:
 
 
 class RepairWatch:
-    """Adds to the world's violations."""
+    """Observes repair and adds to the world's violations."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -61,7 +61,7 @@ class RepairWatch:
 
     @property
     def refilling(self) -> bool:
-        """A wiped disk is a fault until then: its bookie fences the writers of older ledgers."""
+        """Whether a wiped bookie is still in limbo. It then fences writers, which is a fault."""
         return bool(self._at_loss)
 
     def disk_wiped(self) -> None:
@@ -84,7 +84,7 @@ class RepairWatch:
                 self._fail(f"R18 ledger {ledger.ledger_id} needs the decommissioned {self.leaving}")
 
     async def finished(self) -> None:
-        """Without faults every copy comes back."""
+        """Wait until repair has restored every copy, or record a violation."""
         deadline_s = self._world.loop.time() + FINISH_S
         while left := next(self._left(), None):
             if self._world.loop.time() > deadline_s:

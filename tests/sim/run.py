@@ -25,12 +25,12 @@ MIN_ACKNOWLEDGED = 300
 MIN_FAULTS = 3
 MAX_FIRST_SEED = 10**9
 MIN_RARE_SHARE = 0.01
-SEEDS_TO_JUDGE_RARITY = 500
+MIN_SEEDS_FOR_RARITY_CHECK = 500
 """With fewer seeds a rare state may be missing by chance."""
 
 
 def simulate(seed: int, workload: str | None = None, keep_trace: bool = False):  # type: ignore[no-untyped-def]
-    """Run one seed in this process; answers its `Outcome`."""
+    """Run one seed in this process and return its `Outcome`."""
     from tests.sim.worlds import build
 
     gc.disable()
@@ -38,13 +38,12 @@ def simulate(seed: int, workload: str | None = None, keep_trace: bool = False): 
     outcome = world.run()
     world.stop_everything()
     del world
-    _bury_the_killed()
+    _collect_killed_tasks()
     return outcome
 
 
-def _bury_the_killed() -> None:
-    """Tasks of killed processes that never began, or that now meet their `finally`, without a
-    loop to run on."""
+def _collect_killed_tasks() -> None:
+    """Collect the tasks of killed processes, and hide the warnings that this causes."""
     hook, sys.unraisablehook = sys.unraisablehook, lambda _unraisable: None
     try:
         with warnings.catch_warnings():
@@ -55,7 +54,7 @@ def _bury_the_killed() -> None:
 
 
 def assert_pure() -> None:
-    """Nothing that makes threads or talks to the world may be loaded."""
+    """Assert that no library with threads or real I/O is loaded."""
     loaded = [name for name in FORBIDDEN if name in sys.modules]
     assert not loaded, f"the simulator loaded {loaded}"
     assert threading.active_count() == 1, threading.enumerate()
@@ -68,7 +67,7 @@ def _work(job: tuple[int, str | None]):  # type: ignore[no-untyped-def]
 
 
 def _quiet() -> None:
-    """Load everything first, so that collecting a seed's garbage looks at that seed only."""
+    """Import everything and freeze it, so that the collector visits only one seed's objects."""
     from tests.sim import worlds
 
     worlds.load()
@@ -78,7 +77,7 @@ def _quiet() -> None:
 
 
 def outcomes(seeds: range, workload: str | None, jobs: int) -> Iterator:  # type: ignore[type-arg]
-    """The outcomes in order of seed."""
+    """Yield the outcomes in the order of the seeds."""
     work = [(seed, workload) for seed in seeds]
     if jobs <= 1:
         _quiet()
@@ -131,7 +130,7 @@ def _show(seed: int, workload: str | None) -> int:
 
 
 class Summary:
-    """Adds up outcomes and judges the run as a whole."""
+    """The totals over all seeds, and the seeds that failed."""
 
     def __init__(self) -> None:
         self.seeds = 0
@@ -193,7 +192,7 @@ class Summary:
             share = self.rare_seeds[name] / max(1, self.seeds)
             too_rare = name in REQUIRED and share < MIN_RARE_SHARE
             mark = "  TOO RARE" if too_rare else ""
-            if too_rare and self.seeds >= SEEDS_TO_JUDGE_RARITY:
+            if too_rare and self.seeds >= MIN_SEEDS_FOR_RARITY_CHECK:
                 self.too_rare.append(name)
             print(
                 f"{name:45} {self.rare_seeds[name]:7} {share:7.1%} {self.rare_total[name]:8}{mark}"
@@ -203,7 +202,7 @@ class Summary:
 
 
 def cpu_s() -> float:
-    """Used by this process and by all that it started and that ended."""
+    """Return the CPU time of this process and its finished children."""
     used = (resource.getrusage(who) for who in (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN))
     return sum(one.ru_utime + one.ru_stime for one in used)
 

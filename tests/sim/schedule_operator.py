@@ -1,4 +1,4 @@
-"""Operators who list, cancel and move what waits in the schedule, and ask until they are told."""
+"""Operators that list, cancel and move scheduled messages, and retry until they get a response."""
 
 from __future__ import annotations
 
@@ -19,38 +19,38 @@ LISTING_SHARE = 0.1
 
 
 class Operator(Client):
-    """Of `of` operators the one that changes every so many-th message."""
+    """An operator that changes the messages whose number modulo `of` equals its own number."""
 
     def __init__(self, world: ClusterWorld, number: int, of: int) -> None:
         super().__init__(world, f"o{number}")
         self._number = number
         self._of = of
         self._requests = count(1)
-        self._unanswered: dict[int, Change] = {}
+        self._pending: dict[int, Change] = {}
 
     @property
     def idle(self) -> bool:
-        """Everything asked for was answered."""
-        return not self._unanswered
+        """Whether every request has a response."""
+        return not self._pending
 
-    async def converse(self, stream: Stream, relay: bool) -> None:
+    async def use_stream(self, stream: Stream, relay: bool) -> None:
         if relay:
             raise ConnectionFailed("operators ask owners only")
-        for request_id, change in self._unanswered.items():
-            self._ask(stream, request_id, change)
+        for request_id, change in self._pending.items():
+            self._send_request(stream, request_id, change)
         try:
             while True:
                 await self._begin(stream)
-                if self._unanswered:
+                if self._pending:
                     self._take(await stream.receive(OPEN_TIMEOUT_S))
         finally:
-            for change in self._unanswered.values():
-                self.world.schedule.unanswered(change)
+            for change in self._pending.values():
+                self.world.schedule.response_lost(change)
 
     async def _begin(self, stream: Stream) -> None:
-        """Ask for one thing more, unless enough is asked for."""
+        """Send another request, unless too many are in flight."""
         world = self.world
-        if len(self._unanswered) >= AT_ONCE:
+        if len(self._pending) >= AT_ONCE:
             return
         await self.clock.sleep(self.random.uniform(0.01, 0.12))
         if world.quiet or world.enough_published():
@@ -58,12 +58,12 @@ class Operator(Client):
         change = self._choose()
         if change is not None:
             request_id = next(self._requests)
-            self._unanswered[request_id] = change
-            world.schedule.asked(change)
-            self._ask(stream, request_id, change)
+            self._pending[request_id] = change
+            world.schedule.requested(change)
+            self._send_request(stream, request_id, change)
 
     def _choose(self) -> Change | None:
-        """Mostly of what waits still, or is due about now."""
+        """Choose a listing or a change, usually of messages that are not due yet."""
         now_ms, chance = self.clock.wall_ms(), self.random
         if chance.random() < LISTING_SHARE:
             return Change((), NEVER)
@@ -84,7 +84,7 @@ class Operator(Client):
         later_ms = chance.choice((-400, 50, 600, 1_500, 2_500))
         return Change((chance.choice(found).name,), now_ms + later_ms + chance.randrange(300))
 
-    def _ask(self, stream: Stream, request_id: int, change: Change) -> None:
+    def _send_request(self, stream: Stream, request_id: int, change: Change) -> None:
         known = self.world.schedule.messages
         places = [known[name].place for name in change.names]
         stream.send(
@@ -96,12 +96,12 @@ class Operator(Client):
             )
         )
 
-    def _take(self, answer: messages.ScheduleAnswers) -> None:
-        if answer.error is not None:
-            raise answer.error
-        change = self._unanswered.pop(answer.request_id)
-        self.world.schedule.answered(
-            change, answer.answers, self.world.loop.time(), answer.by_owner
+    def _take(self, response: messages.ScheduleResponse) -> None:
+        if response.error is not None:
+            raise response.error
+        change = self._pending.pop(response.request_id)
+        self.world.schedule.responded(
+            change, response.results, self.world.loop.time(), response.by_owner
         )
 
 

@@ -1,9 +1,8 @@
 """Simulated metadata: one linearizable tree, and sessions that fail as ZooKeeper's do.
 
-A request may be lost before it is applied or its answer after; a session ends on the server's
-side when its process was silent for the timeout (or when a fault ends it), and the process
-learns of it only when it is heard again. `MetadataTree` is checked against the embedded store
-in test_store.py.
+A request may be lost before it is applied, or its response afterwards. The server ends a session
+when its process has been silent for the timeout, or when a fault demands it. The process learns of
+that only when it reconnects. test_store.py compares `MetadataTree` with the embedded store.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ STORE_HOST = "zk"
 
 @dataclass(slots=True)
 class StoreTimes:
-    """Seconds, and chances per request."""
+    """Delays in seconds, and the probability of losing a request."""
 
     delay_min_s: float = 0.0003
     delay_max_s: float = 0.002
@@ -58,7 +57,7 @@ class Node:
 
 
 class MetadataTree:
-    """The tree itself: applies one operation at a time and tells observers of every write."""
+    """A tree that applies one operation at a time and notifies observers of every write."""
 
     def __init__(self) -> None:
         self.nodes: dict[str, Node] = {"/": Node(b"", 0)}
@@ -68,7 +67,7 @@ class MetadataTree:
         self._last_session = 0
 
     def copy(self) -> MetadataTree:
-        """As it is now, without what ends with its session: a backup, or a replica that lags."""
+        """Return a copy without the ephemeral nodes, for a backup or a lagging replica."""
         made = MetadataTree()
         made.nodes = {}
         for path, node in self.nodes.items():
@@ -81,7 +80,7 @@ class MetadataTree:
         return made
 
     def set_back(self, backup: MetadataTree) -> None:
-        """An operator put a backup in its place."""
+        """Replace the content with a backup, and end all sessions."""
         self.nodes = backup.copy().nodes
         self.sessions.clear()
 
@@ -118,7 +117,7 @@ class MetadataTree:
         before, node.value = node.value, value
         node.version += 1
         self.touched.append(path)
-        self._tell(path, before, value)
+        self._notify(path, before, value)
         return node.version
 
     def delete(self, path: str, version: int | None, guard: Guard | None = None) -> None:
@@ -158,21 +157,21 @@ class MetadataTree:
         self.nodes[path] = Node(value, session)
         self.nodes[parent_of(path)].children.add(path.rpartition("/")[2])
         self.touched += [path, parent_of(path)]
-        self._tell(path, None, value)
+        self._notify(path, None, value)
 
     def _remove(self, path: str) -> None:
         node = self.nodes.pop(path)
         self.nodes[parent_of(path)].children.discard(path.rpartition("/")[2])
         self.touched += [path, parent_of(path)]
-        self._tell(path, node.value, None)
+        self._notify(path, node.value, None)
 
-    def _tell(self, path: str, before: bytes | None, after: bytes | None) -> None:
+    def _notify(self, path: str, before: bytes | None, after: bytes | None) -> None:
         for observer in self.observers:
             observer(path, before, after)
 
 
 class MetadataService:
-    """The tree as a host of the fabric: sessions, expiry and the delivery of watches."""
+    """The metadata server on the simulated network, with sessions and watches."""
 
     def __init__(
         self,
@@ -197,7 +196,7 @@ class MetadataService:
         loop.after(self.times.session_timeout_s / 4, self._tick)
 
     def connect(self, host: Host) -> SimStore:
-        """A session for one life of a process."""
+        """Open a session for one incarnation of a process."""
         store = SimStore(self, host)
         self.stores.append(store)
         return store
@@ -218,26 +217,26 @@ class MetadataService:
         self.flush_watches()
 
     def _tick(self) -> None:
-        """Hear the processes that can be heard; end the sessions of the silent."""
+        """Renew the sessions of reachable processes, and expire those that have timed out."""
         now_s = self.loop.time()
         for store in list(self.stores):
-            heard = self.tree.sessions.get(store.session_id)
-            if heard is None:
+            last_contact_s = self.tree.sessions.get(store.session_id)
+            if last_contact_s is None:
                 if not store.host.alive:
                     self.stores.remove(store)
                 continue
-            if self.reachable(store.host) and not store.host.lane.paused:
+            if self.reachable(store.host) and not store.host.run_queue.paused:
                 self.tree.sessions[store.session_id] = now_s
             elif not self.up:
                 self.tree.sessions[store.session_id] = now_s  # its return renews all sessions
-            elif now_s - heard > self.times.session_timeout_s:
+            elif now_s - last_contact_s > self.times.session_timeout_s:
                 self.expire(store)
         self.loop.after(self.times.session_timeout_s / 4, self._tick)
 
     def call(self, store: SimStore, method: str, arguments: tuple[Any, ...]) -> Any:
-        """Send one request; the future in the caller's lane ends with its outcome."""
+        """Send a request, and return a future that completes in the caller's run queue."""
         loop, times, chance = self.loop, self.times, self.chance
-        answer: asyncio.Future[Any] = loop.create_future()
+        response: asyncio.Future[Any] = loop.create_future()
         session = store.session_id
         sent_s = loop.time()
         if self.on_request is not None:
@@ -246,14 +245,14 @@ class MetadataService:
         def settle(result: Any, error: Exception | None) -> None:
             if self.on_reply is not None:
                 self.on_reply(store.host.name, method, arguments)
-            if answer.done():
+            if response.done():
                 return
             if error is None:
-                answer.set_result(result)
+                response.set_result(result)
             else:
-                answer.set_exception(error)
+                response.set_exception(error)
             if not isinstance(error, ConnectionLoss | SessionExpired):
-                store.heard(sent_s)
+                store.record_contact(sent_s)
 
         def reply(result: Any, error: Exception | None) -> None:
             loop.call_in(store.host.context, settle, result, error)
@@ -275,9 +274,9 @@ class MetadataService:
                     self.applied_unanswered += 1
                 lose()
                 return
-            loop.after(self._delay_s(), answer_unless_cut, result, error)
+            loop.after(self._delay_s(), reply_unless_cut, result, error)
 
-        def answer_unless_cut(result: Any, error: Exception | None) -> None:
+        def reply_unless_cut(result: Any, error: Exception | None) -> None:
             if self.reachable(store.host):
                 reply(result, error)
             else:
@@ -291,7 +290,7 @@ class MetadataService:
         # A session's requests are applied in the order in which they were sent.
         store.applied_until_s = max(store.applied_until_s, sent_s + delay_s)
         loop.call_at(store.applied_until_s, apply, context=loop.outside)
-        return answer
+        return response
 
     def _delay_s(self) -> float:
         times = self.times
@@ -324,7 +323,7 @@ class MetadataService:
 
 
 class SimStore:
-    """`MetadataStore` of one life of a process."""
+    """The `MetadataStore` of one incarnation of a process."""
 
     def __init__(self, service: MetadataService, host: Host) -> None:
         self._service = service
@@ -341,7 +340,7 @@ class SimStore:
         self._closed = False
         self.applied_until_s = 0.0
         self.lagging: MetadataTree | None = None
-        """What a server answers whose leader was replaced and does not know it yet."""
+        """The stale tree of a server that does not know yet that its leader was replaced."""
         self._loop.call_at(
             self._loop.time() + self.session_timeout_s / 3, self._ping, context=host.context
         )
@@ -355,8 +354,8 @@ class SimStore:
         fresh = silence_s < self.session_timeout_s / 3
         return 0.0 if fresh and self.state is SessionState.CONNECTED else silence_s
 
-    def heard(self, sent_s: float) -> None:
-        """An answered request proves that the session lived when it was sent."""
+    def record_contact(self, sent_s: float) -> None:
+        """Record a response, which proves that the session was alive when the request was sent."""
         self._proof_s = max(self._proof_s, sent_s)
 
     def on_session(self, callback: Callable[[SessionState], None]) -> Callable[[], None]:
@@ -370,14 +369,14 @@ class SimStore:
         if not service.reachable(self.host):
             self._become(SessionState.SUSPENDED)
         elif self.session_id in service.tree.sessions:
-            self.heard(self._loop.time())
+            self.record_contact(self._loop.time())
             if self.state is not SessionState.CONNECTED or self._missed:
                 self._become(SessionState.CONNECTED)
                 self._fire_all()
         else:
             self._become(SessionState.LOST)
             self.session_id = service.tree.open_session(self._loop.time())
-            self.heard(self._loop.time())
+            self.record_contact(self._loop.time())
             self._become(SessionState.CONNECTED)
             self._fire_all()
         late_s = self.session_timeout_s / 3 * (0.7 + 0.6 * service.chance.random())
@@ -390,7 +389,7 @@ class SimStore:
                 callback(state)
 
     def catch_up(self) -> None:
-        """End the lag. As after a reconnect, watches tell that earlier reads may be out of date."""
+        """End the lag and fire all watches, as a reconnect does."""
         self.lagging = None
         self._fire_all()
 
@@ -400,7 +399,7 @@ class SimStore:
             self.fire_later(path)
 
     def fire_later(self, path: str) -> None:
-        """Coalesced: one callback answers all changes that came before it runs."""
+        """Schedule the watches of a path. One call covers all changes made before it runs."""
         if path not in self._pending and self.host.alive:
             if not self._service.reachable(self.host):
                 self._missed = True

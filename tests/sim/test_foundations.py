@@ -1,4 +1,4 @@
-"""The simulated loop, links and disks behave as the machines they stand for."""
+"""The simulated loop, links and disks behave like real ones."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 from magnetar.errors import ConnectionFailed, ConnectionLoss, DiskFailure
 from magnetar.runtime.network import Address
 from tests.sim.disk import Machine
-from tests.sim.loop import Deadlock, Lane, Livelock, SimLoop
+from tests.sim.loop import Deadlock, Livelock, RunQueue, SimLoop
 from tests.sim.network import Fabric, Host, SimNetwork
 from tests.sim.store import MetadataService, StoreTimes
 from tests.sim.trace import Trace
@@ -34,14 +34,14 @@ def test_time_is_virtual_and_jumps_to_the_next_timer() -> None:
     assert loop.run_until_complete(wait_an_hour()) == pytest.approx(3600)
 
 
-def test_callbacks_of_one_lane_run_in_order_and_lanes_interleave_by_seed() -> None:
+def test_callbacks_of_one_queue_run_in_order_and_queues_interleave_by_seed() -> None:
     def run(seed: int) -> list[str]:
         loop = make_loop(seed)
         seen: list[str] = []
-        lanes = [Lane("a"), Lane("b"), Lane("c")]
+        run_queues = [RunQueue("a"), RunQueue("b"), RunQueue("c")]
         for number in range(4):
-            for lane in lanes:
-                loop.call_in(loop.lane_context(lane), seen.append, f"{lane.name}{number}")
+            for run_queue in run_queues:
+                loop.call_in(loop.context_of(run_queue), seen.append, f"{run_queue.name}{number}")
         loop.run_until_complete(asyncio.sleep(0.1))
         return seen
 
@@ -54,9 +54,9 @@ def test_callbacks_of_one_lane_run_in_order_and_lanes_interleave_by_seed() -> No
     assert orders == [run(seed) for seed in range(20)]
 
 
-def test_a_paused_lane_runs_its_timers_in_a_burst_and_a_killed_one_never() -> None:
+def test_a_paused_queue_runs_its_timers_in_a_burst_and_a_killed_one_never() -> None:
     loop = make_loop()
-    paused, killed = Lane("paused"), Lane("killed")
+    paused, killed = RunQueue("paused"), RunQueue("killed")
     seen: list[tuple[str, float]] = []
 
     async def tick(name: str) -> None:
@@ -181,7 +181,7 @@ def test_a_power_cut_keeps_what_was_synced_and_mangles_the_rest() -> None:
     for seed in range(40):
         loop = make_loop(seed)
         machine = Machine(loop, random.Random(seed), Trace(loop), "m")
-        lane = Lane("m")
+        run_queue = RunQueue("m")
 
         async def write(machine: Machine = machine) -> None:
             file = await machine.boot().create("log")
@@ -189,12 +189,15 @@ def test_a_power_cut_keeps_what_was_synced_and_mangles_the_rest() -> None:
             await file.append_and_sync([b"b" * 100])
 
         async def scenario(
-            loop: SimLoop = loop, machine: Machine = machine, lane: Lane = lane, write=write
+            loop: SimLoop = loop,
+            machine: Machine = machine,
+            run_queue: RunQueue = run_queue,
+            write=write,
         ) -> None:  # type: ignore[no-untyped-def]
-            loop.spawn(lane, write())
+            loop.spawn(run_queue, write())
             while not machine.files or machine.files["log"].durable_bytes < 100:
                 await asyncio.sleep(0.00001)
-            loop.kill(lane)
+            loop.kill(run_queue)
             machine.stop(power_cut=True)
 
         loop.run_until_complete(scenario())
@@ -209,19 +212,22 @@ def test_a_killed_process_leaves_bytes_that_a_later_power_cut_may_take() -> None
     for seed in range(30):
         loop = make_loop(seed)
         machine = Machine(loop, random.Random(seed), Trace(loop), "m")
-        lane = Lane("m")
+        run_queue = RunQueue("m")
 
         async def write(machine: Machine = machine) -> None:
             file = await machine.boot().create("log")
             await file.append_and_sync([b"b" * 100])
 
         async def scenario(
-            loop: SimLoop = loop, machine: Machine = machine, lane: Lane = lane, write=write
+            loop: SimLoop = loop,
+            machine: Machine = machine,
+            run_queue: RunQueue = run_queue,
+            write=write,
         ) -> None:  # type: ignore[no-untyped-def]
-            loop.spawn(lane, write())
+            loop.spawn(run_queue, write())
             while not machine._flying:
                 await asyncio.sleep(0.00001)
-            loop.kill(lane)
+            loop.kill(run_queue)
             machine.stop(power_cut=False)
 
         loop.run_until_complete(scenario())

@@ -1,4 +1,4 @@
-"""What the watch at the broker calls a violation, and what not."""
+"""The sequences of deliveries that `KeyedWatch` accepts and rejects."""
 
 from __future__ import annotations
 

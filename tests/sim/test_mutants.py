@@ -1,4 +1,4 @@
-"""Every mutant can be planted, and what comes of it is Python still."""
+"""Every mutant can be planted, and the result is valid Python."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The simulator's metadata tree answers as the embedded store does."""
+"""The simulator's metadata tree behaves like the embedded store."""
 
 from __future__ import annotations
 

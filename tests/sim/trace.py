@@ -8,7 +8,7 @@ from tests.sim.loop import SimLoop
 
 
 class Trace:
-    """Two runs of one seed must end with the same `digest`."""
+    """A hash of a run's events. Two runs of one seed must end with the same `digest`."""
 
     def __init__(self, loop: SimLoop, keep_lines: bool = False) -> None:
         self._loop = loop

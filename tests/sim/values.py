@@ -1,4 +1,4 @@
-"""One value a (ledger, entry), whoever stores or reads it, at any time (I3)."""
+"""Checks that every copy and every read of an entry has the same content (I3)."""
 
 from __future__ import annotations
 

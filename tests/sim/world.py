@@ -1,4 +1,4 @@
-"""One seed: a cluster, its faults, a safety phase, a heal, and then everything must come right."""
+"""The phases of one seed: start a cluster, inject faults, heal, drain, and check the result."""
 
 from __future__ import annotations
 
@@ -29,12 +29,12 @@ from tests.sim.trace import Trace
 from tests.sim.values import Values
 
 LIVENESS_LIMIT_S = 60.0
-"""Virtual seconds after the heal within which the target is reached and all is drained."""
+"""The virtual time after the heal within which the publish target must be reached."""
 
 
 @dataclass(slots=True)
 class Outcome:
-    """What a seed came to. `violations` empty: clean."""
+    """The result of one seed, which passed if `violations` is empty."""
 
     seed: int
     workload: str
@@ -49,12 +49,12 @@ class Outcome:
 
 
 class World:
-    """Everything of one seed. Subclasses add the brokers, the clients and the final checks."""
+    """The simulated machines of one seed. Subclasses add brokers, clients and final checks."""
 
     def __init__(
         self, config: Config, keep_trace: bool = False, shared: tuple[SimLoop, Trace] | None = None
     ) -> None:
-        """Clusters in one run have a `shared` loop and trace."""
+        """Build the machines. Several clusters in one run pass a `shared` loop and trace."""
         self.config = config
         seed = config.seed
         loop = SimLoop(random.Random(f"{seed}/loop"), step_limit=1_500_000)
@@ -81,24 +81,24 @@ class World:
         self.clients: list[Process] = []
         self.healed = False
         self.quiet = False
-        """While set, nobody publishes."""
+        """Whether publishing is paused."""
         self.on_add: Callable[[str, AddRequest], None] = lambda _host, _request: None
-        """Told of each entry that a host sends to a bookie."""
+        """Called for each entry that a host sends to a bookie."""
         self.injector = FaultInjector(self, random.Random(f"{seed}/faults"))
         self.violations: list[str] = []
         self.keys = ClusterKeys()
 
     # --- for the faults ---------------------------------------------------------------------
     def owner_process(self) -> Process | None:
-        """The broker at work, if there is one."""
+        """Return the broker that owns the topic, if any."""
         return None
 
     def move_owner(self) -> bool:
-        """Make another broker the owner while the old one lives; False if impossible."""
+        """Make another broker the owner while the old one runs. Return whether that is possible."""
         return False
 
     def dismiss_owner(self, *, stop: bool) -> Callable[[], None] | None:
-        """Drain the owner or send it SIGTERM; returns what resumes it, or None if impossible."""
+        """Drain or stop the owner. Return a function that resumes it, or None without an owner."""
         return None
 
     def enough_published(self) -> bool:
@@ -106,7 +106,7 @@ class World:
 
     # --- the run ----------------------------------------------------------------------------
     def run(self) -> Outcome:
-        """The whole seed; never raises for what the simulated program does wrong."""
+        """Run the seed. Errors of the simulated program become violations instead of exceptions."""
         try:
             self.loop.run_until_complete(self._phases())
         except SimulationError as error:
@@ -149,11 +149,11 @@ class World:
         await self.check()
 
     async def prepare(self) -> None:
-        """Before the first process starts."""
+        """Set up the metadata before the first process starts."""
         await self.initialize()
 
     async def initialize(self) -> SimStore:
-        """Make the cluster's record; answers a session of the operator."""
+        """Create the cluster's record, and return the operator's session."""
         loss, self.config.store.loss_chance = self.config.store.loss_chance, 0.0
         store = self.service.connect(self.fabric.boot("operator"))
         chance = random.Random(f"{self.config.seed}/cluster")
@@ -168,17 +168,17 @@ class World:
         return self.enough_published() and self.settled()
 
     def settled(self) -> bool:
-        """Whether nothing published is without an answer."""
+        """Return whether every published message has an outcome."""
         return True
 
     async def drain(self) -> None:
-        """Wait until consumers have everything."""
+        """Wait until the consumers have received every message."""
 
     async def check(self) -> None:
-        """The final judgement."""
+        """Run the final checks, and add their findings to `violations`."""
 
     def heal(self) -> None:
-        """No more faults; every process runs and every link works."""
+        """End all faults, so that every process runs and every link works."""
         self.healed = True
         self.quiet = False
         self.trace.note("heal")
@@ -194,7 +194,7 @@ class World:
             process.start()
 
     async def within(self, what: str, limit_s: float, holds: Any) -> None:
-        """Liveness: the condition must come true in bounded virtual time."""
+        """Wait for a condition, and raise SimulationError after `limit_s` of virtual time."""
         deadline_s = self.loop.time() + limit_s
         while not holds():
             if self.loop.time() > deadline_s:
@@ -202,7 +202,7 @@ class World:
             await asyncio.sleep(0.05)
 
     def note_read(self, reader: str, place: Place, body: bytes) -> None:
-        """Somebody read an entry: it must be the one value of its place, for good."""
+        """Record a read, and check that the entry's content has never changed."""
         self.values.check(reader, place.ledger_id, place.entry_id, body)
         self.read_places.setdefault(place, reader)
 
@@ -211,7 +211,7 @@ class World:
         return self.history.read_places
 
     def stop_everything(self) -> None:
-        """After the checks: nothing of this world may run again."""
+        """Stop all processes after the checks."""
         for process in self.bookies + self.brokers + self.clients:
             with contextlib.suppress(Exception):
                 process.stop()

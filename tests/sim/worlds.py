@@ -1,4 +1,4 @@
-"""Which world a seed runs in."""
+"""Chooses and builds the world of a seed."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.sim.world import World
 
 
 def build(seed: int, workload: str | None = None, keep_trace: bool = False) -> World | SitesWorld:
-    """The world of a seed; without a workload the seed chooses."""
+    """Return the world of a seed. Without a workload, the seed chooses one."""
     if workload == "sites" or (workload is None and seed % 15 == 10):
         return SitesWorld(seed, keep_trace)
     chosen = workload or ("log" if seed % 3 == 0 else "cluster")
@@ -21,4 +21,4 @@ def build(seed: int, workload: str | None = None, keep_trace: bool = False) -> W
 
 
 def load() -> None:
-    """Importing this module is what loads everything."""
+    """Do nothing. Callers use it to import this module, and with it the whole simulator."""

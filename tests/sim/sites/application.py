@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from tests.sim.sites.world import Site
 
 PRODUCER = "p"
-"""The same name in all clusters."""
+"""The producer's name, which is the same in all clusters."""
 SHARED = "shared"
 WITNESS = "witness"
 """A local subscription, which sees every message before it can be deleted."""
@@ -45,7 +45,7 @@ class Application:
         self._chance = chance
 
     async def run(self) -> None:
-        """Only the first use loads the topic; after that, the brokers must do it themselves."""
+        """Use the topic whenever this broker has it. Load it only once, since brokers reload it."""
         while True:
             with suppress(MagnetarError), ExitStack() as sessions:
                 if not self._site.subscribed:

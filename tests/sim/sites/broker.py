@@ -41,7 +41,7 @@ class WideLink:
 
 
 class SiteBroker(BrokerProcess):
-    """Its own `Dialer`. It calls any broker of the peer, so former owners get links too."""
+    """A broker that is its own `Dialer`. It dials a random peer broker, so also former owners."""
 
     world: Site
 
@@ -50,7 +50,7 @@ class SiteBroker(BrokerProcess):
         assert self.host is not None
         between = self.world.sites.between
         self._port = between.boot(f"{self.world.name}-{self.name}")
-        self._port.lane, self._port.context = self.host.lane, self.host.context
+        self._port.run_queue, self._port.context = self.host.run_queue, self.host.context
         self._wide = SimNetwork(between, self._port)
         self._random = self.chance()
 
@@ -67,7 +67,7 @@ class SiteBroker(BrokerProcess):
         await Application(self.world, self.broker, self._random).run()
 
     async def create_topic(self, peer: str, shape: TopicShape) -> None:
-        """The peer's application creates it."""
+        """Do nothing, because the peer's application creates the topic."""
 
     async def has_deleted(self, peer: str, topic: str, created_ms: int) -> bool:
         return False
@@ -87,7 +87,7 @@ class SiteBroker(BrokerProcess):
     def _accept_peer(self, side: Side):  # type: ignore[no-untyped-def]
         link = WideLink()
         link.side = side
-        self.world.loop.spawn(self._port.lane, self._serve_peer(link))
+        self.world.loop.spawn(self._port.run_queue, self._serve_peer(link))
         return link.callbacks
 
     async def _serve_peer(self, link: WideLink) -> None:

@@ -1,4 +1,4 @@
-"""What each message is meant to do, what each cluster saw, and whether the two agree (I21)."""
+"""The expected fate of each message, compared with the logs of the clusters (I21)."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from broker.state.cursor import Cursor
 FAR_MS = 3_600_000
 """A message with this delay is cancelled or moved."""
 TARGET = 310
-STORIES = (
+SCENARIOS = (
     ("abc", "ring"),
     ("ab", "seek"),
     ("ab", "late"),
@@ -22,7 +22,7 @@ STORIES = (
     ("ab", "plain"),
     ("ab", "restore"),
 )
-"""Seeds take them in turns."""
+"""The clusters and the scenario of each seed, in rotation."""
 
 
 @dataclass(slots=True)
@@ -31,34 +31,36 @@ class Sent:
     origin: str
     choice: list[str] | None
     clusters: list[str]
-    """Those that must get it, including the origin."""
+    """The clusters that must get the message, including its origin."""
     delay_ms: int
     canceller: str
     consumer: str
-    """The cluster that acknowledges it; empty: none does."""
+    """The cluster that acknowledges the message. Empty means that none does."""
     acknowledged_ms: int = 0
 
 
 class Record:
     def __init__(self, seed: int) -> None:
         chance = self._chance = random.Random(f"{seed}/messages")
-        self.names, story = STORIES[seed % len(STORIES)]
-        self.ring, self.zombie = story == "ring", story == "zombie"
-        self.trims = story not in ("seek", "late", "restore") and chance.random() < 0.7
+        self.names, scenario = SCENARIOS[seed % len(SCENARIOS)]
+        self.ring, self.zombie = scenario == "ring", scenario == "zombie"
+        self.trims = scenario not in ("seek", "late", "restore") and chance.random() < 0.7
         self._delayed_share = chance.choice((0.0, 0.3))
         self._choosing_share = chance.choice((0.0, 0.3))
-        self.seeker = "a" * (story == "seek")
-        """Rewinds the shared subscription half way."""
-        self.latecomer = "b" * (story == "late")
-        """Subscribes half way, at the latest message, and only then is the subscription shared."""
-        self.restored = "a" * (story == "restore")
-        """Is set back to a backup before the faults begin."""
+        self.seeker = "a" * (scenario == "seek")
+        """The cluster that rewinds the shared subscription half way through, if any."""
+        self.latecomer = "b" * (scenario == "late")
+        """The cluster that subscribes half way through at the latest message, which starts sharing.
+        """
+        self.restored = "a" * (scenario == "restore")
+        """The cluster that is restored from a backup before the faults begin, if any."""
         self._lost = range(0)
         """The messages between the backup and the restore, which return after newer ones."""
         self.sent: list[Sent] = []
         self.logs: dict[str, dict[int, Sent]] = {name: {} for name in self.names}
         self.claims: dict[tuple[str, str, int], int] = {}
-        """The end of a cluster's log when it first called itself complete for (origin, time)."""
+        """The end of a cluster's log when it first claimed to be complete for an origin and time.
+        """
         self._violations: list[str] = []
 
     @property
@@ -104,13 +106,13 @@ class Record:
         return self.sent[-1]
 
     def seek_begins(self) -> None:
-        """Half of what the seeker has is never acknowledged again."""
+        """Stop acknowledging half of the messages that the seeking cluster has."""
         for message in self.logs[self.seeker].values():
             if message.number % 2:
                 message.consumer = ""
 
     def restore_ended(self, first_lost: int, end_ordinal: int) -> None:
-        """The restored cluster uses the ordinals from `end_ordinal` on again."""
+        """Record a restore, after which the cluster reuses the ordinals from `end_ordinal` on."""
         self._lost = range(first_lost, len(self.sent))
         for message in self.sent[first_lost:]:
             if message.clusters == [self.restored]:  # it was not replicated, so it is gone
@@ -121,7 +123,7 @@ class Record:
 
     def producer_opened(self, cluster: str, last_sequence_id: int) -> None:
         if last_sequence_id >= 0 and self.sent[last_sequence_id].origin != cluster:
-            self._violations.append(f"G1 {cluster} takes copy {last_sequence_id} for its own")
+            self._violations.append(f"G1 {cluster} treats copy {last_sequence_id} as local")
 
     def seen(self, cluster: str, ordinal: int, number: int) -> Sent:
         message = self.sent[number]
@@ -129,8 +131,8 @@ class Record:
             self._violations.append(f"I3 {cluster} has two messages with ordinal {ordinal}")
         return message
 
-    def judge(self, cursors: dict[str, Cursor]) -> Iterator[str]:
-        """For clusters at rest, with their cursors of the shared subscription."""
+    def check(self, cursors: dict[str, Cursor]) -> Iterator[str]:
+        """Yield the violations of idle clusters, given their cursors of the shared subscription."""
         yield from self._violations
         stored = {one.number for log in self.logs.values() for one in log.values()}
         for name, log in self.logs.items():
@@ -163,4 +165,4 @@ class Record:
             for ordinal, one in self.logs[name].items():
                 is_covered = one.origin == origin and 0 < one.acknowledged_ms <= time_ms
                 if ordinal >= end and is_covered and not one.delay_ms:
-                    yield f"I32 {name} called itself complete until {time_ms} without {one}"
+                    yield f"I32 {name} claimed to be complete until {time_ms} without {one}"

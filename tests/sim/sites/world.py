@@ -1,5 +1,7 @@
-"""Each cluster has its own metadata, bookies, brokers and faults; the links between them fail in
-either direction, and whole clusters lose power."""
+"""The sites workload: several clusters, each with its own metadata, bookies, brokers and faults.
+
+The links between them fail in either direction, and whole clusters lose power.
+"""
 
 from __future__ import annotations
 
@@ -63,7 +65,7 @@ class Site(ClusterWorld):
         return owner.broker.registry.get(TOPIC) if is_up else None
 
     def back_up(self) -> Callable[[], None]:
-        """Stop, copy all disks and start again. Returns what restores that copy."""
+        """Stop, copy all disks and start again. Return a function that restores the copy."""
         self.stop_everything()
         tree = self.service.tree.copy()
         disks = [(one, one.machine.snapshot(), one.index.crash(0)) for one in self.bookies]
@@ -184,14 +186,14 @@ class SitesWorld:
                 for one in sites
             ),
         )
-        return [*islice(record.judge(cursors), 20)]
+        return [*islice(record.check(cursors), 20)]
 
     async def _until(self, what: str, holds: object) -> None:
         await self._sites[0].within(what, LIVENESS_LIMIT_S, holds)
 
     async def _come_to_rest(self) -> None:
         self.publishing = False
-        for _ in range(2):  # the consumers answer what they were sent
+        for _ in range(2):  # the second round waits for the consumers' acknowledgements
             await asyncio.sleep(0.5)
             await self._until(
                 "replication comes to rest", lambda: all(map(Site.is_at_rest, self._sites))
@@ -203,7 +205,7 @@ class SitesWorld:
         await self._come_to_rest()
 
     async def _restore(self, site: Site, other: Site) -> None:
-        """The restored cluster publishes before it reaches its peer, which has all that it lost."""
+        """Restore a cluster, and let it publish before it reaches the peer with its lost data."""
         await self._publish_some()
         kept = len(self.record.sent), site.served.log.end_ordinal
         restore = site.back_up()
@@ -223,7 +225,7 @@ class SitesWorld:
         self.loop.after(0.01, self._note_claims)
 
     async def _idle_zombie(self, site: Site, other: Site) -> None:
-        """An owner with nothing to write is replaced unawares, and only it reaches the peer."""
+        """Replace an idle owner without its knowledge, while only that owner reaches the peer."""
         await self._until("the link is up", site.is_at_rest)
         zombie = site.idle_broker = site.owner_process().name
         site.fabric.block(STORE_HOST, zombie)
