@@ -33,10 +33,20 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--form", choices=names, default="processes")
     parser.add_argument("--scenario", default="", help="such as 1,2+6; default: all of the form")
     parser.add_argument("--seed", type=int, default=1, help="chooses the order and the victims")
-    parser.add_argument("--minutes", type=float, default=0, help="play at random for so long")
-    parser.add_argument("--sites", type=int, choices=(1, 2), default=1, help="2 replicate")
+    parser.add_argument(
+        "--minutes", type=float, default=0, help="play random scenarios for this many minutes"
+    )
+    parser.add_argument(
+        "--sites",
+        type=int,
+        choices=(1, 2),
+        default=1,
+        help="number of sites; two replicate to each other",
+    )
     parser.add_argument("--rate", type=float, default=30, help="messages a second; default: 30")
-    parser.add_argument("--folder", type=Path, default=ROOT / "build/chaos", help="for reports")
+    parser.add_argument(
+        "--folder", type=Path, default=ROOT / "build/chaos", help="folder for logs and reports"
+    )
     return parser
 
 

@@ -14,14 +14,14 @@ from pathlib import Path
 from typing import Final, Protocol
 
 SESSION_TIMEOUT_S: Final = 4.0
-"""Every form gives this to bookies and brokers, and lets ZooKeeper grant it."""
+"""The session timeout that every form configures for bookies, brokers and ZooKeeper."""
 BOOKIE_SETTINGS: Final = {
     "repair.lost_after_s": 10,
     "repair.check_interval_s": 1,
     "repair.audit_interval_s": 20,
     "repair.close_timeout_s": 10,
 }
-"""Every form sets these, so that repair happens within a scenario."""
+"""The bookie settings of every form, short enough for repair to happen within a scenario."""
 
 
 class Role(StrEnum):
@@ -31,20 +31,20 @@ class Role(StrEnum):
 
 
 class Feature(Flag):
-    """What a form can do beyond signals and changes to files."""
+    """The kinds of faults that a form supports beyond signals and changes to files."""
 
     NONE = 0
     FIREWALL = auto()
-    """`Node.nft`; each node has an address of its own."""
+    """The form supports `Node.nft`, and each node has its own address."""
     FULL_DISK = auto()
-    """`Node.full_disk`."""
+    """The form supports `Node.full_disk`."""
     HOOKS = auto()
-    """The additions of `forms.processes`: proxies, fsync, clocks, new bookies, old releases."""
+    """The form supports proxies, fsync faults, clock jumps, new bookies and old releases."""
 
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """What a run starts. The numbers of nodes are per site."""
+    """The size of a run. The numbers of nodes are per site."""
 
     zookeepers: int = 3
     bookies: int = 4
@@ -62,44 +62,48 @@ class Node(Protocol):
     role: Role
     host: str
     port: int
-    """ZooKeeper must answer `srvr` here."""
+    """The client port. ZooKeeper must respond to `srvr` on it."""
     http_port: int
     data: Path
     """A bookie's data folder, where the runner can change it."""
 
     async def start(self, *options: str) -> None:
-        """Start the stopped node, with more options for this start only. Does not wait until it
-        is ready. Nothing else may restart a node."""
+        """Start the stopped node, with extra options for this start, without waiting for it.
+
+        A form must never restart a node by itself.
+        """
 
     async def kill(self) -> None:
-        """SIGKILL, and wait for the exit."""
+        """Send SIGKILL and wait for the exit."""
 
     async def terminate(self) -> None:
-        """SIGTERM, and wait for the exit."""
+        """Send SIGTERM and wait for the exit."""
 
     async def pause(self) -> None: ...
 
     async def resume(self) -> None: ...
 
     async def exit_status(self) -> int | None:
-        """None while it runs or is paused."""
+        """Return the exit status, or None while the node runs or is paused."""
 
     async def log(self) -> str:
-        """What it printed since its last start."""
+        """Return the node's output since its last start."""
 
     async def wipe(self) -> None:
         """Give the stopped bookie an empty disk."""
 
     async def nft(self, script: str) -> str:
-        """Run `nft -f -` in the network namespace of the running or paused node, and return the
-        output. Raises if nft fails."""
+        """Run `nft -f -` in the node's network namespace, and return the output.
+
+        The node may be running or paused. Raises Failure if nft fails.
+        """
 
     def full_disk(self) -> AbstractAsyncContextManager[None]:
-        """Leave no free byte on the running bookie's disk for the length of the block."""
+        """Keep the running bookie's disk completely full during the block."""
 
 
 class Cluster(Protocol):
-    """One site."""
+    """The servers of one site."""
 
     name: str
     nodes: Sequence[Node]
@@ -107,20 +111,21 @@ class Cluster(Protocol):
     """A superuser's token; empty without access control."""
 
     async def tool(self, *arguments: str) -> tuple[int, str]:
-        """Run `magnetar ARGUMENTS` with this cluster's metadata, as for `fsck`. Returns the exit
-        status and all output."""
+        """Run `magnetar ARGUMENTS` on this cluster's metadata, and return its status and output."""
 
 
 class Form(Protocol):
-    """The module `tests.chaos.forms.NAME`."""
+    """The interface of a module `tests.chaos.forms.NAME`."""
 
     FEATURES: Feature
 
     def prepare(self) -> None:
-        """Called once, before any thread or event loop. Raises SystemExit with what is missing."""
+        """Check the prerequisites, or raise SystemExit. It runs before any thread or event loop."""
 
     def clusters(
         self, layout: Layout, folder: Path
     ) -> AbstractAsyncContextManager[Sequence[Cluster]]:
-        """Initialize and start a cluster for each site; they reach each other. Leaving removes
-        them, and leaves the nodes' logs in `folder`."""
+        """Start a cluster for each site, all of which can reach each other.
+
+        The end of the block removes them and leaves the nodes' logs in `folder`.
+        """

@@ -1,4 +1,4 @@
-"""Three of each kind: ZooKeeper servers, bookies, brokers; one cluster for all tests here."""
+"""A cluster of three ZooKeeper servers, three bookies and three brokers for each test module."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""nginx as people put it before brokers, with files and a port of its own."""
+"""nginx as a gRPC proxy in front of a broker, with its own files and port."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ http {{
 
 
 class Nginx:
-    """Cuts streams on which nothing moves for `idle`; otherwise as it comes."""
+    """A proxy with nginx's defaults, except that it closes streams that are inactive for `idle`."""
 
     def __init__(self, folder: Path, idle: str) -> None:
         self._program = find("nginx")

@@ -1,4 +1,4 @@
-"""What a node says about itself. A node that does not answer gives an empty result."""
+"""Health probes of a node. A node that does not respond gives an empty result."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ TIMEOUT_S: Final = 2.0
 _NO_METADATA: Final = re.compile("magnetar: (ConnectionFailed|ConnectionLoss|SessionExpired)")
 
 
-async def _ask(host: str, port: int, request: str) -> str:
+async def _request(host: str, port: int, request: str) -> str:
     try:
         async with asyncio.timeout(TIMEOUT_S):
             reader, writer = await asyncio.open_connection(host, port)
@@ -27,15 +27,15 @@ async def _ask(host: str, port: int, request: str) -> str:
 
 
 async def page(node: Node, path: str, token: str = "") -> str:
-    """The HTTP response, with its status line and headers."""
+    """Return the HTTP response, with its status line and headers."""
     login = f"Authorization: Bearer {token}\r\n" if token else ""
     request = f"GET {path} HTTP/1.0\r\nHost: {node.host}:{node.http_port}\r\n{login}\r\n"
-    return await _ask(node.host, node.http_port, request)
+    return await _request(node.host, node.http_port, request)
 
 
 async def zookeeper_mode(node: Node) -> str:
-    """`leader`, `follower` or `standalone`; empty without a quorum."""
-    found = re.search(r"Mode: (\w+)", await _ask(node.host, node.port, "srvr"))
+    """Return `leader`, `follower` or `standalone`, or an empty string without a quorum."""
+    found = re.search(r"Mode: (\w+)", await _request(node.host, node.port, "srvr"))
     return found[1] if found else ""
 
 
@@ -51,9 +51,11 @@ async def require_running(node: Node) -> None:
 
 
 async def until_ready(*nodes: Node, options: Sequence[str] = ()) -> None:
-    """A server of release 0.2 or before exits if ZooKeeper does not answer while it starts. Such a
-    node is started again with `options`, as systemd or Docker would. Any other exit raises
-    Failure."""
+    """Wait until the nodes are ready, and raise Failure if one exits.
+
+    A server of release 0.2 or before exits if ZooKeeper does not respond while it starts. Such a
+    node is started again with `options`, as systemd or Docker would do.
+    """
     for node in nodes:
 
         async def ready(node: Node = node) -> bool:

@@ -1,4 +1,4 @@
-"""One run: start the clusters and their workloads, play scenarios, drain, and judge."""
+"""One run: start the clusters and their workloads, play scenarios, drain, and check."""
 
 from __future__ import annotations
 
@@ -26,14 +26,17 @@ from tests.chaos.workload.replication import REPLICATED, is_replicated, owed
 ATTEMPTS: Final = 3
 SCENARIO_LIMIT_S: Final = 600.0
 ROUND_MINUTES: Final = 10
-"""A random run plays every scenario at least once for so many minutes, even if it takes longer."""
+"""A random run plays every scenario once per this many minutes, even if it then runs over."""
 FAULT_EVERY_S: Final = 15.0
 AVAILABLE_SHARE: Final = 0.6
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """With `minutes` the scenarios repeat in random order; without, each is played once."""
+    """The scenarios of a run.
+
+    With `minutes` they repeat in random order, otherwise each runs once.
+    """
 
     scenarios: Sequence[Scenario]
     layout: Layout
@@ -96,7 +99,7 @@ class Result:
 
 
 async def run(form: Form, plan: Plan, folder: Path) -> Result:
-    """The first scenario that fails ends the run, so that the logs end near the cause."""
+    """Play the plan. It stops at the first failed scenario, so that the logs end near the cause."""
     result, sites, failures = Result(), [], []
     async with AsyncExitStack() as stack:
         try:
@@ -105,7 +108,7 @@ async def run(form: Form, plan: Plan, folder: Path) -> Result:
                 stack.callback(sites[-1].workload.close)
             for site in sites:
                 site.peers = [other for other in sites if other is not site]
-                site.workload.patience_s += max(one.outage_s for one in plan.scenarios)
+                site.workload.timeout_s += max(one.outage_s for one in plan.scenarios)
                 await _prepare(site, plan.layout)
             await _start_workloads(sites)
             result.start_s = time.monotonic()
@@ -116,7 +119,7 @@ async def run(form: Form, plan: Plan, folder: Path) -> Result:
                 await _play(scenario, site, result)
             await _drain(sites)
             for site in sites:
-                await _judge(site, result)
+                await _check_site(site, result)
         except Failure as failure:
             failures.append(str(failure))
         except Exception:
@@ -134,7 +137,7 @@ async def _prepare(site: Site, layout: Layout) -> None:
     trees = {site.cluster.name: ROOT}
     if layout.release:
         trees["released"] = site.cluster.tree
-    await site.until_whole()
+    await site.until_healthy()
     async with site.client() as client:
         await site.workload.prepare(client, trees)
 
@@ -183,7 +186,7 @@ async def _attempt(scenario: Scenario, site: Site, start_s: float) -> str:
     except FaultMissed:
         faults = []
     for one in (site, *site.peers):
-        await one.until_whole()
+        await one.until_healthy()
         await one.workload.progress()
     return "passed" if faults and all(fault.proof for fault in faults) else "missed"
 
@@ -204,7 +207,7 @@ async def _drain(sites: list[Site]) -> None:
             await site.workload.drain(client)
 
 
-async def _judge(site: Site, result: Result) -> None:
+async def _check_site(site: Site, result: Result) -> None:
     wrong_clocks = [
         (one.start_s, one.end_s) for one in _faults_since(site, 0) if one.kind == WRONG_CLOCK
     ]
@@ -225,7 +228,7 @@ async def _judge(site: Site, result: Result) -> None:
 
 
 def _intensity(result: Result) -> Iterator[Check]:
-    """A long run proves little if faults were rare, or if the cluster mostly stood still."""
+    """Check that faults were frequent and the cluster was mostly available."""
     onsets = {int(fault.start_s) for fault in result.faults}  # a wipe and its kill count once
     pause_s, share = result.seconds / len(onsets), result.available_share
     yield Check(

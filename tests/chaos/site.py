@@ -1,4 +1,4 @@
-"""What a scenario works with: a cluster, its workload, and ways to observe both."""
+"""A cluster and its workload, with the methods that scenarios use to observe both."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ from tests.chaos.cluster import Cluster, Node, Role
 from tests.chaos.waiting import LIMIT_S, Failure, until
 from tests.chaos.workload.clients import Workload
 
-ASK_TIMEOUT_S: Final = 3.0
+QUERY_TIMEOUT_S: Final = 3.0
 
 
 @dataclass(slots=True)
 class Fault:
-    """`kind` is its row in the chart; `proof` says how it is known to have taken effect."""
+    """An injected fault. `kind` is its row in the chart, and `proof` shows that it took effect."""
 
     kind: str
     nodes: tuple[Node, ...]
@@ -68,7 +68,7 @@ class Site:
 
     @contextmanager
     def fault(self, kind: str, *nodes: Node) -> Iterator[Fault]:
-        """Record a fault. Without a `proof` by the end of the scenario, it has missed."""
+        """Record a fault. It counts as missed unless it has a `proof` when the scenario ends."""
         fault = Fault(kind, nodes, time.monotonic())
         self.faults.append(fault)
         try:
@@ -95,15 +95,15 @@ class Site:
             for topic in topics:
                 await client.admin.policies.set({"replication_clusters": names}, topic=topic)
 
-    async def observe(self, what: str, question: Callable[[Admin], Awaitable[Any]]) -> Any:
-        """Ask the unharmed brokers until the answer is true."""
-        async with self.client(*self.unharmed(self.brokers), timeout_s=ASK_TIMEOUT_S) as client:
+    async def observe(self, what: str, query: Callable[[Admin], Awaitable[Any]]) -> Any:
+        """Repeat a query at the unharmed brokers until its result is true, and return that."""
+        async with self.client(*self.unharmed(self.brokers), timeout_s=QUERY_TIMEOUT_S) as client:
 
-            async def answer() -> Any:
+            async def result() -> Any:
                 with suppress(MagnetarError):
-                    return await question(client.admin)
+                    return await query(client.admin)
 
-            return await until(what, answer)
+            return await until(what, result)
 
     async def owner(self, topic: str = "ordered", other_than: Node | None = None) -> Node:
         async def find(admin: Admin) -> Node | None:
@@ -125,7 +125,7 @@ class Site:
         await self.until_registered(*nodes, registered=False)
 
     async def metric(self, node: Node, name: str) -> float:
-        """The value of `magnetar_ROLE_NAME`."""
+        """Return the value of the metric `magnetar_ROLE_NAME`."""
 
         async def find() -> re.Match[str] | None:
             await probes.require_running(node)
@@ -141,7 +141,7 @@ class Site:
         await until(f"{name} of {node.name} changes", reached)
 
     async def busy_bookie(self) -> Node:
-        """An unharmed bookie that is being written to."""
+        """Return an unharmed bookie that is being written to."""
         before = {
             node: await self.metric(node, "adds_total")
             for node in self.shuffled(self.unharmed(self.bookies))
@@ -180,7 +180,7 @@ class Site:
             raise Failure(f"{failure}:\n{output[-2_000:]}") from None
         return output
 
-    async def until_whole(self) -> None:
+    async def until_healthy(self) -> None:
         """Wait until every node serves. Raises Failure if one has exited."""
         await probes.until_ready(*self.cluster.nodes)
         await self.until_registered(*self.bookies, *self.brokers)

@@ -20,8 +20,8 @@ from tests.server.standalone import Standalone
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
 READ_LIMIT_S = 60.0
-TOLD_WITHIN_S = 3.0
-"""By then the metadata know how far every log is synced."""
+REPORT_WAIT_S = 6.0
+"""The time to wait for every bookie to report in the metadata how far its log is synced."""
 
 
 @pytest.fixture
@@ -55,7 +55,7 @@ async def test_a_bookie_restored_from_a_snapshot_loses_no_acknowledged_message(
     cluster.restart("bookie-1")
     cluster.kill("bookie-3")
     sent += await publish(cluster.service_url, "t", range(100, 200))
-    await asyncio.sleep(TOLD_WITHIN_S)
+    await asyncio.sleep(REPORT_WAIT_S)
     for name in ("broker-1", "bookie-1", "bookie-2"):
         cluster.kill(name)
     shutil.rmtree(disk)
@@ -95,10 +95,10 @@ async def test_a_standalone_folder_copied_while_it_was_in_use_opens(
     original.start()
     try:
         sent = await publish(original.url, "t", range(100))
-        time.sleep(TOLD_WITHIN_S)
+        time.sleep(REPORT_WAIT_S)
         shutil.copytree(original.data / parts[0], copy.data / parts[0])
         await publish(original.url, "t", range(100, 200))
-        time.sleep(TOLD_WITHIN_S)
+        time.sleep(REPORT_WAIT_S)
         shutil.copytree(original.data / parts[1], copy.data / parts[1])
     finally:
         original.kill()

@@ -1,4 +1,4 @@
-"""Numbered messages under way while things break, and the log held against their receipts."""
+"""Publishes numbered messages during faults, and compares the log with their receipts."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ READ_LIMIT_MS: Final = 30_000
 TURN_S: Final = 0.001
 SEND_TIMEOUT_MS: Final = 120_000
 SENT_A_TURN: Final = 4
-"""A few thousand a second: enough that something is always in flight."""
+"""This gives a few thousand messages a second, so that some are always in flight."""
 
 
 async def read_log(url: str, topic: str) -> list[bytes]:
-    """Every message of the topic, in the log's order."""
+    """Return every message of the topic, in log order."""
     found: list[bytes] = []
     async with (
         Client(url) as client,
@@ -31,7 +31,7 @@ async def read_log(url: str, topic: str) -> list[bytes]:
 
 
 class Traffic:
-    """One producer that sends numbers from 0 until it is told to stop."""
+    """A producer that sends consecutive numbers from 0 until it is stopped."""
 
     def __init__(self, url: str, topic: str, name: str = "traffic") -> None:
         self._url, self._topic, self._name = url, topic, name
@@ -42,7 +42,7 @@ class Traffic:
         self.sent = 0
 
     async def run(self) -> None:
-        """Send until `stop`, then until everything sent has its outcome."""
+        """Send until `stop` is called, then wait for the outcome of every message."""
         async with Client(self._url, operation_timeout_seconds=60) as client:
             producer = await client.create_producer(
                 self._topic, self._name, send_timeout_millis=SEND_TIMEOUT_MS
@@ -66,7 +66,7 @@ class Traffic:
                 self.failures.append(error)
 
     async def until_confirmed(self, more: int) -> None:
-        """Wait until so many more messages have their receipt."""
+        """Wait until `more` further messages have a receipt."""
         wanted = len(self.confirmed) + more
         while len(self.confirmed) < wanted:
             await asyncio.sleep(0.01)
@@ -75,7 +75,7 @@ class Traffic:
         self._stopping.set()
 
     def check(self, log: list[bytes]) -> None:
-        """Every confirmed message is in the log once, and its messages are in order."""
+        """Assert that the log has every confirmed message exactly once, and in order."""
         prefix = f"{self._name} ".encode()
         numbers = [int(data.removeprefix(prefix)) for data in log if data.startswith(prefix)]
         found = set(numbers)

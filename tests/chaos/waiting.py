@@ -11,12 +11,14 @@ LIMIT_S: Final = 120.0
 
 
 class Failure(Exception):
-    """The cluster did not do what it must."""
+    """The cluster violated a requirement."""
 
 
 class FaultMissed(Failure):
-    """The fault had no effect, for example because a topic had just moved. The cluster is whole,
-    and the scenario can be repeated."""
+    """A fault had no effect, for example because a topic had just moved.
+
+    The cluster is healthy, and the scenario can be repeated.
+    """
 
 
 def require(condition: object, otherwise: str) -> None:
@@ -25,7 +27,7 @@ def require(condition: object, otherwise: str) -> None:
 
 
 async def until(what: str, probe: Callable[[], Any], pause_s: float = 0.2) -> Any:
-    """The first true result of `probe`, which may be asynchronous. Raises Failure."""
+    """Return the first true result of `probe`, which may be asynchronous, or raise Failure."""
     try:
         async with asyncio.timeout(LIMIT_S):
             while True:
@@ -34,4 +36,4 @@ async def until(what: str, probe: Callable[[], Any], pause_s: float = 0.2) -> An
                     return result
                 await asyncio.sleep(pause_s)
     except TimeoutError:
-        raise Failure(f"waited {LIMIT_S:g} s in vain until {what}") from None
+        raise Failure(f"timed out after {LIMIT_S:g} s waiting until {what}") from None

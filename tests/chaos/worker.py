@@ -1,4 +1,4 @@
-"""A worker for tests that kill it: says what it begins and what it has done.
+"""A worker for tests that kill it. It prints a line when it begins and when it finishes a job.
 
 python -m tests.chaos.worker URL TOPIC HOW SECONDS_A_JOB KEEP_ALIVE_S
 """

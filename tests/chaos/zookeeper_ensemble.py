@@ -31,7 +31,7 @@ class ZooKeeperEnsemble:
         return ",".join(f"{LOOPBACK}:{port}" for port in self._client_ports)
 
     def start(self) -> None:
-        """Start all and wait until they have a leader; raises ProcessFailed."""
+        """Start all servers and wait until they have a leader, or raise ProcessFailed."""
         try:
             for number in range(SERVERS):
                 self._start(number)
@@ -64,19 +64,19 @@ class ZooKeeperEnsemble:
         self._started.append(self.children[name])
 
     def mode(self, name: str) -> str:
-        """`leader`, `follower`, or nothing while it does not serve."""
+        """Return `leader` or `follower`, or an empty string while the server does not serve."""
         port = self._client_ports[int(name.rpartition("-")[2]) - 1]
         try:
             with socket.create_connection((LOOPBACK, port), timeout=1) as link:
                 link.sendall(b"srvr")
-                answer = link.makefile().read()
+                response = link.makefile().read()
         except OSError:
             return ""
-        modes = [line.removeprefix("Mode: ") for line in answer.splitlines() if "Mode: " in line]
+        modes = [line.removeprefix("Mode: ") for line in response.splitlines() if "Mode: " in line]
         return modes[0] if modes else ""
 
     def named(self, mode: str) -> str:
-        """Name of a server in that mode; raises StopIteration when none is."""
+        """Return the name of a server in this mode, or raise StopIteration."""
         return next(name for name in self.children if self.mode(name) == mode)
 
     def _await(self, numbers: range) -> None:

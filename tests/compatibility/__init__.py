@@ -1,1 +1,1 @@
-"""What a released version offered and stored is taken by every later one."""
+"""Checks that this tree supports the interfaces and the stored data of every release."""

@@ -1,4 +1,4 @@
-"""What each release left, unpacked, and what a cluster of today gives."""
+"""Fixtures for the archive of each release, and for the metrics of the current tree."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from tests.compatibility.metrics import metrics
 HERE = Path(__file__).parent
 RELEASES = tuple(sorted(path.name.removesuffix(".tar.xz") for path in HERE.glob("*.tar.xz")))
 SINCE_0_2 = pytest.mark.parametrize("release", RELEASES[1:], indirect=True)
-"""For tests of what only the archives from 0.2.0 on contain."""
+"""A mark for tests of data that only the archives from 0.2.0 on contain."""
 
 
 @pytest.fixture(params=RELEASES)
 def release(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
-    """A folder with `data` (a standalone's), `expected.json`, `offer.json` and `sites`."""
+    """Unpack a release's `data` folder, `expected.json`, `offer.json` and `sites`."""
     with tarfile.open(HERE / f"{request.param}.tar.xz") as archive:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
         archive.extractall(tmp_path)
@@ -27,5 +27,5 @@ def release(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
 
 @pytest.fixture(scope="session")
 def cluster_metrics(tmp_path_factory: pytest.TempPathFactory) -> dict[str, list[str]]:
-    """The metrics of a running cluster, with the names of their labels."""
+    """Return the metrics of a running cluster, with the names of their labels."""
     return asyncio.run(metrics(tmp_path_factory.mktemp("cluster")))

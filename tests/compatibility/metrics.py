@@ -1,4 +1,4 @@
-"""Which metrics the processes of a cluster give, with the names of their labels."""
+"""Collects the names and labels of the metrics that a cluster exports."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ LOOPBACK = "127.0.0.1"
 
 
 async def metrics(folder: Path) -> dict[str, list[str]]:
-    """Of a metadata process, a bookie and a broker through which one message went."""
+    """Return the labels by metric of a small cluster that has delivered one message."""
     addresses = [Address(LOOPBACK, free_port()) for _ in range(6)]
     url = f"served://{addresses[0]}"
     async with AsyncExitStack() as cluster:
@@ -48,15 +48,15 @@ async def metrics(folder: Path) -> dict[str, list[str]]:
         found: dict[str, list[str]] = {}
         async with aiohttp.ClientSession() as http:
             for address in addresses[1::2]:
-                async with http.get(f"http://{address}/metrics") as answer:
-                    for family in text_string_to_metric_families(await answer.text()):
+                async with http.get(f"http://{address}/metrics") as response:
+                    for family in text_string_to_metric_families(await response.text()):
                         for sample in family.samples:
                             found[sample.name] = sorted(sample.labels)
         return found
 
 
 async def _replicate(stack: AsyncExitStack, client: Client, address: Address) -> None:
-    """Metrics by peer exist only while a topic is sent and received."""
+    """Replicate a topic in both directions, since per-peer metrics exist only then."""
     [peer] = await stack.enter_async_context(clusters("peer"))
     await client.admin.clusters.create("peer", f"magnetar://{peer.node.address}")
     await peer.client.admin.clusters.create("standalone", f"magnetar://{address}")

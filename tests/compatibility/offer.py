@@ -1,8 +1,8 @@
-"""What a program may use of this tree: names, arguments, commands, options.
+"""Prints the public interface of this tree: names, arguments, commands, options and metrics.
 
     python -m tests.compatibility.offer > offer.json
 
-writes it down, for a release to be held to.
+Later versions are tested against the file that a release has written.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ SPECIAL = ("__init__", "__aenter__", "__enter__", "__aiter__", "__iter__", "__aw
 
 
 def python_names() -> dict[str, Any]:
-    """Each public name with what it takes: parameters, members, or nothing further."""
+    """Return each public name with its parameters or base classes, or with None."""
     found: dict[str, Any] = {}
     for path in MODULES:
         module = importlib.import_module(path)
@@ -64,7 +64,7 @@ def python_names() -> dict[str, Any]:
 
 
 def _bases(value: type) -> list[str]:
-    """By which other classes of ours it can be caught or recognised."""
+    """Return the public Magnetar base classes, which programs may catch or check for."""
     return sorted(
         base.__name__
         for base in value.__mro__[1:]
@@ -92,7 +92,7 @@ def _members(value: type) -> Iterator[tuple[str, Any]]:
 
 
 def _parameters(function: Any) -> list[list[Any]]:
-    """(name, kind, whether it must be given) of each."""
+    """Return the name and kind of each parameter, and whether it is required."""
     try:
         parameters = inspect.signature(function).parameters.values()
     except (TypeError, ValueError):
@@ -101,7 +101,7 @@ def _parameters(function: Any) -> list[list[Any]]:
 
 
 def commands() -> dict[str, Any]:
-    """Each command with its options and arguments."""
+    """Return each command with its options and arguments."""
     import typer
 
     from magnetar.cli.app import app

@@ -1,4 +1,4 @@
-"""Writes a standalone's data folder with something of everything that is stored.
+"""Writes a standalone server's data folder with an example of every stored format.
 
     python -m tests.compatibility.write_folder FOLDER
 
@@ -32,7 +32,7 @@ from magnetar.runtime.network import Address
 EARLIEST = InitialPosition.Earliest
 YEAR_2100_MS = 4_102_444_800_000
 SMALL = replace(BrokerLimits(), schedule_memory_bytes=4_000)
-"""So that a schedule of a few hundred messages is written to sorted runs."""
+"""Limits with which a schedule of a few hundred messages is written to sorted runs."""
 RUNS_WRITTEN_S = 2.0
 PARTS, GROWN = "acme/plant/parts", "acme/plant/grown"
 ASSEMBLY = {
@@ -48,7 +48,7 @@ AWAY = {
 
 
 async def write_first(client: Client, expected: dict[str, Any]) -> None:
-    """Closed by an orderly end: topics, holes, partitions, policies."""
+    """Write topics, acknowledgement holes, partitions and policies, before an orderly stop."""
     admin = client.admin
     await admin.tenants.create("acme", admin_roles=["ops"], properties={"plan": "gold"})
     await admin.namespaces.create("acme/shop", {"message_ttl_ms": 4_000_000_000_000})
@@ -104,7 +104,7 @@ async def write_first(client: Client, expected: dict[str, Any]) -> None:
 
 
 async def write_partitioned(client: Client) -> None:
-    """Subscriptions of partitioned topics with options, filters and backlog; grants."""
+    """Write grants, and subscriptions of partitioned topics with options, filters and backlog."""
     admin = client.admin
     await admin.namespaces.create("acme/plant", {"max_message_size_bytes": 1_000_000})
     await admin.topics.create(PARTS, partitions=3)
@@ -149,7 +149,7 @@ async def write_partitioned(client: Client) -> None:
 
 
 async def send_numbers(client: Client, topic: str, numbers: range, **options: Any) -> None:
-    """Each with a key of its own, so that all partitions get some."""
+    """Send each number with its own key, so that all partitions get some."""
     async with await client.create_producer(topic) as producer:
         await asyncio.gather(
             *(
@@ -166,7 +166,7 @@ async def send_numbers(client: Client, topic: str, numbers: range, **options: An
 
 
 async def write_then(client: Client, expected: dict[str, Any]) -> None:
-    """Ended by a crash: schedules, failures, dead letters, an exclusive producer."""
+    """Write schedules, failures, dead letters and an exclusive producer, before the crash."""
     async with await client.create_producer("reminders") as producer:
         tickets = [
             producer.send(f"reminder {number}".encode(), deliver_at=YEAR_2100_MS + number)

@@ -1,4 +1,4 @@
-"""Writes the data folders of two standalones that replicate, with a backlog that has not crossed.
+"""Writes the data folders of two standalone servers, with a backlog that is not replicated yet.
 
     python -m tests.compatibility.write_sites FOLDER
 
@@ -28,9 +28,9 @@ from tests.compatibility.write_folder import YEAR_2100_MS, send_numbers
 
 SITES = ("east", "west")
 SHOP, ORDERS = "public/shop", "public/shop/orders"
-"""Partitioned; the east is active."""
+"""A namespace that is active in the east, and its partitioned topic."""
 CHAT, ROOM = "public/chat", "public/chat/room"
-"""Both sites publish."""
+"""A namespace and a topic to which both sites publish."""
 
 
 @asynccontextmanager
@@ -44,7 +44,7 @@ async def site(folder: Path, name: str, ports: dict[str, int]) -> AsyncIterator[
 
 
 async def backlog(client: Client, topic: str, subscription: str) -> list[int] | None:
-    """None while the subscription has not crossed."""
+    """Return the numbers in the backlog, or None until the subscription is replicated."""
     try:
         peeked = await client.admin.subscriptions.peek(topic, subscription, 1000)
     except SubscriptionNotFound:

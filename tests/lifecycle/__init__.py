@@ -1,12 +1,14 @@
-"""The lifecycle model test: random days in the life of a cluster, judged by a reference model.
-
-    runner.py    chooses the steps of a seed, and reports a failure
-    steps/       what applications and operators do
-    world.py     what the steps work on: sites, workers, producers and the model
-    model.py     what each subscription is owed; no I/O
-    checks.py    compares the clusters with the model
-    sites.py     clusters in this process, with restarts and backups
-    workers.py   streams, pullers, handlers and patterns behind one interface
+"""The lifecycle model test, which checks random operations on clusters against a reference model.
 
 docs/internals/testing.md says how to run it and how to add a step.
+
+- `runner`: chooses the steps of a seed, and reports a failure.
+- `steps`: the operations of applications and operators.
+- `world`: the sites, workers, producers and model that the steps act on.
+- `model`: the messages that each subscription is owed, without I/O.
+- `checks`: compares the clusters with the model.
+- `verdict`: violations, and waits for a condition.
+- `sites`: clusters in this process, with restarts and backups.
+- `workers`: streams, pullers, handlers and patterns behind one interface.
+- `command`, `mutants`, `mutant_catalog`: the commands.
 """

@@ -1,4 +1,4 @@
-"""Compares the clusters with the model, through the calls that an operator has."""
+"""Compares the clusters with the model, through the admin API."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from magnetar.errors import MagnetarError, SubscriptionNotFound, TopicNotFound
 from tests.lifecycle.model import Filter, Subscription, Topic
 from tests.lifecycle.sites import Site
 from tests.lifecycle.verdict import (
-    BURIED,
+    FALSE_FAILURE,
     LOST,
     MANUAL,
     REFUSAL,
@@ -28,7 +28,7 @@ ALL = 1_000
 
 
 async def check_all(world: World) -> None:
-    """The active site has all that is owed, with the options that consumers have set."""
+    """Check that the active site has all owed messages, and the options that consumers set."""
     for topic in world.model.topics.values():
         await check_topic(world, topic)
 
@@ -40,7 +40,7 @@ async def check_topic(world: World, topic: Topic) -> None:
 
 
 async def check_standby(world: World) -> None:
-    """The standby comes to have all that is owed, and nothing is left to send either way."""
+    """Wait until the standby has all owed messages and replication is idle in both directions."""
     for subscription in world.model.subscriptions:
         await eventually(partial(check_backlog, world, subscription, world.standby))
     for topic in world.model.topics.values():
@@ -68,7 +68,7 @@ async def missing_at(world: World, subscription: Subscription, site: Site) -> se
 
 
 async def filter_at(subscription: Subscription, site: Site) -> Filter:
-    """Return the filter that the site had last; a peek leaves out what does not pass it."""
+    """Return the subscription's current filter at the site, which also applies to a peek."""
     return _filter_of(await site.admin.subscriptions.stats(*path(subscription)))
 
 
@@ -83,7 +83,7 @@ def _check_messages(
         failures = world.model.failures[subscription.name, number]
         require(
             message.redelivery_count <= failures,
-            BURIED,
+            FALSE_FAILURE,
             f"{number} has failed {failures} times in {subscription}, but its redelivery_count"
             f" is {message.redelivery_count}",
         )
@@ -93,7 +93,7 @@ def _check_messages(
 
 
 async def check_dead_letters(world: World, subscription: Subscription) -> set[int]:
-    """Return the dead letters at the active site. All have failed, and none has vanished."""
+    """Check that all dead letters really failed and that none vanished, and return them."""
     model, topic = world.model, subscription.dead_letter_topic
     if subscription.name not in model.min_deliveries:
         return set()
@@ -102,7 +102,11 @@ async def check_dead_letters(world: World, subscription: Subscription) -> set[in
     except (TopicNotFound, SubscriptionNotFound):
         found = set()
     healthy = [one for one in found if not model.may_be_dead_letter(subscription.name, one)]
-    require(not healthy, BURIED, f"{topic} has {listed(healthy)}, which did not fail often enough")
+    require(
+        not healthy,
+        FALSE_FAILURE,
+        f"{topic} has {listed(healthy)}, which did not fail often enough",
+    )
     known = model.dead_letters.setdefault((world.active.name, topic), set())
     require(known <= found, LOST, f"{topic} no longer has {listed(known - found)}")
     known |= found
@@ -163,7 +167,7 @@ async def _stats(site: Site, topic: Topic) -> TopicStats:
 
 
 def _used(stats: TopicStats) -> list[TopicStats]:
-    """A partition that nobody has used yet has no statistics."""
+    """Return the statistics of the partitions that have been used, since others have none."""
     return [part for part in stats.partitions or (stats,) if part.created_ms]
 
 
@@ -175,7 +179,7 @@ def _filter_of(stats: SubscriptionStats) -> Filter:
 
 @asynccontextmanager
 async def refused(world: World, topic: Topic, *errors: type[MagnetarError]) -> AsyncIterator[None]:
-    """The block must raise one of the errors, and leave the topic as it was."""
+    """Check that the block raises one of the errors and leaves the topic unchanged."""
     await check_topic(world, topic)
     before = await _settings(world, topic)
     try:
@@ -194,7 +198,7 @@ async def refused(world: World, topic: Topic, *errors: type[MagnetarError]) -> A
 
 
 async def _settings(world: World, topic: Topic) -> dict[str, object]:
-    """What only a call changes, unlike backlogs and consumers."""
+    """Return the topic's settings, which only an explicit call changes."""
     stats = await _stats(world.active, topic)
     found: dict[str, object] = {
         "partitions": len(stats.partitions),

@@ -22,7 +22,7 @@ from random import Random
 
 from tests.lifecycle.runner import Outcome, run_seed
 from tests.lifecycle.steps import STEPS
-from tests.lifecycle.verdict import PATIENCE_S
+from tests.lifecycle.verdict import TIMEOUT_S
 from tests.lifecycle.world import Shape
 
 LONG_RUN_STEPS = 4_000
@@ -38,7 +38,7 @@ class Result:
 
 def _run(options: argparse.Namespace, seed: int) -> Result:
     logging.basicConfig(level=options.log, format="%(asctime)s %(name)s %(message)s")
-    PATIENCE_S.set(options.patience)
+    TIMEOUT_S.set(options.timeout_s)
     started_s, started_cpu_s = time.monotonic(), time.process_time()
 
     def trace(line: str) -> None:
@@ -77,13 +77,15 @@ def _options() -> argparse.Namespace:
     parser.add_argument("--jobs", type=int, default=1, help="processes")
     parser.add_argument(
         "--patience",
+        dest="timeout_s",
+        metavar="SECONDS",
         type=float,
-        default=PATIENCE_S.get(),
+        default=TIMEOUT_S.get(),
         help="seconds that a condition may take to come true",
     )
     parser.add_argument("--stop-at-first", action="store_true", help="stop at the first failure")
     parser.add_argument("--trace", action="store_true", help="print each step when it has ended")
-    parser.add_argument("--log", default="CRITICAL", help="level of the product's log, as INFO")
+    parser.add_argument("--log", default="CRITICAL", help="log level of Magnetar, such as INFO")
     return parser.parse_args()
 
 

@@ -1,4 +1,4 @@
-"""The reference model: what each subscription is owed, by the manual's rules.
+"""The reference model: the messages that each subscription is owed, by the manual's rules.
 
 It is a lower bound. A subscription may get more than it is owed, because delivery is at least once,
 but never less. Messages are known by their number, which is also their content.
@@ -19,7 +19,7 @@ COLOURS = ("red", "blue")
 
 
 def colour_of(number: int) -> str:
-    """A message's tag, and its property `colour`."""
+    """Return a message's tag, which is also its property `colour`."""
     return COLOURS[number % 2]
 
 
@@ -39,7 +39,7 @@ class Filter(Enum):
 
 @dataclass(frozen=True)
 class Options:
-    """What a consumer asks of its subscription. `max_deliveries` 0: no dead letters."""
+    """The options that a consumer sets. A `max_deliveries` of 0 means no dead letters."""
 
     type: ConsumerType = ConsumerType.Shared
     filter: Filter = Filter.NONE
@@ -54,9 +54,9 @@ class Subscription:
     topic: Topic = field(repr=False)
     name: str
     options: Options | None = None
-    """None until a consumer sets them at the active site."""
+    """The options, or None until a consumer sets them at the active site."""
     owed: set[int] = field(default_factory=set)
-    has_given_up: bool = False
+    has_dead_letters: bool = False
     """Whether it has made a dead letter since the last redrive."""
 
     def __str__(self) -> str:
@@ -77,15 +77,15 @@ class Topic:
     subscriptions: dict[str, Subscription] = field(default_factory=dict)
     terminated: bool = False
     sent: set[int] = field(default_factory=set)
-    """All that may be stored, confirmed or not."""
+    """The messages that may be stored, whether confirmed or not."""
     retained: set[int] = field(default_factory=set)
-    """Confirmed, and kept by the retention even if everybody has acknowledged them."""
+    """The confirmed messages that retention keeps even after they are acknowledged."""
     delayed: set[int] = field(default_factory=set)
-    """Confirmed, and not due before a step moves them."""
+    """The confirmed messages that are not due until a step moves them."""
     imported: list[int] = field(default_factory=list)
-    """What the named producer has sent, by sequence id."""
+    """The messages of the named producer, by sequence id."""
     from_start: set[str] = field(default_factory=set)
-    """Subscriptions that begin at its first message, whatever their consumer asks for."""
+    """The subscriptions that start at the first message, whatever their consumer requests."""
     inherited: set[str] = field(default_factory=set)
     """Subscriptions that a peer or a backup may bring back, at a position that is not known."""
 
@@ -110,7 +110,7 @@ class Model:
     min_deliveries: dict[str, int] = field(default_factory=dict)
     """The lowest `max_deliveries` that subscriptions of a name ever had."""
     dead_letters: dict[tuple[str, str], set[int]] = field(default_factory=dict)
-    """Those that were seen and not redriven, by site and dead-letter topic."""
+    """The dead letters that were seen and not yet redriven, by site and dead-letter topic."""
 
     @property
     def subscriptions(self) -> list[Subscription]:
@@ -123,7 +123,7 @@ class Model:
         return topic
 
     def subscribe(self, topic: Topic, name: str, *, earliest: bool) -> Subscription:
-        """Return the subscription; a new one starts at one end of the topic."""
+        """Return the subscription. A new one starts at the earliest or the latest message."""
         if name not in topic.subscriptions:
             earliest |= name in topic.from_start
             topic.from_start.discard(name)
@@ -140,7 +140,7 @@ class Model:
             )
 
     def forget_options(self) -> None:
-        """Options are set at one site, so after a failover or a restore they are not known."""
+        """Forget all subscription options, which a failover or a restore does not carry over."""
         self.pattern_has_begun = False
         for topic in self.topics.values():
             topic.from_start.clear()
@@ -148,7 +148,7 @@ class Model:
             subscription.options = None
 
     def confirm(self, topic: Topic, numbers: Iterable[int]) -> None:
-        """The messages are in the topic, or due in a moment."""
+        """Record that the messages are in the topic, or will be due in a moment."""
         numbers = set(numbers)
         if self.retains:
             topic.retained |= numbers
@@ -162,7 +162,7 @@ class Model:
                 topic.retained.clear()
 
     def leave_dead_letters_behind(self) -> None:
-        """A message on its way to the dead-letter topic stays at the site where it failed."""
+        """Stop expecting possible dead letters, which stay at the site where they failed."""
         for one in self.subscriptions:
             one.owed = {n for n in one.owed if not self.may_be_dead_letter(one.name, n)}
 

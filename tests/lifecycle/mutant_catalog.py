@@ -1,4 +1,4 @@
-"""Faults that Magnetar once had, which the lifecycle test must find: each as replaced text."""
+"""Former defects that the lifecycle test must find, each as replacements of source text."""
 
 from __future__ import annotations
 

@@ -25,7 +25,7 @@ from tests.sim.mutants import ROOT, copy_tree, plant
 
 
 def _run_seeds(
-    root: Path, first: int, count: int, sites: int, patience_s: float
+    root: Path, first: int, count: int, sites: int, timeout_s: float
 ) -> tuple[int, int, str] | None:
     """Return the first seed that fails, the number of seeds until then, and the violation."""
     run = subprocess.run(
@@ -40,7 +40,7 @@ def _run_seeds(
             "--sites",
             str(sites),
             "--patience",
-            str(patience_s),
+            str(timeout_s),
             "--stop-at-first",
         ],
         cwd=root,
@@ -67,13 +67,13 @@ def try_mutant(options: argparse.Namespace, mutant: Mutant) -> tuple[bool, str]:
             )
         if problem := plant(mutant, scratch):
             return False, f"CANNOT BE PLANTED: {problem}"
-        failure = _run_seeds(scratch, options.seed, options.seeds, mutant.sites, options.patience)
+        failure = _run_seeds(scratch, options.seed, options.seeds, mutant.sites, options.timeout_s)
     if failure is None:
         return False, f"NOT FOUND ({mutant.defect})"
     seed, tried, violation = failure
     if not re.search(mutant.symptom, violation):
         return False, f"SEED {seed} FAILS IN ANOTHER WAY: {violation}"
-    if (control := _run_seeds(ROOT, seed, 1, mutant.sites, options.patience)) is not None:
+    if (control := _run_seeds(ROOT, seed, 1, mutant.sites, options.timeout_s)) is not None:
         return False, f"SEED {seed} FAILS WITHOUT THE MUTANT TOO: {control[2]}"
     return True, f"found by seed {seed}, number {tried}: {violation[:160]}"
 
@@ -90,7 +90,13 @@ def main() -> int:
         default=secrets.randbelow(10**9),
         help="the first seed; by default a random one",
     )
-    parser.add_argument("--patience", type=float, default=30)
+    parser.add_argument(
+        "--patience",
+        dest="timeout_s",
+        type=float,
+        default=30,
+        help="seconds that a condition may take",
+    )
     parser.add_argument("--only", default="", help="names that contain one of these, by commas")
     options = parser.parse_args()
     chosen = [one for one in CATALOG if any(part in one.name for part in options.only.split(","))]

@@ -1,4 +1,4 @@
-"""Runs one seed: a shape, a mix of steps, the steps, and a final check."""
+"""Runs one seed: draws the clusters and the mix of steps, runs the steps, and checks the result."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from tests.lifecycle.steps.operating import back_up
 from tests.lifecycle.steps.publishing import release_delayed
 from tests.lifecycle.steps.replication import turn_replication_on
 from tests.lifecycle.steps.topics import create_topic
-from tests.lifecycle.verdict import PATIENCE_S, Violation
+from tests.lifecycle.verdict import TIMEOUT_S, Violation
 from tests.lifecycle.world import SUBSCRIPTIONS, TOPICS, Shape, World
 
 EMPHASES = (0.2, 1, 1, 3)
 """Each seed multiplies each weight by one of these, so that rare steps meet in some seeds."""
-STEP_PATIENCES = 5
-"""A step that takes this many times the patience hangs."""
+STEP_TIMEOUT_FACTOR = 5
+"""A step counts as hung after this many times `TIMEOUT_S`."""
 
 
 @dataclass
@@ -68,7 +68,7 @@ async def run_seed(
     async def perform(label: str, work: Awaitable[object]) -> None:
         world.notes = []
         try:
-            async with asyncio.timeout(STEP_PATIENCES * PATIENCE_S.get()):
+            async with asyncio.timeout(STEP_TIMEOUT_FACTOR * TIMEOUT_S.get()):
                 await work
         finally:
             outcome.log.append(f"  {label}{': ' * bool(world.notes)}{'; '.join(world.notes)}")
@@ -88,7 +88,7 @@ async def run_seed(
     except Exception as error:
         outcome.failure = f"unexpected {error!r}\n{traceback.format_exc()}"
     try:
-        async with asyncio.timeout(STEP_PATIENCES * PATIENCE_S.get()):
+        async with asyncio.timeout(STEP_TIMEOUT_FACTOR * TIMEOUT_S.get()):
             await world.close()
     except Exception as error:
         outcome.failure = outcome.failure or f"no clean stop: {error!r}\n{traceback.format_exc()}"
@@ -119,7 +119,7 @@ async def _start(world: World) -> None:
 
 
 async def _finish(world: World) -> None:
-    """Real consumers must receive all that is still owed."""
+    """Check that real consumers receive all messages that are still owed."""
     for topic in world.model.topics.values():
         await release_delayed(world, topic)
         if not topic.terminated:

@@ -33,7 +33,7 @@ from metadata.tree import Node
 from tenants.policies import TopicPolicies
 from tests.bookie.harness import LIMITS as BOOKIE_LIMITS
 from tests.bookie.memory_disk import MemoryDisk
-from tests.lifecycle.verdict import PATIENCE_S
+from tests.lifecycle.verdict import TIMEOUT_S
 from tests.sim.memory_index import MemoryIndex
 
 SECRET_VARIABLE = "LIFECYCLE_TOKEN_KEY"
@@ -52,21 +52,21 @@ LIMITS = BrokerLimits(
         acknowledgement_delay_s=0.01, heartbeat_s=5, retry_max_s=0.3, scan_interval_s=2
     ),
 )
-"""Short pauses between rounds, and no short timeouts."""
+"""Limits with short intervals for periodic work, and without short timeouts."""
 
 
 def client_options(token: object = ROOT_TOKEN) -> dict[str, object]:
     return {
         "authentication": AuthenticationToken(token),
         "max_backoff_interval_ms": 200,
-        "operation_timeout_seconds": max(30, PATIENCE_S.get()),
+        "operation_timeout_seconds": max(30, TIMEOUT_S.get()),
         "connection_timeout_ms": 30_000,
         "site_switch_seconds": 3_600,
     }
 
 
 class MemoryBackend:
-    """The files of the metadata store."""
+    """An in-memory backend of the metadata store, which survives a restart."""
 
     def __init__(self) -> None:
         self.nodes: dict[str, tuple[bytes, int, int] | None] = {}
@@ -86,7 +86,7 @@ class MemoryBackend:
 
 @dataclass
 class Data:
-    """What a data folder holds."""
+    """The content of a site's data folder."""
 
     metadata: MemoryBackend = field(default_factory=MemoryBackend)
     disk: MemoryDisk = field(default_factory=MemoryDisk)
@@ -101,8 +101,7 @@ class Data:
 
 
 def _reserved_port() -> socket.socket:
-    """Bound but not listening: a broker can listen there, and while it is down no other process
-    is given the port."""
+    """Bind a port without listening, so that no other process gets it while its broker is down."""
     reserved = socket.socket()
     reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     reserved.bind(("127.0.0.1", 0))
@@ -139,7 +138,7 @@ class Site:
 
     @property
     def operator(self) -> Client:
-        """A superuser's client. As a command would, it connects anew after a restart."""
+        """A superuser's client, which is replaced after every restart as a command's would be."""
         if self._operator is None:
             self._operator = Client(self.url, **client_options())
         return self._operator
@@ -213,5 +212,5 @@ class Site:
                 port.close()
 
     def _new_random(self) -> Random:
-        """No restart, not even from a backup, repeats the numbers of an earlier process."""
+        """Return a new generator, so that no restart or restore repeats earlier random numbers."""
         return Random(self._random.getrandbits(64))

@@ -1,4 +1,4 @@
-"""A short round of the lifecycle model test, and that its mutants still fit the code."""
+"""A few seeds of the lifecycle model test, and a check that its mutants still fit the code."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ SEEDS = (1, 5, 6, 7)
 """Two on one site, and two on two."""
 
 
-@pytest.mark.timeout(600)  # a violation is reported only when the patience has run out
+@pytest.mark.timeout(600)  # a violation is reported only after its timeout
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_no_message_is_lost_or_buried(seed):
     outcome = await run_seed(seed, steps=40)

@@ -9,11 +9,11 @@ from contextvars import ContextVar
 LOST = "a confirmed message is lost"
 REFUSAL = "a refused call changed something"
 SEND = "a failed send was hidden"
-BURIED = "a healthy message was counted as failed"
+FALSE_FAILURE = "a healthy message was counted as failed"
 MANUAL = "the manual is contradicted"
-"""Any other documented behaviour that a step relies on."""
+"""The rule for any other documented behaviour that a step relies on."""
 
-PATIENCE_S = ContextVar("patience_s", default=60.0)
+TIMEOUT_S = ContextVar("timeout_s", default=60.0)
 """How long a condition may take to come true. Only a failing run waits that long."""
 MIN_ATTEMPTS = 20
 
@@ -29,10 +29,12 @@ def require(holds: object, rule: str, evidence: str) -> None:
 
 
 async def attempts() -> AsyncIterator[int]:
-    """Yield with growing pauses until both the patience and a minimum of attempts are used up, so
-    that a process that was suspended still gets its turns."""
+    """Yield attempt numbers with growing pauses, until the timeout and `MIN_ATTEMPTS` are reached.
+
+    The minimum gives a process that was suspended a fair number of attempts.
+    """
     loop = asyncio.get_running_loop()
-    deadline_s = loop.time() + PATIENCE_S.get()
+    deadline_s = loop.time() + TIMEOUT_S.get()
     attempt = 0
     while attempt < MIN_ATTEMPTS or loop.time() < deadline_s:
         yield attempt
@@ -41,7 +43,7 @@ async def attempts() -> AsyncIterator[int]:
 
 
 async def eventually(check: Callable[[], Awaitable[object]]) -> None:
-    """Repeat `check` until it raises no Violation; raises the last one."""
+    """Repeat `check` until it raises no Violation. After the last attempt, raise that Violation."""
     async for _ in attempts():
         try:
             await check()
@@ -60,7 +62,7 @@ async def until(holds: Callable[[], object], what: str) -> None:
         require(
             await found if isinstance(found, Awaitable) else found,
             MANUAL,
-            f"waited in vain until {what}",
+            f"timed out waiting until {what}",
         )
 
     await eventually(check)

@@ -1,5 +1,8 @@
-"""The ways to consume, behind one interface. A worker settles a message only when a step says so,
-so the model always knows what was acknowledged and what failed."""
+"""The ways to consume, behind one interface.
+
+A worker settles a message only when a step demands it, so the model always knows which messages
+were acknowledged and which failed.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ HOUR_MS = 3_600_000
 
 
 class WorkerClient(Client):
-    """Remembers its consumer, which `on` does not return."""
+    """A client that remembers its consumer, which `Client.on` does not return."""
 
     consumer: Consumer | None = None
 
@@ -24,7 +27,7 @@ class WorkerClient(Client):
 
 
 class Worker:
-    """A process with one consumer, of a topic or, without one, of a pattern."""
+    """An application with one consumer, of a topic or, if `topic` is None, of a pattern."""
 
     def __init__(
         self,
@@ -41,8 +44,8 @@ class Worker:
         self.subscription = subscription
         self.options = options
         self._queue_size = queue_size
-        self.in_hand: list[Message] = []
-        """Received by the application, and not settled."""
+        self.unacknowledged: list[Message] = []
+        """The messages that the application has received and not yet settled."""
 
     def __str__(self) -> str:
         return self.name
@@ -57,15 +60,15 @@ class Worker:
 
     @property
     def has_no_topics(self) -> bool:
-        """A pattern's handler does not end with its topics; it logs their errors."""
+        """Whether a pattern matches no topic any more. Its handler then only logs the errors."""
         return self.topic is None and not self.client.consumer.topics
 
     async def open(self, target: str, start: InitialPosition) -> None:
-        """`target` is the topic's full name, or the pattern."""
+        """Subscribe to `target`, which is the topic's full name or the pattern."""
         raise NotImplementedError
 
     async def fetch(self) -> None:
-        """Take the messages that are available in hand; raises the error that ended it."""
+        """Add the available messages to `unacknowledged`, or raise the consumer's final error."""
         raise NotImplementedError
 
     async def acknowledge(self, messages: list[Message]) -> None:
@@ -75,11 +78,11 @@ class Worker:
         raise NotImplementedError
 
     async def drain(self) -> None:
-        """Receive all that has arrived, and so reach an error that waits behind it."""
+        """Receive all buffered messages, to reach an error that is queued behind them."""
         for _ in range(1_000):
-            before = len(self.in_hand)
+            before = len(self.unacknowledged)
             await self.fetch()
-            if len(self.in_hand) == before:
+            if len(self.unacknowledged) == before:
                 return
 
     async def close(self) -> None:
@@ -114,7 +117,7 @@ class Stream(Worker):
 
     async def fetch(self):
         with suppress(OperationTimeout, EndOfTopic):
-            self.in_hand += await self.client.consumer.receive_many(5, timeout_millis=5)
+            self.unacknowledged += await self.client.consumer.receive_many(5, timeout_millis=5)
 
     async def acknowledge(self, messages):
         await self.client.consumer.acknowledge_many(messages)
@@ -134,9 +137,9 @@ class Puller(Worker):
         await self.fetch()  # the first pull opens the subscription
 
     async def fetch(self):
-        # Without a wait: the answer to a cancelled call may come back only when its lease ends.
+        # Without a wait: the messages of a cancelled call may return only when their lease ends.
         with suppress(EndOfTopic):
-            self.in_hand += await self._puller.pull(5)
+            self.unacknowledged += await self._puller.pull(5)
 
     async def acknowledge(self, messages):
         await self._puller.acknowledge(messages)
@@ -146,7 +149,7 @@ class Puller(Worker):
 
 
 class Handler(Worker):
-    """Each call of the handler waits until a step settles its message."""
+    """A worker whose handler waits in each call until a step settles the message."""
 
     def __init__(self, *arguments) -> None:
         super().__init__(*arguments)
@@ -165,7 +168,7 @@ class Handler(Worker):
         self._running = asyncio.create_task(self.client.run())
 
     async def _handle(self, message: Message) -> None:
-        self.in_hand.append(message)
+        self.unacknowledged.append(message)
         if self._waits:
             call = self._calls[id(message)] = asyncio.get_running_loop().create_future()
             if not await call:
@@ -199,7 +202,7 @@ class Handler(Worker):
                 await self._running
 
     def _stop_waiting(self) -> None:
-        """From now on all calls succeed by themselves; their messages stay in `in_hand`."""
+        """Let all handler calls succeed from now on. Their messages stay in `unacknowledged`."""
         self._waits = False
         for call in self._calls.values():
             call.set_result(True)
@@ -207,6 +210,6 @@ class Handler(Worker):
 
 
 async def close_ended(closable: Worker | Client) -> None:
-    """Close what may have ended with an error that the program has seen."""
+    """Close a worker or client, and ignore the error with which it may have ended."""
     with suppress(MagnetarError):
         await closable.close()

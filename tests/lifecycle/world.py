@@ -1,4 +1,4 @@
-"""What the steps work on: the sites, the applications' clients, and the model beside them."""
+"""The state that the steps act on: the sites, the applications' clients and the model."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ PATTERN = f"persistent://{NAMESPACE}/orders-[a-z]"
 SUBSCRIPTIONS = ("billing", "mail")
 PRODUCER = "shop"
 ROLES = {PRODUCER: "produce", **dict.fromkeys((*SUBSCRIPTIONS, BY_PATTERN), "consume")}
-"""Workers have the name of their subscription as their role."""
+"""The permission of each role. A worker's role is the name of its subscription."""
 SHARING_TYPES = (ConsumerType.Shared, ConsumerType.KeyShared, ConsumerType.Failover)
 
 
@@ -33,7 +33,7 @@ def full(topic: Topic | str) -> str:
 
 
 def path(subscription: Subscription) -> tuple[str, str]:
-    """The first two arguments of an administrative call."""
+    """Return the topic and subscription arguments of an admin call."""
     return full(subscription.topic), subscription.name
 
 
@@ -47,7 +47,7 @@ def topic_of(message: Message) -> str:
 
 @dataclass(frozen=True)
 class Shape:
-    """What stays the same for a whole seed."""
+    """The parameters that stay the same for a whole seed."""
 
     sites: int
     brokers: int
@@ -68,7 +68,7 @@ class Backup:
 class World:
     def __init__(self, shape: Shape, random: Random) -> None:
         self.random = random
-        """The runner gives each step its own."""
+        """The random generator, which the runner replaces for each step."""
         self.sites = [
             Site(name, shape.brokers, Random(random.getrandbits(64)))
             for name in ("east", "west")[: shape.sites]
@@ -136,7 +136,7 @@ class World:
         return self.active.url + (f";{self.standby.addresses}" if self.clients_follow else "")
 
     async def producer(self, topic: Topic) -> AnyProducer:
-        """The topic's long-lived producer, which stays open over the steps."""
+        """Return the topic's long-lived producer, which stays open across steps."""
         if topic.name not in self._producers:
             client = self.client(PRODUCER)
             try:
@@ -230,8 +230,10 @@ class World:
         *,
         holds: bool = False,
     ) -> Worker:
-        """Start a worker. If it is the only one, it sets the subscription's options. A puller
-        acknowledges its first messages, unless it `holds` them."""
+        """Start a worker, which sets the subscription's options if it is the only one.
+
+        A puller acknowledges its first messages, unless `holds` is set.
+        """
         kind = kind or self.draw_kind(name, options)
         earliest = self.chance(0.5)
         topics = [*self.model.topics.values()] if name == BY_PATTERN else [topic]
@@ -259,7 +261,7 @@ class World:
         raise Violation(MANUAL, f"a new consumer of {name} does not set its options: {problem}")
 
     async def _open(self, worker: Worker, topic: Topic, start: InitialPosition) -> str:
-        """Return why the subscription is busy: the broker may not know yet that a consumer left."""
+        """Open the worker. Return the text of a ConsumerBusy error, or "" on success."""
         try:
             await worker.open(full(topic) if worker.topic else PATTERN, start)
         except BaseException as error:
@@ -270,7 +272,7 @@ class World:
         return ""
 
     async def _kept_options(self, subscriptions: list[Subscription]) -> str:
-        """While a former consumer is expected back, one without a dead-letter policy joins its."""
+        """Describe any dead-letter policy that the broker kept for a consumer expected back."""
         for one in subscriptions:
             if one.name in self.model.min_deliveries and not one.options.max_deliveries:
                 stats = await self.admin.subscriptions.stats(*path(one))
@@ -278,8 +280,8 @@ class World:
                     return f"{one} keeps max_deliveries {stats.max_deliveries}"
         return ""
 
-    async def staff(self, subscription: Subscription) -> list[Worker]:
-        """Return the subscription's workers; starts one if there is none."""
+    async def ensure_workers(self, subscription: Subscription) -> list[Worker]:
+        """Return the subscription's workers, after starting one if there is none."""
         if subscription.topic.terminated:  # its workers may have reached the end
             await self.leave(self.workers_of(subscription))
         if not self.workers_of(subscription):
@@ -306,8 +308,8 @@ class World:
         await self.acknowledge(worker)
 
     async def acknowledge(self, worker: Worker, messages: list[Message] | None = None) -> None:
-        """Acknowledge messages that the worker has in hand, by default all."""
-        messages = [*worker.in_hand] if messages is None else messages
+        """Acknowledge the given messages, by default all that the worker holds."""
+        messages = [*worker.unacknowledged] if messages is None else messages
         self._processed(worker, messages)
         for topic in {topic_of(one) for one in messages}:
             try:
@@ -322,12 +324,12 @@ class World:
         await worker.fail(message)
 
     async def leave(self, workers: Iterable[Worker]) -> None:
-        """Stop workers in good order."""
+        """Acknowledge the workers' messages and close the workers."""
         for worker in [*workers]:
             await self.until_connected([worker])
             await self.acknowledge(worker)
             await worker.close()
-            self._processed(worker, [*worker.in_hand])
+            self._processed(worker, [*worker.unacknowledged])
             self.workers.remove(worker)
 
     async def until_cut_off(self, workers: Iterable[Worker]) -> None:
@@ -344,11 +346,11 @@ class World:
             await self.abandon(worker)
 
     async def abandon(self, worker: Worker) -> None:
-        """Remove a worker that cannot settle what it has in hand, which is one failure each."""
+        """Remove a worker that cannot settle its messages, and count one failure for each."""
         await close_ended(worker)
-        for message in worker.in_hand:
+        for message in worker.unacknowledged:
             self.model.failures[worker.subscription, number_of(message)] += 1
-        self._processed(worker, [*worker.in_hand])
+        self._processed(worker, [*worker.unacknowledged])
         self.workers.remove(worker)
 
     def _processed(self, worker: Worker, messages: list[Message]) -> None:
@@ -360,7 +362,7 @@ class World:
 
     def _take(self, worker: Worker, messages: list[Message]) -> None:
         taken = set(map(id, messages))
-        worker.in_hand = [one for one in worker.in_hand if id(one) not in taken]
+        worker.unacknowledged = [one for one in worker.unacknowledged if id(one) not in taken]
         for number in map(number_of, messages):
             require(
                 worker.options.filter.passing([number]),

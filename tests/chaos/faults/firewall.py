@@ -1,6 +1,6 @@
 """Partitions and packet loss, as nftables rules in a node's network namespace.
 
-Packets are dropped at the receiver: a drop at the sender would tell its TCP stack about the loss.
+Packets are dropped at the receiver, because the sender's TCP stack would notice a local drop.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ def hosts(nodes: Sequence[Node]) -> str:
 
 @asynccontextmanager
 async def rules(node: Node, chains: dict[str, str]) -> AsyncIterator[PacketCount]:
-    """Install a table of chains, given by their type. Yields a reader of its counters."""
+    """Install a table of chains, keyed by type, and yield a function that counts its packets."""
     table = f"table ip chaos{next(_numbers)}"
     body = "".join(
         f"chain c{number} {{ type {kind};\n{text}\n}}\n"
@@ -42,8 +42,8 @@ async def rules(node: Node, chains: dict[str, str]) -> AsyncIterator[PacketCount
 async def cut(
     site: Site, node: Node, others: Sequence[Node], *, one_way: bool = False, percent: int = 100
 ) -> AsyncIterator[None]:
-    """Drop packets between `node` and `others`. With `one_way`, only those to `node`."""
-    deaf = {node: others} | ({} if one_way else {other: [node] for other in others})
+    """Drop packets between `node` and `others`, or with `one_way` only those to `node`."""
+    receivers = {node: others} | ({} if one_way else {other: [node] for other in others})
     share = f"numgen random mod 100 < {percent}" if percent < 100 else ""
     with site.fault("packet loss" if share else "partition", node) as fault:
         async with AsyncExitStack() as stack:
@@ -58,7 +58,7 @@ async def cut(
                         },
                     )
                 )
-                for receiver, senders in deaf.items()
+                for receiver, senders in receivers.items()
             ]
             yield
             if dropped := sum([await packets() for packets in counters]):

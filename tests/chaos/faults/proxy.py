@@ -32,7 +32,7 @@ class End:
         await self.writer.drain()
 
     async def frame(self) -> bytes:
-        """A ZooKeeper packet, with its length."""
+        """Read a ZooKeeper packet, including its length prefix."""
         head = await self.reader.readexactly(4)
         return head + await self.reader.readexactly(int.from_bytes(head))
 
@@ -48,7 +48,7 @@ async def _until_one_ends(*directions) -> None:
 
 
 class Behaviour:
-    """What the proxy does to connections. `hits` counts `unit`."""
+    """A fault that the proxy applies to connections. `unit` describes what `hits` counts."""
 
     kind: str
     unit: str
@@ -61,21 +61,21 @@ class Behaviour:
 class Jitter(Behaviour):
     kind, unit = "slow link", "chunks delayed"
 
-    def __init__(self, seed: float, most_s: float) -> None:
-        self._random, self._most_s = Random(seed), most_s
+    def __init__(self, seed: float, max_delay_s: float) -> None:
+        self._random, self._max_delay_s = Random(seed), max_delay_s
 
     async def serve(self, client: End, server: End) -> None:
         await _until_one_ends(self._copy(client, server), self._copy(server, client))
 
     async def _copy(self, source: End, target: End) -> None:
         while data := await source.reader.read(_CHUNK_BYTES):
-            await asyncio.sleep(self._random.uniform(0, self._most_s))
+            await asyncio.sleep(self._random.uniform(0, self._max_delay_s))
             self.hits += 1
             await target.send(data)
 
 
 class HalfOpen(Behaviour):
-    kind, unit = "half-open link", "requests accepted and never answered"
+    kind, unit = "half-open link", "requests accepted without a response"
 
     async def serve(self, client: End, server: End) -> None:
         while await client.reader.read(_CHUNK_BYTES):
@@ -83,7 +83,7 @@ class HalfOpen(Behaviour):
 
 
 class LostReplies(Behaviour):
-    """Closes a connection to ZooKeeper instead of passing on that a write was applied."""
+    """Closes a connection to ZooKeeper instead of forwarding the reply to an applied write."""
 
     kind, unit = "lost reply", "replies to applied writes lost"
 
@@ -91,19 +91,19 @@ class LostReplies(Behaviour):
         self._random, self._share = Random(seed), share
 
     async def serve(self, client: End, server: End) -> None:
-        doomed: set[int] = set()
+        dropped: set[int] = set()
 
         async def requests() -> None:
             while frame := await client.frame():
                 xid, operation = struct.unpack_from(">ii", frame, 4)
                 if operation in _WRITES and self._random.random() < self._share:
-                    doomed.add(xid)
+                    dropped.add(xid)
                 await server.send(frame)
 
         async def replies() -> None:
             while frame := await server.frame():
                 xid, _, error = struct.unpack_from(">iqi", frame, 4)
-                if xid in doomed and not error:
+                if xid in dropped and not error:
                     self.hits += 1
                     return
                 await client.send(frame)
@@ -114,17 +114,17 @@ class LostReplies(Behaviour):
 
 
 class FalseSession(Behaviour):
-    """Repeats ZooKeeper's first welcome and forwards nothing, so the session ends unnoticed."""
+    """Replays ZooKeeper's first handshake and forwards nothing, so the session ends unnoticed."""
 
-    kind, unit = "unnoticed expiry", "reconnects welcomed by the proxy"
-    _welcome = b""
+    kind, unit = "unnoticed expiry", "reconnects accepted by the proxy"
+    _handshake = b""
 
     async def serve(self, client: End, server: End) -> None:
         hello = await client.frame()
-        if not self._welcome:
+        if not self._handshake:
             await server.send(hello)
-            self._welcome = await server.frame()
-        await client.send(self._welcome)
+            self._handshake = await server.frame()
+        await client.send(self._handshake)
         self.hits += 1
         await client.reader.read()
 
@@ -133,7 +133,7 @@ class FalseSession(Behaviour):
 async def proxied(
     site: Site, node: Node, targets: Sequence[Node], behaviour: Behaviour
 ) -> AsyncIterator[None]:
-    """Reset the connections from `node` to `targets`, and lead new ones through the proxy."""
+    """Reset the connections from `node` to `targets`, and route new ones through the proxy."""
     connections: list[asyncio.Task[None]] = []
 
     async def relay(target: Node, client: End) -> None:

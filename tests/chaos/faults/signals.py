@@ -14,7 +14,7 @@ from tests.chaos.waiting import require
 
 @asynccontextmanager
 async def killed(site: Site, *nodes: Node, options: Sequence[str] = ()) -> AsyncIterator[None]:
-    """Afterwards the nodes start in random order, with `options`."""
+    """Kill the nodes, and after the block start them in random order with `options`."""
     for node in nodes:
         await require_running(node)
     with site.fault("kill", *nodes) as fault:
@@ -32,7 +32,7 @@ async def paused(site: Site, node: Node) -> AsyncIterator[None]:
     with site.fault("pause", node) as fault:
         await node.pause()
         if not await is_ready(node):
-            fault.proof = "its health check got no answer"
+            fault.proof = "its health check got no response"
         yield
         await node.resume()
 
@@ -45,7 +45,7 @@ async def restart(site: Site, node: Node) -> None:
         fault.proof = f"exit status {status}"
         require(
             status == 0 or node.role is Role.ZOOKEEPER,
-            f"{node.name} answered SIGTERM with status {status}:\n{(await node.log())[-1_500:]}",
+            f"{node.name} exited on SIGTERM with status {status}:\n{(await node.log())[-1_500:]}",
         )
         await node.start()
         await until_ready(node)

@@ -1,1 +1,1 @@
-"""The ways to run a cluster. Each module is a `cluster.Form`; `local` is what two share."""
+"""The ways to run a cluster. Each module is a `cluster.Form`, and `local` is shared code."""

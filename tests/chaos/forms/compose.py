@@ -84,7 +84,7 @@ def _override(layout: Layout, subnet: IPv4Network, options: Path) -> dict[str, A
 
 
 class ContainerNode:
-    """A `cluster.Node`."""
+    """A `cluster.Node` that runs in a container."""
 
     http_port = 8000
 
@@ -160,7 +160,7 @@ class ContainerNode:
 
 
 class ComposeCluster:
-    """A `cluster.Cluster`."""
+    """A `cluster.Cluster` that runs as a Compose project."""
 
     def __init__(self, engine: docker.DockerClient, folder: Path, layout: Layout) -> None:
         self.name, self.token = folder.name, ""
@@ -190,7 +190,7 @@ class ComposeCluster:
         return sorted(found, key=lambda container: container.name)
 
     def start(self) -> None:
-        """Nodes keep their addresses over restarts, which Compose cannot arrange for replicas."""
+        """Start all containers with fixed addresses, which Compose cannot assign to replicas."""
         for service in (*ZOOKEEPERS, "bookie", "broker"):
             self._project.compose("up", "--no-start", "--no-deps", service)
             network = self._engine.networks.get(f"{self._project.name}_default")

@@ -69,7 +69,7 @@ def _shell(script: str, *arguments: Path) -> None:
 
 
 class IsolatedNode(LocalNode):
-    """Its namespace and its port of the bridge are named after its address."""
+    """A node in its own network namespace. The namespace and bridge port are named by address."""
 
     def __init__(self, name: str, role: Role, folder: Path) -> None:
         super().__init__(name, role, folder)

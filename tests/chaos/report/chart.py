@@ -19,7 +19,7 @@ _LATENCY_TICKS: Final = ("1 ms", "10 ms", "100 ms", "1 s", "10 s", "100 s")
 
 
 def latencies(events: Iterable[Event]) -> list[tuple[float, float]]:
-    """For each confirmed message: when it was sent, and how long its receipt took."""
+    """Return the send time and the receipt latency of each confirmed message."""
     sent_s, found = {}, []
     for event in events:
         key = event.topic, event.message
@@ -67,7 +67,7 @@ class _Chart:
         scale: Callable[[float], float],
         series: dict[str, list[float | None]],
     ) -> Iterator[str]:
-        """`scale` maps a value to its share of the panel's height."""
+        """Yield the SVG of one panel. `scale` maps a value to its share of the panel's height."""
         yield _text(LEFT, top - 10, title, "start")
         for index, tick in enumerate(ticks):
             y = top + PANEL * (1 - index / (len(ticks) - 1))

@@ -76,7 +76,7 @@ def _scenario_row(played: Played, start_s: float, waits: list[tuple[float, float
 
 
 def write_report(result: Result, command: str, folder: Path) -> Path:
-    """Write report.md with chart.svg, and report.html. Returns the last."""
+    """Write report.md, chart.svg and report.html, and return the path of report.html."""
     waits, violations = latencies(result.events), _violations(result)
     markdown = (
         "\n\n".join(

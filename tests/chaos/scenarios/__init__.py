@@ -1,4 +1,7 @@
-"""The library. A scenario begins with a whole cluster under load, and heals what it breaks."""
+"""The library of scenarios. Each begins with a healthy cluster under load, and heals its faults.
+
+The first line of a scenario's docstring is its title in the report.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,7 @@ class Scenario:
 
     @property
     def is_basic(self) -> bool:
-        """Random runs consist of the numbered scenarios."""
+        """Whether the scenario is numbered. Random runs play only those."""
         return self.key.isdigit()
 
 
@@ -71,4 +74,4 @@ DROPS: Final = (
     Scenario("drop", clients.drop_one_message),
     Scenario("drop-copy", sites.drop_one_copy, layout=Layout(sites=2)),
 )
-"""These test the suite itself, and run only when they are named."""
+"""Scenarios that lose a message on purpose, to test the checkers. They run only when named."""

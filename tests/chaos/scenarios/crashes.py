@@ -50,11 +50,11 @@ async def starve_bookie(site: Site) -> None:
     with site.fault("10 % CPU", bookie) as fault:
         for _ in range(8):
             await bookie.pause()
-            answer = asyncio.create_task(is_ready(bookie))
+            probe = asyncio.create_task(is_ready(bookie))
             await asyncio.sleep(0.45)
-            if not answer.done():
+            if not probe.done():
                 fault.proof = "health checks waited for its turns"
-            answer.cancel()
+            probe.cancel()
             await bookie.resume()
             await asyncio.sleep(0.05)
     async with paused(site, bookie):

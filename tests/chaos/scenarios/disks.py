@@ -58,7 +58,7 @@ async def slow_sync(site: Site) -> None:
 
 
 def _drop_unsynced(site: Site, bookie: Node) -> int:
-    """Cut each file somewhere in its unsynced end. Returns the bytes lost."""
+    """Truncate each file within its unsynced tail, and return the number of bytes lost."""
     lost_bytes = 0
     for file, synced in bookie.syncs.synced_sizes().items():
         if file.exists() and (size := file.stat().st_size) > synced:
@@ -88,7 +88,7 @@ async def power_loss(site: Site) -> None:
         for bookie in site.bookies:
             bookie.syncs.delay(LIMIT_S)
         await until("syncs hang", lambda: sum(one.syncs.was_hit() for one in site.bookies) >= 2)
-        await asyncio.sleep(0.5)  # a bookie that answers before its sync would do so now
+        await asyncio.sleep(0.5)  # a bookie that responds before its sync would do so now
         async with killed(site, *site.bookies, *site.brokers):
             if lost_bytes := sum(_drop_unsynced(site, bookie) for bookie in site.bookies):
                 fault.proof = f"{lost_bytes} unsynced bytes lost"
@@ -116,7 +116,7 @@ def _flip(file: Path, offset: int) -> None:
 
 
 async def _flip_bytes(site: Site, bookie: Node) -> None:
-    """Many flips are in messages: one at a random place is likely to hit data that nobody needs."""
+    """Flip bytes, mostly inside messages, because a random offset often hits unused data."""
     with site.fault("flipped bytes", bookie) as fault:
         async with killed(site, bookie, options=SCRUB_AT_ONCE):
             messages = [

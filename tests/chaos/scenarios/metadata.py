@@ -1,4 +1,4 @@
-"""ZooKeeper fails, or brokers are wrong about what it holds."""
+"""ZooKeeper fails, or brokers have a stale view of it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What operators do to a running cluster."""
+"""Administrative operations on a running cluster."""
 
 from __future__ import annotations
 
@@ -83,13 +83,13 @@ async def clock_jumps(site: Site) -> None:
         fault.proof = f"its HTTP responses were dated {JUMP_S} s ahead and behind"
         bring_forward = partial(_bring_forward, int(time.time()))
         await site.observe("late messages are moved", bring_forward)
-        for peer in site.peers:  # what the fast clock has fired here still waits there
+        for peer in site.peers:  # messages that the fast clock fired here still wait there
             await site.observe("they have crossed", partial(is_replicated, topics=["delayed"]))
             await peer.observe("late copies are moved", bring_forward)
 
 
 async def _bring_forward(now_s: int, admin: Admin) -> bool:
-    """A delay counts from the broker's clock, so what the fast clock accepted is due much later."""
+    """Reschedule the messages that a fast broker clock made due much later than intended."""
     found = await admin.schedule.list("delayed", from_ms=1000 * (now_s + JUMP_S // 2))
     late = [one for one in found.messages if one.publish_timestamp < 1000 * (now_s + 1)]
     for one in late:

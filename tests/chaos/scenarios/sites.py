@@ -29,7 +29,7 @@ async def lose_site_for_long(site: Site) -> None:
 
 
 async def lose_site(site: Site, outage_s: float = OUTAGE_S) -> None:
-    """A whole site dies, a subscription goes on at the other; then the link between them flaps."""
+    """A site dies, a subscription continues at the other, and then the link between them flaps."""
     [peer] = site.peers
     topic = f"roaming-{time.monotonic_ns()}"
     await _acknowledge_even_messages(site, topic)
@@ -40,7 +40,7 @@ async def lose_site(site: Site, outage_s: float = OUTAGE_S) -> None:
             await peer.workload.progress()
         await peer.observe("the lag shows the outage", partial(_lags, outage_s))
     for _ in range(5):
-        async with _deaf(*site.random.sample([site, peer], 2)):
+        async with _cut_inbound(*site.random.sample([site, peer], 2)):
             await asyncio.sleep(site.random.uniform(2, 6))
         await asyncio.sleep(site.random.uniform(0.5, 3))
 
@@ -83,7 +83,7 @@ async def _lags(outage_s: float, admin: Admin) -> bool:
 
 
 @asynccontextmanager
-async def _deaf(site: Site, peer: Site) -> AsyncIterator[None]:
+async def _cut_inbound(site: Site, peer: Site) -> AsyncIterator[None]:
     """Drop the packets from the peer's brokers to those of `site`."""
     chain = {"filter hook input priority 0": f"ip saddr {hosts(peer.brokers)} counter drop"}
     with site.fault("sites cut") as fault:

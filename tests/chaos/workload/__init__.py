@@ -1,1 +1,1 @@
-"""The `clients`, the `history` of what they were told, and the `checkers` that judge it."""
+"""The clients of a run, the history of their operations, and the checkers of that history."""

@@ -1,4 +1,7 @@
-"""Pure functions that find violations in the history of one topic."""
+"""Pure functions that find violations in the history of one topic.
+
+The first line of a checker's docstring is its claim in the report.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ from tests.chaos.workload.history import KEYS, Event, Kind
 from tests.chaos.workload.topics import TOPICS, Topic
 
 ROUNDING_S: Final = 0.005
-"""Due times are in whole milliseconds, on two clocks."""
+"""The tolerance for due times, which are whole milliseconds on two different clocks."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +68,7 @@ def overwritten(evidence: Evidence) -> Iterator[str]:
 
 
 def _placed(evidence: Evidence) -> set[tuple[str, tuple[int, ...]]]:
-    """The receipt of a resent message has entry -1 if the broker has forgotten its place."""
+    """Return the known (message, id) pairs. The receipt of a resend may have entry -1 instead."""
     return {(one.message, one.place) for one in evidence.events if one.place and one.place[1] >= 0}
 
 
@@ -74,26 +77,26 @@ def reordered(evidence: Evidence) -> Iterator[str]:
     if not evidence.topic.delay_s:
         for found in _inversions((event.message for event in evidence.of(Kind.STORED)), 1):
             yield f"{found} in the log"
-    lanes = {ConsumerType.Failover: 1, ConsumerType.KeyShared: KEYS}
-    if count := lanes.get(evidence.topic.consumer_type):
+    key_count = {ConsumerType.Failover: 1, ConsumerType.KeyShared: KEYS}
+    if count := key_count.get(evidence.topic.consumer_type):
         for name in evidence.subscriptions:
             for found in _inversions(evidence.received_by(name), count):
                 yield f"{found} at {name}"
 
 
-def _inversions(messages: Iterable[str], lanes: int) -> Iterator[str]:
-    """Only the first occurrence of a message counts."""
+def _inversions(messages: Iterable[str], key_count: int) -> Iterator[str]:
+    """Yield the messages whose first occurrence is out of order within their key."""
     last: dict[tuple[str, int], int] = {}
     for message in dict.fromkeys(messages):
         producer, number = message.split()
-        lane = producer, int(number) % lanes
-        if int(number) < last.get(lane, 0):
-            yield f"{message} after {last[lane]}"
-        last[lane] = int(number)
+        key = producer, int(number) % key_count
+        if int(number) < last.get(key, 0):
+            yield f"{message} after {last[key]}"
+        last[key] = int(number)
 
 
 def read_though_refused(evidence: Evidence) -> Iterable[str]:
-    """Nobody read a message that was refused (I2)."""
+    """No client read a message that was refused (I2)."""
     return sorted(evidence.messages(Kind.REFUSED) & evidence.messages(Kind.RECEIVED, Kind.STORED))
 
 
@@ -164,7 +167,7 @@ def check(
     subscriptions: Collection[str],
     wrong_clocks: Collection[tuple[float, float]] = (),
 ) -> list[Check]:
-    """Judge the history of a drained workload."""
+    """Run all checkers on the history of a drained workload."""
     topics = {
         name: Evidence(
             topic, [event for event in events if event.topic == name], subscriptions, wrong_clocks

@@ -1,8 +1,8 @@
 """A client process. It also runs on the SDK of the previous release.
 
-    python -m tests.chaos.workload.client produce|consume URL HISTORY NAME RATE PATIENCE_S
+    python -m tests.chaos.workload.client produce|consume URL HISTORY NAME RATE TIMEOUT_S
 
-At SIGTERM a producer waits for the outcome of all that it sent.
+At SIGTERM a producer waits for the outcome of all its messages.
 """
 
 from __future__ import annotations
@@ -30,16 +30,16 @@ SLOW_S: Final = 1.5
 
 class Program:
     def __init__(
-        self, client: magnetar.Client, history: History, name: str, rate: float, patience_s: float
+        self, client: magnetar.Client, history: History, name: str, rate: float, timeout_s: float
     ) -> None:
         self._client, self._record, self._name, self._rate = client, history.record, name, rate
-        self._patience_s = patience_s
+        self._timeout_s = timeout_s
         self.tasks = asyncio.TaskGroup()
         self.stopping = asyncio.Event()
 
     async def produce(self, topic: str) -> None:
         producer = await self._client.create_producer(
-            topic, self._name, send_timeout_millis=int(self._patience_s * 1000)
+            topic, self._name, send_timeout_millis=int(self._timeout_s * 1000)
         )
         chance, due_s = random.Random(topic), time.monotonic()
         for number in itertools.count():
@@ -84,9 +84,11 @@ class Program:
             self._record(Kind.RECEIVED, *fields, name)
             if TOPICS[topic].refuses and count % SLOW_EVERY == 0:
                 await asyncio.sleep(SLOW_S)
-            self.tasks.create_task(self._record_answer(consumer.acknowledge(received), *fields))
+            self.tasks.create_task(
+                self._record_acknowledgement(consumer.acknowledge(received), *fields)
+            )
 
-    async def _record_answer(self, acknowledgement: Awaitable[None], *fields) -> None:
+    async def _record_acknowledgement(self, acknowledgement: Awaitable[None], *fields) -> None:
         try:
             await acknowledgement
         except MagnetarError as error:
@@ -95,10 +97,10 @@ class Program:
             self._record(Kind.ACKNOWLEDGED, *fields)
 
 
-async def main(action: str, url: str, path: str, name: str, rate: str, patience_s: str) -> None:
+async def main(action: str, url: str, path: str, name: str, rate: str, timeout_s: str) -> None:
     history = History(Path(path))
-    async with magnetar.Client(url, operation_timeout_seconds=float(patience_s)) as client:
-        program = Program(client, history, name, float(rate), float(patience_s))
+    async with magnetar.Client(url, operation_timeout_seconds=float(timeout_s)) as client:
+        program = Program(client, history, name, float(rate), float(timeout_s))
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, program.stopping.set)
         history.record(Kind.STARTED, text=magnetar.__file__)
         async with program.tasks:

@@ -16,19 +16,19 @@ from tests.chaos.workload.topics import TOPICS
 
 
 class Workload:
-    """Clients come in pairs of one name: a producer, and the consumers of a subscription."""
+    """The client processes, in pairs of a producer and a consumer process with the same name."""
 
     def __init__(self, url: str, token: str, folder: Path, rate: float) -> None:
         self._url, self._token, self._folder, self._rate = url, token, folder, rate
         self.history = History(folder / "history.jsonl")
-        self.patience_s = LIMIT_S
+        self.timeout_s = LIMIT_S
         """The time limit of the clients' calls."""
         self._trees: dict[str, Path] = {}
         self.producers: dict[str, Child] = {}
         self.consumers: dict[str, Child] = {}
 
     async def prepare(self, client: Client, trees: dict[str, Path]) -> None:
-        """`trees` has the source of the SDK for each pair."""
+        """Create the topics and subscriptions. `trees` maps each pair to the source of its SDK."""
         self._trees = trees
         for topic, kind in TOPICS.items():
             await client.admin.topics.create(topic)
@@ -54,7 +54,7 @@ class Workload:
             str(self.history.path),
             name,
             str(self._rate),
-            str(self.patience_s),
+            str(self.timeout_s),
         ]
         path = f"{tree}:{ROOT}:{ROOT / 'client'}"
         environment = {"PYTHONPATH": path, "MAGNETAR_TOKEN": self._token}
@@ -67,7 +67,7 @@ class Workload:
     async def progress(
         self, kind: Kind = Kind.ACKNOWLEDGED, topics: Collection[str] = TOPICS
     ) -> None:
-        """Wait until, in each topic, a message that is sent from now on gets as far as `kind`."""
+        """Wait until a newly sent message of each topic has reached the stage `kind`."""
         seen, fresh, waiting = len(self.history.events()), set(), set(topics)
 
         def arrived() -> bool:
@@ -95,7 +95,7 @@ class Workload:
             require(child.process.returncode == 0, f"{child.name} failed:\n{child.log_end()}")
 
     async def drain(self, client: Client) -> None:
-        """Let the consumers finish, and record what the bookies have."""
+        """Let the consumers finish, and record the messages that the bookies have stored."""
         for topic in TOPICS:
             await until(f"{topic} has no backlog", lambda topic=topic: _is_drained(client, topic))
         self._kill()

@@ -53,7 +53,7 @@ class Flood:
 
 @asynccontextmanager
 async def flooding(client: Client) -> AsyncIterator[Flood]:
-    """Any error of the client ends the block. Leaving waits until all messages have arrived."""
+    """Run a flood during the block, which any client error ends. Then wait for all messages."""
     flood = Flood()
     async with (
         await client.subscribe(TOPIC, "all") as consumer,

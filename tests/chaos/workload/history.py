@@ -1,4 +1,7 @@
-"""What clients did and were told. All clients of a site append to one file of JSON lines."""
+"""The clients' operations and their results.
+
+All clients of a site append to one JSON lines file.
+"""
 
 from __future__ import annotations
 
@@ -20,17 +23,17 @@ class Kind(StrEnum):
     RECEIVED = "received"
     ACKNOWLEDGED = "acknowledged"
     STORED = "stored"
-    """Found by the reader at the end of the run."""
+    """The reader found the message at the end of the run."""
     ERROR = "error"
 
 
 class Event(NamedTuple):
     at_s: float
-    """By the machine's monotonic clock."""
+    """The time on the machine's monotonic clock."""
     kind: Kind
     topic: str = ""
     message: str = ""
-    """`PRODUCER NUMBER`, unique in the topic."""
+    """The message's name `PRODUCER NUMBER`, which is unique in the topic."""
     place: tuple[int, ...] = ()
     """Ledger, entry and index in the batch."""
     subscription: str = ""
@@ -43,7 +46,7 @@ def payload_of(message: str) -> bytes:
 
 
 def message_in(payload: bytes) -> str:
-    """A damaged payload gives a name that nobody has sent."""
+    """Return the name of the message. A damaged payload gives a name that was never sent."""
     message = payload.partition(b"|")[0].decode(errors="replace")
     return message if payload == payload_of(message) else f"damaged-{payload.hex()} 0"
 
@@ -64,7 +67,7 @@ class History:
         self._file.write(f"{json.dumps(event)}\n".encode())
 
     def events(self) -> list[Event]:
-        """All events so far, of all clients."""
+        """Return the events of all clients so far."""
         self._file.seek(self._read_bytes)
         for line in self._file.read().split(b"\n")[:-1]:
             self._read_bytes += len(line) + 1

@@ -1,4 +1,4 @@
-"""Requests to one broker, without the SDK's lookups and retries: each answer is that broker's."""
+"""A producer that is pinned to one broker, without the SDK's lookups and retries."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ TOPIC: Final = "ordered"
 
 
 class PinnedProducer:
-    """Publishes beside the workload, so the checkers judge its receipts too."""
+    """Publishes into the workload's history, so that the checkers cover its receipts too."""
 
     def __init__(self, stub: BrokerStub, token: str, history: History, topic: str) -> None:
         self._stub, self._history, self._topic = stub, history, topic
@@ -42,7 +42,7 @@ class PinnedProducer:
             raise FaultMissed("the topic moved before the fault began")
 
     async def publish(self) -> bool:
-        """Whether the broker confirms one more message."""
+        """Publish one message, and return whether the broker confirms it."""
         message = f"{self._name} {self._sent}"
         batch = encode_batch(
             self._name, self._sent, [payload_of(message)], publish_time_ms=int(time.time() * 1000)

@@ -1,4 +1,4 @@
-"""With several sites, the workloads publish to the same topics, and each site must get it all."""
+"""Checks of replication. All sites publish to the same topics, and each must get every message."""
 
 from __future__ import annotations
 
@@ -20,15 +20,17 @@ _MEANING_ELSEWHERE: Final = {
 
 
 def owed(events_of_peer: Iterable[Event]) -> Iterator[Event]:
-    """What a peer's history adds to a site's own: all that the peer has counts as confirmed.
-    Message ids differ between sites."""
+    """Yield a peer's events as they apply to this site, where its stored messages are expected.
+
+    Message ids are removed, because they differ between sites.
+    """
     for event in events_of_peer:
         if event.topic in REPLICATED and event.kind in _MEANING_ELSEWHERE:
             yield event._replace(kind=_MEANING_ELSEWHERE[event.kind], place=())
 
 
 async def is_replicated(admin: Admin, topics: Iterable[str] = REPLICATED) -> bool:
-    """Whether the peers have all messages and acknowledgements of this site."""
+    """Return whether the peers have all messages and acknowledgements of this site."""
     for topic in topics:
         links = (await admin.topics.stats(topic)).replication
         if not links or any(

@@ -20,7 +20,7 @@ class Topic:
 
     @property
     def refuses(self) -> bool:
-        """Its consumers are slow at times, so that the quota refuses messages."""
+        """Whether the topic has a quota, which refuses messages while its consumers are slow."""
         return "backlog_quota_bytes" in self.policies
 
 

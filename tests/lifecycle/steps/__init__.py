@@ -1,4 +1,4 @@
-"""What applications and operators do. Each step acts through the SDK and tells the model."""
+"""The operations of applications and operators. Each acts through the SDK and updates the model."""
 
 from tests.lifecycle.steps import (  # noqa: F401
     backlogs,

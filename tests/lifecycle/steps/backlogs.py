@@ -55,20 +55,20 @@ async def delete_subscription(world: World, subscription: Subscription) -> None:
     del subscription.topic.subscriptions[subscription.name]
     if world.replicating:
 
-        async def has_crossed() -> bool:
+        async def is_replicated() -> bool:
             try:
                 names = await world.standby.admin.subscriptions.list(full(subscription.topic))
             except TopicNotFound:  # replication has only just begun
                 return False
             return subscription.name not in names
 
-        await until(has_crossed, f"{subscription} is deleted at the standby too")
+        await until(is_replicated, f"{subscription} is deleted at the standby too")
     elif world.standby:
         subscription.topic.inherited.add(subscription.name)
 
 
 async def once_unused(delete: Callable[[], Awaitable[None]]) -> None:
-    """The broker may not have noticed yet that a client has left."""
+    """Retry a call until the broker has noticed that the resource's clients have left."""
 
     async def attempt() -> None:
         try:
@@ -81,8 +81,10 @@ async def once_unused(delete: Callable[[], Awaitable[None]]) -> None:
 
 @step(2, subscriptions)
 async def seek_back(world: World, subscription: Subscription) -> None:
-    """All that the topic has is owed again, except for what may be in a worker's hands, or has an
-    acknowledgement on its way."""
+    """Seek to the earliest message, so that all stored messages are owed again.
+
+    Messages that a worker may hold, or whose acknowledgement is in flight, are exempt.
+    """
     await check_topic(world, subscription.topic)
     backlog = await world.admin.subscriptions.peek(*path(subscription), ALL)
     settling = set(map(number_of, backlog)) - subscription.owed
@@ -127,7 +129,7 @@ async def truncate(world: World, topic: Topic) -> None:
 async def _remove(
     world: World, affected: Sequence[Subscription], call: Callable[[], Awaitable[int]]
 ) -> None:
-    """The call may remove as many messages as it reports."""
+    """Make the call, and check that it removes no more messages than it reports."""
     await until_due(world, affected[0].topic)
     await check_topic(world, affected[0].topic)
     reported = await call()
@@ -145,8 +147,10 @@ async def _remove(
 
 @step(0.7, lambda world: [NAMESPACE] if _alone(world) else [])
 async def expire(world: World, namespace: str) -> None:
-    """A short time to live removes the backlogs, but no dead letters or delayed messages.
-    A topic with a longer one of its own loses nothing."""
+    """Expire the backlogs with a short time to live on the namespace.
+
+    Dead letters, delayed messages and topics with their own time to live must lose nothing.
+    """
     await world.leave(world.workers)
     for topic in topics(world):
         await until_due(world, topic)

@@ -14,7 +14,7 @@ from tests.lifecycle.world import SHARING_TYPES, SUBSCRIPTIONS, World, full, num
 
 MAX_WORKERS = 6
 EXTRA_FAILURES = 3
-"""Failures of copies that a worker got before a seek or a restart need not count."""
+"""The allowance for failures of copies received before a seek or restart, which need not count."""
 
 
 def _unattended(world: World, names: tuple[str, ...]) -> list[tuple[Topic, str]]:
@@ -29,7 +29,7 @@ def _unattended(world: World, names: tuple[str, ...]) -> list[tuple[Topic, str]]
 
 @step(5, lambda world: _unattended(world, SUBSCRIPTIONS))
 async def subscribe(world: World, target: tuple[Topic, str]) -> None:
-    """The first worker of a new subscription, or one that returns with the options it had."""
+    """Start a subscription's only worker, with the subscription's options if it has any."""
     topic, name = target
     known = topic.subscriptions.get(name)
     await world.join(topic, name, (known and known.options) or world.draw_options())
@@ -50,8 +50,8 @@ def _shared(world: World) -> list[Subscription]:
 
 @step(6, _shared)
 async def add_worker(world: World, subscription: Subscription) -> None:
-    """It may leave out the dead-letter policy that connected workers have set."""
-    await world.staff(subscription)
+    """Add a worker, which may omit the dead-letter policy that connected workers have set."""
+    await world.ensure_workers(subscription)
     options = subscription.options
     kind = world.draw_kind(subscription.name, options)
     streams = [one for one in world.workers_of(subscription) if not isinstance(one, Puller)]
@@ -73,7 +73,7 @@ async def go_offline(world: World, subscription: Subscription) -> None:
 
 @step(2, subscriptions)
 async def change_options(world: World, subscription: Subscription) -> None:
-    """A new version is deployed: all workers stop, and one starts with other options."""
+    """Stop all workers and start one with other options, as a new deployment does."""
     await world.leave(world.workers_of(subscription))
     await world.join(subscription.topic, subscription.name, world.draw_options())
 
@@ -86,21 +86,21 @@ async def consume(world: World, subscription: Subscription) -> None:
 
 @step(1.5, lambda world: [one for one in world.workers if not isinstance(one, Puller)])
 async def receive_and_hold(world: World, worker: Worker) -> None:
-    """The worker is busy with some messages during the next steps."""
+    """Let a worker hold some unacknowledged messages during the next steps."""
     await worker.fetch()
 
 
 @step(3, open_subscriptions)
 async def fail(world: World, subscription: Subscription) -> None:
-    """A message fails once, or until it is a dead letter."""
-    await world.staff(subscription)
+    """Fail a message once, or until it is a dead letter."""
+    await world.ensure_workers(subscription)
     await world.publish(subscription.topic, 2)
     victim, limit = max(subscription.owed), subscription.options.max_deliveries
     failures, key = world.model.failures, (subscription.name, victim)
     if limit == 1 or (limit and world.chance(0.7)):
         world.note(f"{victim} always fails")
 
-        def is_given_up() -> bool:
+        def is_dead_letter() -> bool:
             require(
                 failures[key] <= limit + EXTRA_FAILURES,
                 MANUAL,
@@ -108,17 +108,17 @@ async def fail(world: World, subscription: Subscription) -> None:
             )
             return victim not in subscription.owed
 
-        await work(world, subscription, is_given_up, victim)
-        subscription.has_given_up = True
+        await work(world, subscription, is_dead_letter, victim)
+        subscription.has_dead_letters = True
     else:
         world.note(f"{victim} fails")
         await work(world, subscription, lambda: failures[key], victim)
 
 
-@step(2, lambda world: [one for one in open_subscriptions(world) if one.has_given_up])
+@step(2, lambda world: [one for one in open_subscriptions(world) if one.has_dead_letters])
 async def redrive(world: World, subscription: Subscription) -> None:
-    """Dead letters return as new messages, for all subscriptions of their topic."""
-    subscription.has_given_up = False
+    """Redrive dead letters, which return as new messages for all subscriptions of the topic."""
+    subscription.has_dead_letters = False
     if not (letters := await check_dead_letters(world, subscription)):
         return
     world.note(listed(letters))
@@ -133,11 +133,11 @@ async def redrive(world: World, subscription: Subscription) -> None:
 
 async def work(world: World, subscription: Subscription, is_done, victim: int = 0) -> None:
     """Let the subscription's workers acknowledge all messages but the victim, until `is_done()`."""
-    workers = await world.staff(subscription)
+    workers = await world.ensure_workers(subscription)
 
     async def settle(worker: Worker) -> bool:
         await worker.fetch()
-        messages: list[Message] = [*worker.in_hand]
+        messages: list[Message] = [*worker.unacknowledged]
         await world.acknowledge(worker, [one for one in messages if number_of(one) != victim])
         for message in messages:
             if number_of(message) == victim:

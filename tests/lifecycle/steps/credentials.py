@@ -15,11 +15,11 @@ from tests.lifecycle.workers import Handler, Stream
 from tests.lifecycle.world import NAMESPACE, World
 
 LIVES_S = (1, 4, 16, 64)
-"""A busy machine may need longer to connect than the first token lasts."""
+"""The token lifetimes to try in turn, since a busy machine may be slow to connect."""
 
 
 class ExpiringToken:
-    """A token function: a short-lived token first, and a lasting one after `renew`."""
+    """A token supplier that returns a short-lived token, and a permanent one after `renew`."""
 
     def __init__(self, role: str, life_s: int) -> None:
         self._role = role
@@ -35,7 +35,7 @@ class ExpiringToken:
 
 @step(2, open_subscriptions)
 async def renew_token(world: World, subscription: Subscription) -> None:
-    """The token with which a worker has connected expires while messages wait for it."""
+    """Let a worker's token expire and be renewed while messages wait for the worker."""
     options = subscription.options or world.draw_options()
     kind, waits = world.random.choice((Stream, Handler)), world.chance(0.6)
     await world.leave(world.workers_of(subscription))
@@ -50,14 +50,14 @@ async def renew_token(world: World, subscription: Subscription) -> None:
     token.renew()
     await world.publish(subscription.topic, 6)
     if waits:  # otherwise it expires during the next steps
-        # A renewal that works shows nowhere, so there is no condition to wait for.
+        # A successful renewal is invisible, so there is no condition to wait for.
         await asyncio.sleep(token.expires_s + CHECK_INTERVAL_S + 0.1 - time.time())
         await check_topic(world, subscription.topic)
 
 
 @step(1, lambda world: sorted({one.subscription for one in world.workers}))
 async def revoke(world: World, role: str) -> None:
-    """The role's workers get an error, and their messages wait until it has its grant again."""
+    """Revoke a role's grant until all its workers get an error, then grant it again."""
     await world.until_connected(world.workers)
     await world.admin.permissions.revoke(role, namespace=NAMESPACE)
     workers = [worker for worker in world.workers if worker.subscription == role]

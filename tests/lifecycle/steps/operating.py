@@ -17,7 +17,7 @@ from tests.lifecycle.world import Backup, World, full
 
 @step(3, active_site)
 async def inspect(world: World, _site: Site) -> None:
-    """Not done after every step, because looking at a topic loads it."""
+    """Run all checks. This is a separate step, because a check loads the topics."""
     await check_all(world)
 
 
@@ -53,7 +53,7 @@ async def back_up(world: World, site: Site) -> None:
 
 @step(4, lambda world: [site for site in _restorable(world) if site in world.backups])
 async def restore(world: World, site: Site) -> None:
-    """A single site goes back in time, and the model with it. A replicated one is refilled."""
+    """Restore a backup. A single site resets the model too, and a replicated one is refilled."""
     if site is world.active:  # message ids from before a restore mean nothing after it
         await world.leave(world.workers)
         await world.close_producers()

@@ -25,7 +25,7 @@ async def publish(world: World, topic: Topic) -> None:
 
 @step(2, open_topics)
 async def publish_delayed(world: World, topic: Topic) -> None:
-    """They become due during the next steps."""
+    """Publish messages that become due during the next steps."""
     await world.publish(topic, world.random.randint(1, 6), deliver_after=0.2)
 
 
@@ -51,7 +51,7 @@ async def release_at(world: World, topic: Topic, site: Site) -> None:
         require(
             outcome in (ScheduleOutcome.MOVED, ScheduleOutcome.DELIVERED),
             MANUAL,
-            f"a move answered {outcome}",
+            f"a move returned {outcome}",
         )
     world.model.confirm(topic, topic.delayed)
     topic.delayed = set()
@@ -68,7 +68,7 @@ async def until_due(world: World, topic: Topic) -> None:
 
 @step(2.5, open_topics)
 async def publish_repeated(world: World, topic: Topic) -> None:
-    """An import starts again from its first line, and gets further than before."""
+    """Repeat an import from its first message and extend it, and check for duplicates."""
     new = world.new_messages(topic, world.random.randint(2, 6))
     name = f"import-{(topic.imported or new)[0]}"
     async with world.client(PRODUCER) as client:
@@ -93,8 +93,10 @@ async def publish_repeated(world: World, topic: Topic) -> None:
 
 @step(3, open_topics)
 async def publish_without_waiting(world: World, topic: Topic) -> None:
-    """A program awaits no ticket and relies on `flush` or `close`, while something happens to its
-    producer. A publish rate keeps the messages queued until then."""
+    """Send without awaiting tickets during a disruption, and check that `flush` or `close` raises.
+
+    A publish rate limit keeps the messages queued until the disruption.
+    """
     event = world.random.choice((_fence, _fence, _revoke, _unload))
     flushes = world.chance(0.5)
     world.note(f"{event.__name__[1:]}, then {'flush' if flushes else 'close'}")

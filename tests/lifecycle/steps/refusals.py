@@ -34,8 +34,10 @@ def _of_one_topic(world: World) -> list[Subscription]:
 
 
 async def _occupy(world: World, subscription: Subscription) -> list[Worker]:
-    """Make sure that the subscription is in use. Returns the pullers that hold messages for that,
-    because a puller without any counts as connected only for a while."""
+    """Make sure that the subscription is in use, and return any puller that was started for it.
+
+    That puller holds messages, because an idle puller counts as connected only for a while.
+    """
     workers = world.workers_of(subscription)
     if any(not isinstance(one, Puller) for one in workers) and world.chance(0.5):
         await world.until_connected(workers)
@@ -46,11 +48,11 @@ async def _occupy(world: World, subscription: Subscription) -> list[Worker]:
     puller = await world.join(subscription.topic, subscription.name, options, Puller, holds=True)
 
     async def has_messages() -> bool:
-        if not puller.in_hand:
+        if not puller.unacknowledged:
             await puller.fetch()
-        if not puller.in_hand and not subscription.owed:
+        if not puller.unacknowledged and not subscription.owed:
             await world.publish(subscription.topic, 2)
-        return bool(puller.in_hand)
+        return bool(puller.unacknowledged)
 
     await until(has_messages, f"{puller} gets a message")
     return [puller]
@@ -66,7 +68,7 @@ async def refuse_deleting_subscription(world: World, subscription: Subscription)
 
 @step(2, _of_one_topic)
 async def refuse_other_options(world: World, subscription: Subscription) -> None:
-    """A second version of the application differs in its filter, type or dead-letter policy."""
+    """Try to join a subscription in use with another filter, type or dead-letter policy."""
     pullers = await _occupy(world, subscription)
     options = subscription.options
     other = world.random.choice(

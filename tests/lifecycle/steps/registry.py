@@ -1,4 +1,4 @@
-"""The kinds of steps, and what they can be applied to."""
+"""The registry of steps, and the functions that list their possible targets."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def subscriptions(world: World) -> list[Subscription]:
 
 
 def open_subscriptions(world: World) -> list[Subscription]:
-    """Those whose topic takes messages."""
+    """Return the subscriptions whose topic is not terminated."""
     return [one for one in subscriptions(world) if not one.topic.terminated]
 
 

@@ -54,7 +54,7 @@ async def inspect_standby(world: World, _standby: Site) -> None:
 
 @step(3, replicated_standby)
 async def fail_over(world: World, target: Site) -> None:
-    """Unless it reports a gap, the target has all that is owed as soon as the call is done."""
+    """Fail over, and check that the target has all owed messages unless the call reports a gap."""
     await _stop_applications(world)
     status = await _planned_failover(world, target)
     world.note(f"gaps: {status.gaps}")
@@ -68,11 +68,11 @@ async def fail_over(world: World, target: Site) -> None:
 
 @step(1.5, lambda world: open_subscriptions(world) if world.replicating else [])
 async def fail_over_with_clients(world: World, subscription: Subscription) -> None:
-    """A producer and a worker have both sites in their URL, and stay open during a failover."""
+    """Fail over while a producer and a worker with both sites in their URL stay open."""
     topic, target = subscription.topic, world.standby
     await _stop_applications(world)
     world.clients_follow = True
-    await world.staff(subscription)
+    await world.ensure_workers(subscription)
     await world.publish(topic, 6)
     world.clients_follow = False
     producer, numbers = await world.producer(topic), world.new_messages(topic, 8)
@@ -104,7 +104,7 @@ async def _planned_failover(world: World, target: Site) -> FailoverStatus:
 
 @step(1, replicated_standby)
 async def lose_site(world: World, survivor: Site) -> None:
-    """The active site crashes, the other goes on alone, and the first returns as the standby."""
+    """Crash the active site, continue at the other, and bring the first back as the standby."""
     await _stop_applications(world)
     await check_standby(world)
     lost = world.active

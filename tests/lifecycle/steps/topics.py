@@ -33,7 +33,7 @@ async def create_topic(world: World, name: str, partitions: int | None = None) -
 
 
 async def _stop_ending_handlers(world: World) -> None:
-    """A pattern's handler ends once all its topics are terminated, and then finds no new one."""
+    """Stop pattern handlers that may end because of terminated topics, and so miss a new topic."""
     if any(topic.terminated for topic in topics(world)):
         await world.leave(
             one for one in world.workers if isinstance(one, Handler) and one.topic is None
@@ -63,7 +63,7 @@ async def grow(world: World, topic: Topic) -> None:
     topic.partitions = min(topic.partitions + world.random.randint(1, 2), MAX_PARTITIONS)
     world.note(f"to {topic.partitions}")
     await world.admin.topics.grow(full(topic), topic.partitions)
-    # A running puller looks for new partitions only every ten seconds.
+    # A running puller checks for new partitions only every ten seconds.
     await world.leave(
         one for one in world.workers if isinstance(one, Puller) and one.topic == topic.name
     )
@@ -85,7 +85,7 @@ async def change_policies(world: World, topic: Topic) -> None:
 
 
 def _everywhere(world: World) -> bool:
-    """Whether an operator who ends a topic can do so in each cluster, as the manual says."""
+    """Return whether a topic can be ended in every cluster, as the manual requires."""
     return world.replicating or not world.standby
 
 
@@ -108,7 +108,7 @@ async def delete_topic(world: World, topic: Topic) -> None:
 
 
 def _replaceable(world: World) -> list[Topic]:
-    """A terminated topic counts thrice, because little else can be done with it."""
+    """Return the topics to recreate. Terminated ones count thrice, since few steps use them."""
     ended = [topic for topic in topics(world) if topic.terminated]
     return [*topics(world), *ended, *ended] if _everywhere(world) else []
 

@@ -35,7 +35,7 @@ async def restart_with_own_clock(site: Site, node: LocalNode) -> None:
 
 
 async def set_clock(node: LocalNode, offset_s: int) -> None:
-    """Returns once the node's HTTP responses have the new time."""
+    """Shift the node's wall clock, and wait until its HTTP responses show the new time."""
 
     async def has_jumped() -> bool:
         date = re.search(r"^Date: (.*)$", await page(node, "/readyz"), re.M)

@@ -1,4 +1,4 @@
-"""libfaketime 0.9.10 makes `time.sleep` fail with EINVAL unless it fakes the monotonic clock."""
+"""Replaces `time.sleep`, which fails under libfaketime 0.9.10 with a real monotonic clock."""
 
 import threading
 import time

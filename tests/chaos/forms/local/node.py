@@ -22,7 +22,7 @@ from tests.chaos.waiting import until
 async def execute(
     command: Sequence[str], environment: Mapping[str, str] | None = None, script: str = ""
 ) -> tuple[int, str]:
-    """The exit status and all output of a command."""
+    """Run a command, and return its exit status and all its output."""
     process = await asyncio.create_subprocess_exec(
         *command,
         stdin=subprocess.PIPE,
@@ -39,12 +39,12 @@ async def execute(
 
 
 def importing(tree: Path) -> dict[str, str]:
-    """The environment in which Python takes Magnetar from `tree`, not from its working folder."""
+    """Return the environment in which Python imports Magnetar from `tree`."""
     return {"PYTHONPATH": f"{tree}:{tree / 'client'}", "PYTHONSAFEPATH": "1"}
 
 
 class LocalNode:
-    """A `cluster.Node`. Changes of `tree` and `environment` apply from the next start."""
+    """A `cluster.Node` whose `tree` and `environment` are read at each start."""
 
     def __init__(self, name: str, role: Role, folder: Path) -> None:
         self.name, self.role = name, role

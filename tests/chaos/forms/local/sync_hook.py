@@ -16,32 +16,32 @@ _FAIL = "fail"
 
 
 class SyncHook:
-    """The runner and the bookie share files in `folder`."""
+    """Controls a bookie's syncs through files in `folder`, shared with the runner."""
 
     def __init__(self, folder: Path) -> None:
-        self._order = folder / "sync-order"
+        self._fault = folder / "sync-order"
         self._hit = folder / "sync-hit"
         self._sizes = folder / "synced-sizes"
 
     def delay(self, delay_s: float) -> None:
-        self._give(str(delay_s))
+        self._set_fault(str(delay_s))
 
     def fail(self) -> None:
-        self._give(_FAIL)
+        self._set_fault(_FAIL)
 
     def heal(self) -> None:
-        self._give("")
+        self._set_fault("")
 
-    def _give(self, order: str) -> None:
+    def _set_fault(self, fault: str) -> None:
         self._hit.unlink(missing_ok=True)
-        self._order.write_text(order)
+        self._fault.write_text(fault)
 
     def was_hit(self) -> bool:
-        """Whether a sync has met the current order."""
+        """Return whether the current fault has affected a sync."""
         return self._hit.exists()
 
     def synced_sizes(self) -> dict[Path, int]:
-        """The durable length of each file that the bookie has synced since its start."""
+        """Return the durable length of each file that the bookie has synced since its start."""
         lines = (line.split(" ", 1) for line in self._sizes.read_text().splitlines())
         return {Path(path): int(size) for size, path in lines}
 
@@ -51,12 +51,12 @@ class SyncHook:
 
         def sync(descriptor: int) -> None:
             size = os.fstat(descriptor).st_size
-            if order := self._order.read_text():
+            if fault := self._fault.read_text():
                 self._hit.touch()
-                if order == _FAIL:
+                if fault == _FAIL:
                     raise OSError(errno.EIO, os.strerror(errno.EIO))
-                end_s = time.monotonic() + float(order)
-                while time.monotonic() < end_s and self._order.read_text() == order:
+                end_s = time.monotonic() + float(fault)
+                while time.monotonic() < end_s and self._fault.read_text() == fault:
                     time.sleep(0.05)
             real_sync(descriptor)
             sizes.write(f"{size} {os.readlink(f'/proc/self/fd/{descriptor}')}\n")
