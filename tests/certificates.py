@@ -69,7 +69,7 @@ class Authority:
 
 
 def options(tls: TlsSettings) -> list[str]:
-    """The options of a server command."""
+    """Return the command-line options of a server with these settings."""
     return [
         f"--tls-certificate={tls.certificate}",
         f"--tls-key={tls.key}",
@@ -80,7 +80,7 @@ def options(tls: TlsSettings) -> list[str]:
 
 
 def client_arguments(tls: TlsSettings) -> dict[str, Any]:
-    """The arguments of a `Client` that presents this certificate."""
+    """Return the arguments of a `Client` that presents this certificate."""
     return {
         "tls_trust_certs_file_path": tls.trust_certs,
         "tls_certificate_file_path": tls.certificate,

@@ -1,7 +1,7 @@
-"""Shared by all tests.
+"""Settings and fixtures for all tests.
 
-Tests are deterministic: time, chance, network and disk are passed in, and nothing waits by
-sleeping. A test that takes long is marked `slow` and runs in `make test-all`.
+No test asserts how long something takes: tests pass in clocks, random generators, networks and
+disks, or wait for a condition. A test that takes long is marked `slow` and runs in `make test-all`.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ settings.load_profile("magnetar")
 
 @pytest.fixture(scope="session", autouse=True)
 def _children_import_this_tree() -> None:
-    """Processes that a test starts find the rooms as the test itself does."""
+    """Let child processes import the packages of this tree."""
     found = [str(REPOSITORY), str(REPOSITORY / "client"), os.environ.get("PYTHONPATH", "")]
     os.environ["PYTHONPATH"] = os.pathsep.join(part for part in found if part)
 
 
 @pytest.fixture(scope="session", autouse=True)
 def _no_saved_contexts(tmp_path_factory: pytest.TempPathFactory) -> None:
-    """Commands must not reach the cluster that the developer works with."""
+    """Keep commands from reaching the cluster that the developer works with."""
     os.environ["MAGNETAR_CONTEXTS_FILE"] = str(tmp_path_factory.mktemp("contexts") / "none.json")

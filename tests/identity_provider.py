@@ -38,7 +38,7 @@ class SkippingClock(SystemClock):
 
 
 class IdentityProvider:
-    """Signs with the newest of its `keys`."""
+    """A provider that signs tokens with the newest of its `keys`."""
 
     def __init__(self, method: str = "client_secret_post", tls: SSLContext | None = None) -> None:
         self._tls = tls
@@ -51,7 +51,7 @@ class IdentityProvider:
         self.listed_methods = [method]
         self.retry_after = ""
         self.reader_token = ""
-        """If set, it serves its documents as the API server of Kubernetes does."""
+        """If set, requests need this bearer token, as at the Kubernetes API server."""
         self.requests: list[str] = []
         self.add_key("first")
 

@@ -13,7 +13,7 @@ MISSING = "missing program: "
 
 
 def find(name: str) -> str | None:
-    """Also look in /usr/sbin, which is not on the PATH of users without root."""
+    """Find a program on the PATH or in /usr/sbin, which only root has on its PATH."""
     return shutil.which(name, path=f"{os.environ.get('PATH', '')}{os.pathsep}/usr/sbin")
 
 

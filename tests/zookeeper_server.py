@@ -3,7 +3,7 @@
     with running_zookeeper(directory) as server:
         store = await ZooKeeperStore.connect(server.address, "/chroot")
 
-The tick is 500 ms, so sessions of 1 s and more can be had. It runs the jars in the folder that
+The tick is 500 ms, so the shortest session timeout is 1 s. It runs the jars in the folder that
 ZOOKEEPER_JARS names, or those of `make zookeeper`, or else Debian's.
 """
 
@@ -44,19 +44,21 @@ CLASS_PATH = (
     )
 )
 TICK_MS = 500
-START_PATIENCE_S = 90.0
+START_TIMEOUT_S = 90.0
 _AUTH = "org.apache.zookeeper.server.auth"
 
 
 def missing_for_zookeeper() -> list[str]:
-    """What a machine lacks to run ZooKeeper."""
+    """Return the programs that this machine lacks to run ZooKeeper."""
     missing = [] if shutil.which("java") else ["java"]
     return missing if any(JARS.glob("zookeeper*.jar")) else [*missing, "ZooKeeper"]
 
 
 class ZooKeeperServer:
-    """One server process, to be killed, paused and started again on the same data and port.
-    With `tls` it also has a `tls_port`, which requires a client certificate."""
+    """A server process that can be killed, paused and restarted with the same data and port.
+
+    With `tls` it also has a `tls_port`, which requires a client certificate.
+    """
 
     def __init__(
         self,
@@ -83,7 +85,7 @@ class ZooKeeperServer:
         return self._process.pid
 
     def start(self) -> None:
-        """Start, and return when it serves."""
+        """Start the server, and wait until it serves."""
         self.directory.mkdir(parents=True, exist_ok=True)
         configuration = self.directory / "zoo.cfg"
         configuration.write_text(
@@ -104,7 +106,7 @@ class ZooKeeperServer:
                 stderr=log,
                 start_new_session=True,
             )  # fmt: skip
-        deadline_s = time.monotonic() + START_PATIENCE_S
+        deadline_s = time.monotonic() + START_TIMEOUT_S
         while not self._serves():
             if self._process.poll() is not None or time.monotonic() > deadline_s:
                 self.kill()
@@ -142,25 +144,24 @@ class ZooKeeperServer:
         ]
 
     def _serves(self) -> bool:
-        """Not by `ruok`, which is answered before sessions can be opened."""
+        """Probe with `srvr`, because `ruok` succeeds before sessions can be opened."""
         try:
             with socket.create_connection(("127.0.0.1", self.port), timeout=1) as probe:
                 probe.sendall(b"srvr")
-                with probe.makefile("rb") as answer:
-                    return b"Mode: " in answer.read()
+                with probe.makefile("rb") as response:
+                    return b"Mode: " in response.read()
         except OSError:
             return False
 
     def pause(self) -> None:
-        """Fall silent with all connections open."""
+        """Pause the process, which leaves all connections open."""
         os.kill(self.pid, signal.SIGSTOP)
 
     def resume(self) -> None:
-        """Go on after `pause`."""
         os.kill(self.pid, signal.SIGCONT)
 
     def kill(self) -> None:
-        """End at once, as a crash would; the data stays."""
+        """Kill the process, and keep its data."""
         process, self._process = self._process, None
         if process is not None:
             process.kill()
@@ -178,7 +179,7 @@ def _free_port() -> int:
 def running_zookeeper(
     directory: Path, logins: Logins = (), tls: TlsSettings | None = None
 ) -> Iterator[ZooKeeperServer]:
-    """A server for the length of a `with`; skips the test where ZooKeeper is not installed."""
+    """Run a server during the block, or skip the test if ZooKeeper is not installed."""
     missing = missing_for_zookeeper()
     if missing:
         skip_for(*missing)
@@ -192,7 +193,9 @@ def running_zookeeper(
 
 @pytest.fixture(scope="session")
 def zookeeper(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ZooKeeperServer]:
-    """One server for all tests of a run; each takes a chroot of its own. Tests that kill or
-    pause it must leave it running."""
+    """Yield one server for the whole test session.
+
+    Each test uses its own chroot. A test that kills or pauses the server must leave it running.
+    """
     with running_zookeeper(tmp_path_factory.mktemp("zookeeper")) as server:
         yield server

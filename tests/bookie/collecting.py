@@ -14,27 +14,27 @@ from tests.bookie.harness import ONCE_IS_ENOUGH, Harness
 
 
 class Metadata:
-    """Which ledgers exist, and whether it answers."""
+    """The set of existing ledgers, in a store that can be silent or stale."""
 
     def __init__(self, *ledgers: int) -> None:
         self.ledgers = set(ledgers)
         self.silent = False
         self.lying = False
-        """Lists are empty, as after a reconnect to a server that lags."""
+        """Whether listings are empty, as after a reconnect to a server that lags."""
         self.lists_read = 0
-        self.asked: list[int] = []
+        self.checked: list[int] = []
 
     async def exists(self, ledger_id: LedgerId) -> bool:
         await asyncio.sleep(0)
         if self.silent:
-            raise ConnectionLoss("no answer")
-        self.asked.append(ledger_id)
+            raise ConnectionLoss("no response")
+        self.checked.append(ledger_id)
         return ledger_id in self.ledgers
 
     async def list_bucket(self, ledger_id: LedgerId) -> frozenset[LedgerId]:
         await asyncio.sleep(0)
         if self.silent:
-            raise ConnectionLoss("no answer")
+            raise ConnectionLoss("no response")
         self.lists_read += 1
         if self.lying:
             return frozenset()

@@ -1,4 +1,4 @@
-"""One storage on a memory disk, with crashes and restarts."""
+"""A bookie's storage on an in-memory disk, with crashes and restarts."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.sim.memory_index import MemoryIndex
 
 LEDGER = LedgerId(7)
 ONCE_IS_ENOUGH = -math.inf
-"""`absent_for_s` where the metadata never lag."""
+"""A value of `absent_for_s` for tests in which the metadata never lag."""
 LIMITS = BookieLimits(
     idle_mark_s=0.001, index_pause_s=0, read_only_below_bytes=4096, reserve_bytes=1024
 )
@@ -32,7 +32,7 @@ def request(
     lac: int = -1,
     recovery: bool = False,
 ) -> AddRequest:
-    """An add; the body tells the entry unless given."""
+    """Return an add request. The default body names the entry and the ledger."""
     content = b"entry %d of %d" % (entry, ledger) if body is None else body
     return AddRequest.make(LedgerId(ledger), EntryId(entry), EntryId(lac), content, recovery)
 
@@ -66,7 +66,7 @@ class Harness:
         chance: random.Random | None = None,
         damage: Callable[[MemoryDisk], None] = lambda _: None,
     ) -> None:
-        """Power cut and restart; the index keeps some of its unflushed batches (default all)."""
+        """Cut the power and restart. By default the index keeps all its unflushed batches."""
         self.storage.kill()
         await asyncio.sleep(0)
         self.disk = self.disk.crash(chance)
@@ -86,7 +86,7 @@ class Harness:
             return await self.add_nowait(add)
 
     async def fill(self, count: int, *, ledger: int = LEDGER, first: int = 0) -> None:
-        """Add entries, all OK."""
+        """Add `count` entries, and assert that all succeed."""
         futures = [
             self.add_nowait(request(entry, ledger=ledger, lac=entry - 1))
             for entry in range(first, first + count)
@@ -115,7 +115,7 @@ class Harness:
             return await self.storage.read_lac(ReadLacRequest(LedgerId(ledger), fence))
 
     async def indexed(self) -> None:
-        """Until the index has everything that is durable."""
+        """Wait until the index has every durable entry."""
         while self.storage.indexer.waiting_bytes:
             await asyncio.sleep(0)
 
@@ -124,7 +124,7 @@ class Harness:
 async def harness(
     limits: BookieLimits = LIMITS, disk: MemoryDisk | None = None
 ) -> AsyncIterator[Harness]:
-    """A started house, stopped at the end."""
+    """Yield a started harness, and kill its storage afterwards."""
     made = Harness(limits, disk)
     await made.storage.start()
     try:

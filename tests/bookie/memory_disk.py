@@ -1,4 +1,4 @@
-"""A disk in memory that tears, drops, rots, fills up and fails, as a script or a seed says."""
+"""An in-memory disk that can tear writes, corrupt data, fill up and fail on demand."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ SECTOR_BYTES = 512
 
 
 class MemoryFile:
-    """Durable content, and at most one write under way."""
+    """A file with its durable content and at most one write in flight."""
 
     def __init__(self, disk: MemoryDisk, name: str) -> None:
         self._disk = disk
@@ -50,7 +50,7 @@ class MemoryFile:
         if self._disk.short:
             raise OutOfResources("too many open files")
         if self._disk.unreadable:
-            raise CorruptRecord("the device does not answer")
+            raise CorruptRecord("the device does not respond")
         return bytes(self.content[offset : offset + length])
 
     async def truncate_and_sync(self, length: int) -> None:
@@ -63,7 +63,7 @@ class MemoryFile:
 
 
 class MemoryDisk:
-    """`gate` holds every sync while it is cleared."""
+    """An in-memory `Disk`. Every sync waits while `gate` is cleared."""
 
     def __init__(self, capacity_bytes: int = 1 << 40) -> None:
         self.files: dict[str, MemoryFile] = {}
@@ -78,7 +78,7 @@ class MemoryDisk:
         self.journal: list[str] = []
 
     def crash(self, chance: random.Random | None = None) -> MemoryDisk:
-        """The disk after a power cut: a write under way is dropped, cut or torn by sectors."""
+        """Return the disk after a power cut, which drops, keeps or tears each write in flight."""
         survivor = MemoryDisk(self.capacity_bytes)
         for name, file in self.files.items():
             copy = survivor.files[name] = MemoryFile(survivor, name)

@@ -88,7 +88,7 @@ async def test_R19_a_list_that_lacks_a_ledger_deletes_nothing() -> None:
 
         assert (result.deleted_ledgers, result.complete) == (0, True)
         assert len(await it.bodies(0, 100, ledger=1)) == 60
-        assert metadata.asked == [1, 2]
+        assert metadata.checked == [1, 2]
 
 
 async def test_ledgers_that_are_listed_are_not_asked_for_one_by_one() -> None:
@@ -101,7 +101,7 @@ async def test_ledgers_that_are_listed_are_not_asked_for_one_by_one() -> None:
         result = await collector(it, metadata).collect(full_scan=False)
 
         assert result.deleted_ledgers == 1
-        assert (metadata.lists_read, metadata.asked) == (1, [49])
+        assert (metadata.lists_read, metadata.checked) == (1, [49])
 
 
 async def test_scattered_ledgers_are_looked_at_in_turn_the_newest_each_time(

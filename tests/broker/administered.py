@@ -1,4 +1,4 @@
-"""Brokers of one world that administer each other's topics, with and without gRPC between."""
+"""Brokers of one world with the admin API, connected directly or through gRPC."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ from magnetar.wire.options import SERVER_OPTIONS
 from tests.broker.world import Node, World
 
 
-class Directly:
-    """Brokers reach each other by plain calls; counts them."""
+class DirectPeers:
+    """Connects brokers by plain calls instead of gRPC, and counts the calls."""
 
     def __init__(self) -> None:
         self.known: dict[str, AdministrationApi] = {}
@@ -42,7 +42,7 @@ class Directly:
 
 
 class AdminServed:
-    """A broker with both its services behind a port."""
+    """A broker that serves the broker API and the admin API on a port."""
 
     def __init__(
         self,

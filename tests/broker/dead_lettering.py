@@ -15,8 +15,8 @@ DEAD = f"{TOPIC}-s-dead"
 EARLIEST = InitialPosition.EARLIEST
 
 
-class Giver:
-    """A subscription on a topic with something in it, and the outcomes of its dead letters."""
+class DeadLetterSource:
+    """Turns entries of the subscription `s` into dead letters, and collects the outcomes."""
 
     def __init__(self, node: Node, topic: Topic) -> None:
         self.node = node
@@ -24,7 +24,7 @@ class Giver:
         self.done: list[MagnetarError | None] = []
 
     @classmethod
-    async def open(cls, node: Node) -> Giver:
+    async def open(cls, node: Node) -> DeadLetterSource:
         consumer = await Subscriber.open(node, permits=0, initial_position=EARLIEST)
         consumer.session.close()
         return cls(node, await node.topic())
@@ -59,7 +59,7 @@ class Giver:
 
 
 async def dead_letters(node: Node, topic: str = DEAD) -> list[tuple[EntryView, int]]:
-    """Everything that lies in the dead-letter topic: views with an index each."""
+    """Return the entry view and the index of each message in the dead-letter topic."""
     log = (await node.topic(topic)).log
     found: list[tuple[EntryView, int]] = []
     if log.end_ordinal:

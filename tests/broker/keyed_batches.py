@@ -6,7 +6,7 @@ from tests.broker.world import Publisher, until
 
 
 async def publish(publisher: Publisher, keys: list[str | None], **columns: object) -> None:
-    """One batch; each payload tells its key and its number among all."""
+    """Publish one batch whose payloads are `KEY/SEQUENCE_ID`, and wait for its receipt."""
     payloads = [f"{key}/{publisher.next_sequence_id + n}".encode() for n, key in enumerate(keys)]
     expected = len(publisher.receipts) + 1
     publisher.session.publish(publisher.batch(*payloads, partition_keys=keys, **columns))

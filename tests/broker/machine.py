@@ -27,7 +27,7 @@ ANY_PORT = Address("127.0.0.1", 0)
 
 
 class Machine:
-    """Metadata and one bookie; brokers come and go."""
+    """A metadata store and one bookie, on which tests start and stop brokers."""
 
     def __init__(self, store: EmbeddedStore) -> None:
         self.store = store
@@ -75,7 +75,7 @@ class Machine:
 async def machine(
     seed: int | str = 1, metadata: Path | None = None, disk: MemoryDisk | None = None
 ) -> AsyncIterator[Machine]:
-    """With the `metadata` and the `disk` of an earlier machine, it continues from those."""
+    """Run a machine, which continues from the `metadata` and `disk` of an earlier one if given."""
     is_new = metadata is None or not metadata.exists()
     store = EmbeddedStore.open(metadata)
     session = store.open_session()

@@ -1,4 +1,4 @@
-"""Publishes to the brokers of a world without a network: what a forwarder is to a broker's core."""
+"""A `Forwarder` that publishes to the brokers of a world without a network."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ from magnetar.errors import ConnectionFailed, MagnetarError
 
 
 class MemoryForwarder:
-    """`brokers` gives the cores to ask, the first that serves the topic is taken.
+    """Publishes through the first of `brokers` that serves the topic.
 
-    A test sets `failure` to have every opening fail, `failing` for some topics, clears `gate` to
-    hold batches back, and sets `lose_answers` to have the outcome of stored batches unknown.
+    `failure` makes every open fail, and `failing` only those of some topics. Clearing `gate` holds
+    batches back. `lose_responses` makes the outcome of stored batches unknown.
     """
 
     def __init__(self, brokers: Callable[[], list[object]]) -> None:
         self._brokers = brokers
         self.failure: MagnetarError | None = None
         self.failing: dict[str, MagnetarError] = {}
-        self.lose_answers = False
+        self.lose_responses = False
         self.openings = 0
         self.batches: list[tuple[str, bytes]] = []
         self.gate = asyncio.Event()
@@ -33,7 +33,7 @@ class MemoryForwarder:
         for broker in self._brokers():
             found = await broker.lookup(SYSTEM, topic)  # type: ignore[attr-defined]
             return int(found.partitions)
-        raise ConnectionFailed("no broker is there")
+        raise ConnectionFailed("no broker is available")
 
     async def ensure_subscription(self, topic: str, subscription: str) -> None:
         for broker in self._brokers():
@@ -51,12 +51,12 @@ class MemoryForwarder:
         failure = self.failing.get(topic, self.failure)
         if failure is not None:
             raise failure
-        error: MagnetarError = ConnectionFailed("no broker is there")
+        error: MagnetarError = ConnectionFailed("no broker is available")
         for broker in self._brokers():
             producer = MemoryForwardProducer(self, topic)
             try:
                 producer.session = await broker.open_producer(  # type: ignore[attr-defined]
-                    SYSTEM, topic, producer_name, 0, producer.took, producer.ended
+                    SYSTEM, topic, producer_name, 0, producer.on_receipts, producer.ended
                 )
             except MagnetarError as failed:
                 error = failed
@@ -71,36 +71,36 @@ class MemoryForwardProducer:
     def __init__(self, forwarder: MemoryForwarder, topic: str) -> None:
         self._forwarder = forwarder
         self._topic = topic
-        self._answer: asyncio.Future[Receipt] | None = None
+        self._receipt: asyncio.Future[Receipt] | None = None
         self._error: MagnetarError | None = None
         self.session: ProducerSession = None  # type: ignore[assignment]
         self.last_sequence_id = -1
         self.max_batch_bytes = 0
         self.publish_rate = 0, 0
 
-    def took(self, receipts: list[Receipt]) -> None:
+    def on_receipts(self, receipts: list[Receipt]) -> None:
         for receipt in receipts:
-            assert self._answer is not None
-            if not self._answer.done():
-                self._answer.set_result(receipt)
+            assert self._receipt is not None
+            if not self._receipt.done():
+                self._receipt.set_result(receipt)
 
     def ended(self, error: MagnetarError) -> None:
         self._error = error
-        if self._answer is not None and not self._answer.done():
-            self._answer.set_exception(error)
+        if self._receipt is not None and not self._receipt.done():
+            self._receipt.set_exception(error)
 
     async def publish(self, batch: bytes) -> None:
         await self._forwarder.gate.wait()
         if self._error is not None:
             raise self._error
-        self._answer = asyncio.get_running_loop().create_future()
+        self._receipt = asyncio.get_running_loop().create_future()
         self.session.publish(batch)
-        receipt = await self._answer
+        receipt = await self._receipt
         if receipt.error is not None:
             raise receipt.error
         self._forwarder.batches.append((self._topic, batch))
-        if self._forwarder.lose_answers:
-            raise ConnectionFailed("the answer was lost")
+        if self._forwarder.lose_responses:
+            raise ConnectionFailed("the response was lost")
         self.last_sequence_id = parse_header(batch).last_sequence_id
 
     def release(self) -> None:

@@ -26,7 +26,7 @@ FAST = BrokerLimits(
 
 
 async def prepared(made: World, policies: TopicPolicies) -> Node:
-    """A broker, and the tenant and namespace of the topic."""
+    """Start a broker, and create the tenant and the namespace of the default topic."""
     node = await made.broker(policies=policies, limits=FAST)
     for work in (
         TenantRepository(node.session).create(TenantRecord("public")),

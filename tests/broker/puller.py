@@ -66,7 +66,7 @@ class Puller:
 
     @property
     def positions(self) -> list[MessagePosition]:
-        """Of what came with the last pull."""
+        """The positions of the messages of the last pull."""
         return [position_of(one, mask=delivered_mask(one)) for one in self.deliveries]
 
     @property

@@ -16,7 +16,7 @@ KINDS = [
 
 
 async def next_owner(made: World, node: Node, *, compacted: bool = False) -> Node:
-    """Another broker, after the first was killed. `compacted`: all it gets is a snapshot."""
+    """Kill the broker and return a new one. With `compacted`, its state is only a snapshot."""
     await (await subscription_of(node)).flushed()
     if compacted:
         await (await node.topic()).state.compact()
@@ -29,7 +29,7 @@ async def subscription_of(node: Node) -> Subscription:
 
 
 async def publish(publisher: Publisher, **keys: str) -> None:
-    """One batch: payload = key."""
+    """Publish one batch, with a message for each `payload=key` argument."""
     expected = len(publisher.receipts) + 1
     publisher.session.publish(
         publisher.batch(*(name.encode() for name in keys), partition_keys=list(keys.values()))
@@ -38,7 +38,7 @@ async def publish(publisher: Publisher, **keys: str) -> None:
 
 
 async def later(node: Node, seconds: float) -> None:
-    """Move the clock, and let dispatch look at it."""
+    """Advance the monotonic clock, and let dispatch run."""
     node.clock.ahead_s += seconds
     (await node.topic()).wake_dispatch()
     await settle()

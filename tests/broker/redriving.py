@@ -4,23 +4,23 @@ from __future__ import annotations
 
 from broker.forwarding.redrive import RedriveRequest
 from magnetar.entry import EntryView, parse_prefix
-from tests.broker.dead_lettering import DEAD, Giver
+from tests.broker.dead_lettering import DEAD, DeadLetterSource
 from tests.broker.world import TOPIC, Node, Publisher, until
 
 REQUEST = RedriveRequest(DEAD, "redrive")
 
 
-async def given_up(node: Node, *payloads: bytes, **columns: object) -> Giver:
-    """These messages as dead letters of the subscription `s`."""
+async def given_up(node: Node, *payloads: bytes, **columns: object) -> DeadLetterSource:
+    """Publish the messages, and turn them into dead letters of the subscription `s`."""
     publisher = await Publisher.open(node, "p")
     publisher.session.publish(publisher.batch(*payloads, **columns))
     await until(lambda: bool(publisher.receipts))
     stored = publisher.receipts[0]
     publisher.session.close()
-    giver = await Giver.open(node)
-    await giver.give(stored.ledger_id, stored.entry_id, (1 << len(payloads)) - 1)
-    await giver.wait_done()
-    return giver
+    source = await DeadLetterSource.open(node)
+    await source.give(stored.ledger_id, stored.entry_id, (1 << len(payloads)) - 1)
+    await source.wait_done()
+    return source
 
 
 async def messages(node: Node, topic: str = TOPIC) -> list[tuple[EntryView, int]]:

@@ -46,7 +46,7 @@ async def served(
 
 
 class RawStream:
-    """A client that sends what it likes."""
+    """A gRPC stream that sends and receives raw frames."""
 
     def __init__(self, channel: grpc.aio.Channel, method: str) -> None:
         self._call: Any = channel.stream_stream(f"/magnetar.v1.Broker/{method}")()

@@ -28,7 +28,7 @@ from magnetar.entry import (
 from magnetar.entry.layout import COLUMNS, Column
 from magnetar.receiving.picked_view import PickedView
 from magnetar.runtime.clock import SystemClock
-from tests.broker.dead_lettering import DEAD, Giver, dead_letters
+from tests.broker.dead_lettering import DEAD, DeadLetterSource, dead_letters
 from tests.broker.redriving import REQUEST, messages
 from tests.broker.replication.clusters import clusters
 from tests.broker.schedule.scheduled import HOUR_MS, pass_time, place_of, until_stored
@@ -121,9 +121,9 @@ async def rescheduled() -> Message:
 
 async def dead_letter(node: Node) -> Message:
     [receipt] = (await publish(node)).receipts
-    giver = await Giver.open(node)
-    await giver.give(receipt.ledger_id, receipt.entry_id, 0b10)
-    await giver.wait_done()
+    source = await DeadLetterSource.open(node)
+    await source.give(receipt.ledger_id, receipt.entry_id, 0b10)
+    await source.wait_done()
     [message] = await dead_letters(node)
     return message
 

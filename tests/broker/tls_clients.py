@@ -31,7 +31,7 @@ async def get(node: BrokerNode, path: str, tls: TlsSettings | None) -> tuple[int
 
 
 async def topic_of(owner: BrokerNode, name: str, entry: BrokerNode) -> str:
-    """A topic that `owner` serves, once `entry` knows that broker."""
+    """Return a topic that `owner` serves, after waiting until `entry` knows that broker."""
     assert owner.broker is not None and entry.broker is not None
     while entry.broker.directory.get(owner.settings.broker_id) is None:
         await asyncio.sleep(0.01)

@@ -1,4 +1,4 @@
-"""Brokers in one process over in-memory metadata and bookies, and clients of the plainest kind."""
+"""Brokers in one process on in-memory metadata and bookies, with minimal clients."""
 
 from __future__ import annotations
 
@@ -74,10 +74,10 @@ class ScriptedProbe:
     def __init__(self) -> None:
         self.result = ProbeResult.ALIVE
         self.ready = False
-        self.asked: list[Address] = []
+        self.probed: list[Address] = []
 
     async def probe(self, address: Address, timeout_s: float) -> ProbeResult:
-        self.asked.append(address)
+        self.probed.append(address)
         return self.result
 
     async def is_ready(self, address: Address, timeout_s: float) -> bool:
@@ -86,7 +86,7 @@ class ScriptedProbe:
 
 @dataclass
 class Node:
-    """One broker and what it stands on."""
+    """A broker and its dependencies."""
 
     broker: Broker
     session: EmbeddedSession
@@ -96,7 +96,7 @@ class Node:
     clock: TestClock
 
     async def topic(self, name: str = TOPIC) -> Topic:
-        """Loaded here, at once."""
+        """Load the topic at this broker, and return it."""
         await self.broker.lookup(SYSTEM, name)
         if self.broker.registry.get(name) is None:  # the hash prefers another broker
             await self.broker.parts.locator.open(TopicName.parse(name))
@@ -104,20 +104,20 @@ class Node:
         assert topic is not None
         return topic
 
-    async def expect_nobody(self, name: str = TOPIC) -> None:
+    async def stop_expecting_consumers(self, name: str = TOPIC) -> None:
         """End the time in which the consumers of the previous owner may reconnect."""
         for subscription in (await self.topic(name)).subscriptions():
             while subscription.expected:
                 subscription.expected.settle()
 
     async def take(self, name: str = TOPIC) -> None:
-        """The topic, from an owner that lives and looks silent."""
+        """Take the topic over from an owner that is still running."""
         record, _ = await TopicRepository(self.session).get(name)
         await self.broker.registry.obtain(name, Decision(Verdict.HERE, former=record.owner))
 
 
 class World:
-    """Bookies and brokers that share them."""
+    """In-memory bookies, and the brokers that share them."""
 
     def __init__(self, ground: Cluster) -> None:
         self.ground = ground
@@ -176,13 +176,13 @@ class World:
         return node
 
     async def stop(self, node: Node) -> None:
-        """In good order; one that is gone already is left alone."""
+        """Stop a broker in order, unless it is gone already."""
         if node in self.nodes:
             await node.broker.stop()
             await self._close(node)
 
     async def kill(self, node: Node) -> None:
-        """Without a word: its session ends, its ledgers stay open."""
+        """Crash a broker. Its session ends and its ledgers stay open."""
         node.broker.crash()
         await self._close(node)
 
@@ -249,7 +249,7 @@ class Publisher:
         )
 
     async def publish(self, *payloads: bytes, first: int | None = None) -> Receipt:
-        """One batch, stored."""
+        """Publish one batch, and assert that it is stored."""
         expected = len(self.receipts) + self.session.outstanding + 1
         self.session.publish(self.batch(*payloads, first=first))
         await until(lambda: len(self.receipts) >= expected)
@@ -290,7 +290,7 @@ class Subscriber:
 
     @property
     def payloads(self) -> list[bytes]:
-        """Of all messages that were meant, in the order in which they came."""
+        """The payloads of all delivered messages, in order of arrival."""
         return [payload for one in self.deliveries for payload in payloads_of(one)]
 
     async def receive(self, count: int) -> list[bytes]:
@@ -314,7 +314,7 @@ def payloads_of(delivery: Delivery) -> list[bytes]:
 
 
 def positions_of(deliveries: Iterable[Delivery], *payloads: bytes) -> list[MessagePosition]:
-    """Where the messages with these payloads are; without any, all that were meant."""
+    """Return the positions of the messages with these payloads, by default of all messages."""
     found = []
     for one in deliveries:
         _, batch = parse_prefix(one.entry)
@@ -333,7 +333,7 @@ def position_of(delivery: Delivery, index: int = -1, mask: int = 0) -> MessagePo
 
 
 async def settle(turns: int = 200) -> None:
-    """Let everything happen that can happen without anything new."""
+    """Run the event loop for a number of turns, so that pending callbacks finish."""
     for _ in range(turns):
         await asyncio.sleep(0)
 

@@ -1,4 +1,4 @@
-"""A cluster in memory and a client of it; a real broker for what blocks."""
+"""Fixtures for an in-memory cluster and its client, and a real broker for the blocking SDK."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ async def client(cluster: MemoryCluster) -> AsyncIterator[Client]:
 
 @pytest.fixture
 def url() -> Iterator[str]:
-    """Of a broker on in-memory bookies, served by the SDK's loop: gRPC wants one a process."""
+    """Yield the URL of a broker on the blocking SDK's loop, since gRPC needs one per process."""
     from magnetar.sync import THREAD
 
     stack = AsyncExitStack()

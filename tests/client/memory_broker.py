@@ -1,7 +1,7 @@
-"""A broker in memory that speaks the real protocol over real gRPC, and misbehaves on demand.
+"""An in-memory broker that speaks the real protocol over gRPC, and misbehaves on demand.
 
-It proves the SDK against lost links, lost, doubled and reordered receipts, and lost replies to
-acknowledgements. It keeps everything that was appended, so that a test can compare.
+It tests the SDK against lost links, against lost, repeated and reordered receipts, and against lost
+responses to acknowledgements. It keeps every appended batch for tests to inspect.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class MemoryTopic:
         return 0 if initial_position == pb.EARLIEST else len(self.entries)
 
     def subscription(self, opening: pb.OpenConsumer) -> MemorySubscription:
-        """A broadcast consumer has one of its own, under its name."""
+        """Return or create the consumer's subscription. Each broadcast member has its own."""
         name = opening.subscription
         if opening.type == pb.BROADCAST:
             name += f"@{opening.consumer_name}"
@@ -99,24 +99,25 @@ class MemoryTopic:
 
 
 class MemoryCluster:
-    """What the brokers share."""
+    """The topics and the scripted faults that all brokers share."""
 
     def __init__(self) -> None:
         self.topics: dict[str, MemoryTopic] = {}
         self.brokers: list[MemoryBroker] = []
         self.owner: str = ""
-        self.unreachable_told: list[str] = []
+        self.reported_unreachable: list[str] = []
         self.relay_only = False
         self.receipts: deque[str] = deque()
-        """What to do with the next batches: ok, lose, refuse, twice, skip, unavailable, or the
-        name of an error code that the batch is refused with."""
+        """The fates of the next batches: ok, lose, refuse, twice, skip, unavailable or an error
+        code.
+        """
         self.lose_acknowledge_replies = 0
-        self.lose_goodbyes = False
+        self.lose_close_requests = False
         self.acknowledge_requests = 0
         self.max_message_bytes = 0
         self.hold_receipts: asyncio.Event | None = None
         self.keep_alive_ms = 0
-        """What it promises to do; it never does."""
+        """The keep-alive interval that brokers announce. They never send the frames."""
         self.empty_frames = 0
 
     def topic(self, name: str) -> MemoryTopic:
@@ -191,15 +192,15 @@ class MemoryBroker:
         return pb.HelloReply(protocol_version=1, broker_id="b").SerializeToString()
 
     async def look_up(self, request: bytes, _context: object) -> bytes:
-        asked = pb.LookupRequest.FromString(request)
+        lookup = pb.LookupRequest.FromString(request)
         cluster = self.cluster
-        if asked.unreachable_address:
-            cluster.unreachable_told.append(asked.unreachable_address)
-            if not cluster.relay_only and asked.unreachable_address == cluster.owner:
+        if lookup.unreachable_address:
+            cluster.reported_unreachable.append(lookup.unreachable_address)
+            if not cluster.relay_only and lookup.unreachable_address == cluster.owner:
                 cluster.owner = self.address
-        relay = bool(cluster.relay_only and asked.unreachable_address)
+        relay = bool(cluster.relay_only and lookup.unreachable_address)
         return pb.LookupReply(
-            owner_address=cluster.owner, topic=asked.topic, relay=relay
+            owner_address=cluster.owner, topic=lookup.topic, relay=relay
         ).SerializeToString()
 
     async def produce(
@@ -230,7 +231,7 @@ class MemoryBroker:
                     continue
                 batches = decode_batches(frame)
                 if batches is None:
-                    if self.cluster.lose_goodbyes:
+                    if self.cluster.lose_close_requests:
                         raise LinkDropped
                     yield pb.ProduceReply(closed=True).SerializeToString()
                     continue
@@ -302,7 +303,7 @@ class MemoryBroker:
             ).SerializeToString()
             subscription = session.subscription
             if subscription.kind == pb.FAILOVER and subscription.active is session:
-                subscription.tell_active()
+                subscription.notify_active()
             while (frame := await session.out.get()) is not None:
                 yield frame
             await context.abort(grpc.StatusCode.UNAVAILABLE, "dropped")

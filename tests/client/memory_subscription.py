@@ -1,7 +1,7 @@
-"""Subscriptions of the broker in memory: who gets which message, and what failed.
+"""The subscriptions of the in-memory broker, with dispatch and redelivery.
 
-Message by message and without any haste: what it does is what the real broker promises. Delays
-are kept until they pass or a test calls `release`.
+They implement the real broker's guarantees in the simplest way, one message at a time. A redelivery
+delay lasts until it has passed or a test calls `release`.
 """
 
 from __future__ import annotations
@@ -25,16 +25,16 @@ ALONE = (pb.EXCLUSIVE, pb.BROADCAST)
 IN_ORDER = (pb.EXCLUSIVE, pb.FAILOVER, pb.BROADCAST)
 
 Place = tuple[int, int]
-"""Entry, index."""
+"""The entry id and the batch index of a message."""
 
 
 class LinkDropped(Exception):
-    """The script says that this link breaks now."""
+    """A scripted loss of the link."""
 
 
 @dataclass
 class MemorySubscription:
-    """`kind` None: a reader's."""
+    """A subscription, or the position of a reader if `kind` is None."""
 
     topic: MemoryTopic
     kind: int | None
@@ -73,28 +73,28 @@ class MemorySubscription:
         for place in [place for place, known in self.in_flight.items() if known is session]:
             self.back(place, counted=True)
         if self.kind == pb.FAILOVER and self.active is not active:
-            self.tell_active()
+            self.notify_active()
         self.pump()
 
     @property
     def active(self) -> MemorySession | None:
         return self.sessions[0] if self.sessions else None
 
-    def tell_active(self) -> None:
+    def notify_active(self) -> None:
         if self.active is not None:
-            self.active.say(pb.ConsumeReply(active_changed=pb.ActiveChanged(active=True)))
+            self.active.send(pb.ConsumeReply(active_changed=pb.ActiveChanged(active=True)))
 
     def give_way(self) -> None:
-        """The active consumer of a failover subscription ends to be it."""
+        """Make the next consumer of a failover subscription the active one."""
         first = self.sessions.pop(0)
-        first.say(pb.ConsumeReply(active_changed=pb.ActiveChanged(active=False)))
+        first.send(pb.ConsumeReply(active_changed=pb.ActiveChanged(active=False)))
         self.sessions.append(first)
         for place in [place for place, known in self.in_flight.items() if known is first]:
             self.back(place, counted=True)
-        self.tell_active()
+        self.notify_active()
         self.pump()
 
-    # What is delivered.
+    # Dispatch.
 
     def pump(self) -> None:
         if self.kind is None:
@@ -103,7 +103,7 @@ class MemorySubscription:
         for place in sorted(self.waiting):
             if (session := self._session_for(place)) is not None:
                 self.waiting.discard(place)
-                self._hand_out(session, place, found)
+                self._assign(session, place, found)
         while self.next < len(self.topic.entries) and any(
             session.permits > 0 for session in self.sessions
         ):
@@ -115,11 +115,11 @@ class MemorySubscription:
                 if session is None:
                     self.waiting.add(place)
                 else:
-                    self._hand_out(session, place, found)
+                    self._assign(session, place, found)
             self.turn += 1
         for session, places in found.items():
             session.deliver(places)
-        self._tell_end()
+        self._notify_end()
 
     def _pump_reader(self) -> None:
         for session in self.sessions:
@@ -130,14 +130,14 @@ class MemorySubscription:
                 places += of_entry
                 self.next += 1
             session.deliver(places)
-        self._tell_end()
+        self._notify_end()
 
-    def _tell_end(self) -> None:
+    def _notify_end(self) -> None:
         if not self.topic.terminated or self.next < len(self.topic.entries):
             return
         if not self.waiting and not self.delayed:
             for session in self.sessions:
-                session.tell_end()
+                session.notify_end()
 
     def _unacknowledged(self, entry: int) -> list[Place]:
         done = self.acknowledged.get(entry, 0)
@@ -146,7 +146,7 @@ class MemorySubscription:
         ]
 
     def _session_for(self, place: Place, overdraw: int = -1) -> MemorySession | None:
-        """Who gets it now; an entry that was begun may overdraw the permits."""
+        """Choose the session for a message. The rest of a begun entry may overdraw its permits."""
         key = self.topic.view(place[0]).key(place[1])
         if key is not None and self._held(key, place):
             return None
@@ -166,7 +166,7 @@ class MemorySubscription:
     def _held(self, key: str, place: Place) -> bool:
         return self.hold and any(failed < place for failed in self.failed.get(key, ()))
 
-    def _hand_out(
+    def _assign(
         self, session: MemorySession, place: Place, found: dict[MemorySession, list[Place]]
     ) -> None:
         session.permits -= 1
@@ -174,7 +174,7 @@ class MemorySubscription:
         self.in_flight[place] = session
         found.setdefault(session, []).append(place)
 
-    # What becomes of it.
+    # Acknowledgement and redelivery.
 
     def acknowledge(self, position: pb.Position) -> None:
         for place in self.places(position):
@@ -200,17 +200,17 @@ class MemorySubscription:
         if (key := self.topic.view(entry).key(index)) is not None:
             self.failed.get(key, set()).discard(place)
 
-    def negative(self, asked: pb.NegativeAcknowledge, session: MemorySession) -> None:
-        self.negatives.append(asked)
-        for position in asked.positions:
+    def negative(self, part: pb.NegativeAcknowledge, session: MemorySession) -> None:
+        self.negatives.append(part)
+        for position in part.positions:
             for place in self.places(position):
                 if self.in_flight.get(place) is session:
-                    self.reasons[place] = asked.reason
+                    self.reasons[place] = part.reason
                     self.back(
                         place,
-                        counted=not asked.uncounted,
-                        failed=not asked.uncounted,
-                        delay_ms=asked.delay_ms,
+                        counted=not part.uncounted,
+                        failed=not part.uncounted,
+                        delay_ms=part.delay_ms,
                     )
 
     def back(self, place: Place, *, counted: bool, failed: bool = False, delay_ms: int = 0) -> None:
@@ -218,7 +218,7 @@ class MemorySubscription:
         if counted:
             self.counts[place] = self.counts.get(place, 0) + 1
             if self.max_deliveries and self.counts[place] >= self.max_deliveries:
-                self._bury(place)
+                self._dead_letter(place)
                 return
         key = self.topic.view(place[0]).key(place[1])
         if key is not None and failed:
@@ -230,7 +230,7 @@ class MemorySubscription:
         else:
             self.waiting.add(place)
 
-    def _bury(self, place: Place) -> None:
+    def _dead_letter(self, place: Place) -> None:
         dead = self.topic.cluster.topic(self.dead_letter_topic or f"{self.topic.name}-dead")
         dead.append(select(self.topic.view(place[0]), [place[1]]))
         self._settle(place)
@@ -241,7 +241,7 @@ class MemorySubscription:
         self.pump()
 
     def release(self) -> None:
-        """Every delay has passed."""
+        """End all redelivery delays."""
         for place, timer in self.delayed.items():
             timer.cancel()
             self.waiting.add(place)
@@ -287,7 +287,7 @@ class MemorySession:
         self.permits = 0
         self.begun = -1
         self.corrupt_deliveries = 0
-        self.told_end = False
+        self.end_notified = False
         if opening.subscription:
             self.subscription = topic.subscription(opening)
             self.subscription.attach(self, opening)
@@ -299,21 +299,21 @@ class MemorySession:
         self.subscription = MemorySubscription(topic, None, begin)
         self.subscription.sessions.append(self)
 
-    def say(self, reply: pb.ConsumeReply) -> None:
+    def send(self, reply: pb.ConsumeReply) -> None:
         self.out.put_nowait(reply.SerializeToString())
 
     def refuse(self, error: MagnetarError) -> None:
-        self.say(pb.ConsumeReply(error=pb.Error(code=pb.UNAUTHORIZED, message=str(error))))
+        self.send(pb.ConsumeReply(error=pb.Error(code=pb.UNAUTHORIZED, message=str(error))))
 
-    def tell_end(self) -> None:
-        if not self.told_end:
-            self.told_end = True
-            self.say(pb.ConsumeReply(end_of_topic=True))
+    def notify_end(self) -> None:
+        if not self.end_notified:
+            self.end_notified = True
+            self.send(pb.ConsumeReply(end_of_topic=True))
 
     def deliver(self, places: Iterable[Place]) -> None:
         of_entry: dict[tuple[int, int], int] = {}
         for place in places:
-            self.told_end = False
+            self.end_notified = False
             group = (place[0], self.subscription.counts.get(place, 0))
             of_entry[group] = of_entry.get(group, 0) | 1 << place[1]
         found = []
@@ -335,11 +335,11 @@ class MemorySession:
         reply, subscription = pb.ConsumeReply(), self.subscription
         for acknowledge in request.acknowledge:
             self._acknowledge(acknowledge, broker, reply)
-        for asked in request.negative:
-            subscription.negative(asked, self)
-            if asked.request_id:
-                self.told_end = False
-                self.say(pb.ConsumeReply(done=[pb.RequestDone(request_id=asked.request_id)]))
+        for part in request.negative:
+            subscription.negative(part, self)
+            if part.request_id:
+                self.end_notified = False
+                self.send(pb.ConsumeReply(done=[pb.RequestDone(request_id=part.request_id)]))
         if request.HasField("seek"):
             subscription.seek(request.seek)
             reply.done.add(request_id=request.seek.request_id)
@@ -367,20 +367,20 @@ class MemorySession:
         if reply.closed:
             subscription.detach(self)  # free for the next before the reply says so
         if reply.ByteSize():
-            self.say(reply)
+            self.send(reply)
         self.permits += request.permits
         if not reply.closed:
             subscription.pump()
 
     def _acknowledge(
-        self, asked: pb.Acknowledge, broker: MemoryBroker, reply: pb.ConsumeReply
+        self, part: pb.Acknowledge, broker: MemoryBroker, reply: pb.ConsumeReply
     ) -> None:
-        for position in asked.individual:
+        for position in part.individual:
             self.subscription.acknowledge(position)
-        if asked.HasField("cumulative"):
-            self.subscription.acknowledge_cumulative(asked.cumulative)
+        if part.HasField("cumulative"):
+            self.subscription.acknowledge_cumulative(part.cumulative)
         broker.cluster.acknowledge_requests += 1
         if broker.cluster.lose_acknowledge_replies:
             broker.cluster.lose_acknowledge_replies -= 1
             raise LinkDropped
-        reply.done.add(request_id=asked.request_id)
+        reply.done.add(request_id=part.request_id)

@@ -1,4 +1,4 @@
-"""A real broker with a client, and topics to be partitioned."""
+"""A real broker with a client, for tests of partitioned topics."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from magnetar.topic import TopicName
 from tests.broker.administered import AdminServed, admin_served
 from tests.broker.world import World, world
 
-PATIENCE_MS = 5_000
+TIMEOUT_MS = 5_000
 
 
 @dataclass
@@ -41,10 +41,10 @@ async def place() -> AsyncIterator[Place]:
 
 
 async def received(consumer: Consumer, count: int) -> list[Message]:
-    """So many messages, and no more than are there."""
+    """Receive exactly `count` messages."""
     found: list[Message] = []
     while len(found) < count:
-        found += await consumer.receive_many(count - len(found), PATIENCE_MS)
+        found += await consumer.receive_many(count - len(found), TIMEOUT_MS)
     return found
 
 

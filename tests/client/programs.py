@@ -7,11 +7,11 @@ import subprocess
 import sys
 
 LIMIT_S = 90.0
-"""For a program that should take a second or two, on a machine that is busy."""
+"""A generous timeout for programs that take a second or two on an idle machine."""
 
 
 def run(program: str, url: str, *, limit_s: float = LIMIT_S, **environment: str) -> list[str]:
-    """The lines that it prints; fails when it does, or does not end."""
+    """Run a program, assert that it succeeds, and return the lines that it prints."""
     done = subprocess.run(
         [sys.executable, "-X", "faulthandler", "-c", program],
         capture_output=True,

@@ -1,4 +1,4 @@
-"""Clients that are patient enough for containers that are still starting."""
+"""Clients with timeouts that are long enough for containers that are still starting."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from typing import Final
 from magnetar import AuthenticationToken
 from magnetar.sync import Client, Consumer
 
-PATIENCE_S: Final = 120
+TIMEOUT_S: Final = 120
 
 
 def connect(url: str, token: str = "", listener: str = "") -> Client:
     return Client(
         url,
-        operation_timeout_seconds=PATIENCE_S,
+        operation_timeout_seconds=TIMEOUT_S,
         listener_name=listener,
         authentication=AuthenticationToken(token) if token else None,
     )
@@ -26,19 +26,19 @@ def numbered(start: int, stop: int) -> list[bytes]:
 
 
 def publish(client: Client, topic: str, payloads: list[bytes]) -> None:
-    with client.create_producer(topic, send_timeout_millis=PATIENCE_S * 1000) as producer:
+    with client.create_producer(topic, send_timeout_millis=TIMEOUT_S * 1000) as producer:
         producer.send_many(payloads)
         producer.flush()
 
 
 def consume(consumer: Consumer, count: int) -> list[bytes]:
-    messages = [consumer.receive(PATIENCE_S * 1000) for _ in range(count)]
+    messages = [consumer.receive(TIMEOUT_S * 1000) for _ in range(count)]
     consumer.acknowledge_cumulative(messages[-1])
     return [message.data for message in messages]
 
 
 def wait_until(condition: Callable[[], object]) -> None:
-    deadline_s = time.monotonic() + PATIENCE_S
+    deadline_s = time.monotonic() + TIMEOUT_S
     while not condition():
-        assert time.monotonic() < deadline_s, f"still false after {PATIENCE_S} s"
+        assert time.monotonic() < deadline_s, f"still false after {TIMEOUT_S} s"
         time.sleep(0.5)

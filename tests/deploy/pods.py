@@ -16,7 +16,7 @@ def of_kind(objects: list[Object], kind: str) -> list[Object]:
 
 
 def as_compose_file(objects: list[Object], namespace: str, secrets: Path) -> Object:
-    """`secrets` has a folder for each Secret."""
+    """Return the compose file for the chart's objects. `secrets` has a folder for each Secret."""
     services: Object = {}
     for group in of_kind(objects, "StatefulSet"):
         spec = group["spec"]["template"]["spec"]

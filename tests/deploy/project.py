@@ -20,7 +20,7 @@ COMPOSE_COMMAND: Final = (
     ["docker-compose"] if shutil.which("docker-compose") else ["docker", "compose"]
 )
 SPARE_PORTS: Final = 50
-"""The engine takes free ones among these."""
+"""The size of the range from which the engine chooses free ports."""
 
 
 def output_of(*command: str | Path, **variables: str) -> str:
@@ -38,7 +38,7 @@ def output_of(*command: str | Path, **variables: str) -> str:
 
 
 def engine_problem() -> str:
-    """Why there is no Docker engine with Compose; empty if there is one."""
+    """Return why Docker with Compose is unusable, or an empty string if it works."""
     for command in (["docker", "info"], [*COMPOSE_COMMAND, "version"]):
         if (
             not shutil.which(command[0])
@@ -49,14 +49,16 @@ def engine_problem() -> str:
 
 
 def build_images(script: Path = DEPLOY / "build-images.sh") -> None:
-    """MAGNETAR_IMAGES=built says to use the existing ones. Nothing is pulled, unless
-    MAGNETAR_BASE_IMAGE names a base."""
+    """Build the images, unless MAGNETAR_IMAGES is `built`.
+
+    Nothing is pulled unless MAGNETAR_BASE_IMAGE names a base image.
+    """
     if os.environ.get("MAGNETAR_IMAGES") != "built":
         output_of(script, REGISTRY="" if os.environ.get("MAGNETAR_BASE_IMAGE") else "none")
 
 
 class Project:
-    """`files` and `variables` may be changed between commands."""
+    """A Compose project, whose `files` and `variables` may be changed between commands."""
 
     def __init__(self, *files: Path, **variables: str) -> None:
         self.name = f"magnetartest{secrets.token_hex(4)}"

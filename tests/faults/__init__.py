@@ -1,1 +1,1 @@
-"""What goes wrong from outside: bad input and bad orders, against real nodes."""
+"""Tests of malformed input and invalid commands against real nodes."""

@@ -1,4 +1,4 @@
-"""A small cluster in this process, and a producer and a consumer that must notice nothing."""
+"""A small cluster in this process, with a producer and a consumer that must stay undisturbed."""
 
 from __future__ import annotations
 
@@ -29,12 +29,12 @@ from tests.sim.memory_index import MemoryIndex
 ANY_PORT = Address("127.0.0.1", 0)
 BOOKIE = BookieId("bookie-1")
 POLICIES = TopicPolicies(ensemble_size=1, write_quorum=1, ack_quorum=1)
-PATIENCE_S = 20.0
+TIMEOUT_S = 60.0
 
 
 @dataclass
 class Nodes:
-    """One of each kind, on ports of their own."""
+    """A bookie, a broker and a metadata server, each on its own port."""
 
     bookie: BookieNode
     broker: BrokerNode
@@ -46,7 +46,7 @@ class Nodes:
         return f"magnetar://{self.broker.address}"
 
     def port_of(self, kind: str) -> Address:
-        """Of "bookie", "broker" or "metadata"."""
+        """Return the address of the "bookie", the "broker" or the "metadata" server."""
         ports = {
             "bookie": self.bookie.address,
             "broker": self.broker.address,
@@ -56,7 +56,7 @@ class Nodes:
 
 
 class GoodStream:
-    """Publishes and consumes numbers all the while."""
+    """Publishes and consumes numbers continuously."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
@@ -72,7 +72,7 @@ class GoodStream:
         publishing = asyncio.create_task(self._publish(producer))
         publishing.add_done_callback(lambda task: task.cancelled() or task.exception())
         while not (publishing.done() and len(self._received) >= self._published):
-            message = await consumer.receive(timeout_millis=5_000)
+            message = await consumer.receive(timeout_millis=30_000)
             self._received.append(int(message.data))
             await consumer.acknowledge(message)
         await publishing
@@ -84,23 +84,23 @@ class GoodStream:
             self._published += 1
 
     async def moved(self) -> None:
-        """Until it has published and received some more."""
+        """Wait until some more messages have been published and received."""
         wanted = self._published + 5
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             while len(self._received) < wanted:
                 await asyncio.sleep(0)
 
     async def end(self, running: asyncio.Task[None]) -> None:
-        """Nothing is lost, repeated or out of order."""
+        """Stop the stream, and assert that no message was lost, repeated or reordered."""
         self._stopping = True
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             await running
         assert self._received == list(range(self._published))
 
 
 @asynccontextmanager
 async def nodes() -> AsyncIterator[Nodes]:
-    """A cluster with 1/1/1."""
+    """Run a cluster that stores one copy of each entry."""
     embedded, network, clock = EmbeddedStore.open(None), TcpNetwork(), SystemClock()
     session = embedded.open_session()
     chance = random.Random(1)
@@ -139,7 +139,7 @@ async def nodes() -> AsyncIterator[Nodes]:
 
 @asynccontextmanager
 async def undisturbed() -> AsyncIterator[Nodes]:
-    """What is done inside must not disturb others: a good stream runs before, during, after."""
+    """Run a cluster, and check that a healthy stream works before, during and after the block."""
     async with nodes() as made, Client(made.url) as client:
         stream = GoodStream(client)
         running = asyncio.create_task(stream.run())

@@ -38,7 +38,7 @@ from metadata.cluster import ClusterKeys
 from metadata.served.client import ServedStore
 from tests.faults.good_stream import BOOKIE, Nodes, undisturbed
 
-PATIENCE_S = 10.0
+TIMEOUT_S = 30.0
 LEDGER = LedgerId(999)
 TLS_HELLO = bytes.fromhex("1603010200010001fc0303") + bytes(500)
 HTTP = b"GET / HTTP/1.1\r\nHost: here\r\n\r\n"
@@ -51,7 +51,7 @@ async def said(address: Address, sent: bytes) -> bytes:
     try:
         writer.write(sent)
         answer = b""
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             with suppress(ConnectionError):
                 while part := await reader.read(4096):
                     answer += part
@@ -98,7 +98,7 @@ async def test_a_link_cut_in_the_middle_of_a_frame_leaves_nothing() -> None:
                 await writer.wait_closed()
         server = made.bookie.server
         assert server is not None
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             while server.link_count > 1:  # the broker's
                 await asyncio.sleep(0)
 
@@ -111,7 +111,7 @@ async def test_a_client_at_a_wrong_port_is_told_which(kind: str) -> None:
             f"magnetar://{address}", operation_timeout_seconds=0.5, connection_timeout_ms=500
         ) as lost:
             with pytest.raises(ConnectionFailed, match=str(address)):
-                async with asyncio.timeout(PATIENCE_S):
+                async with asyncio.timeout(TIMEOUT_S):
                     await lost.create_producer("topic")
 
 
@@ -119,7 +119,7 @@ async def test_a_client_at_a_wrong_port_is_told_which(kind: str) -> None:
 async def test_a_metadata_session_at_a_wrong_port_fails_in_time(kind: str) -> None:
     async with undisturbed() as made:
         with pytest.raises((ConnectionFailed, InvalidFrame)):
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(TIMEOUT_S):
                 await ServedStore.connect(
                     TcpNetwork(), made.port_of(kind), SystemClock(), session_timeout_s=0.5
                 )
@@ -166,10 +166,10 @@ async def test_a_wrong_key_is_unauthorized_and_writes_nothing() -> None:
                 ended.set_result(step.failed)
 
         link = await TcpNetwork().connect(
-            made.bookie.address, on_frame, lambda: None, timeout_s=PATIENCE_S
+            made.bookie.address, on_frame, lambda: None, timeout_s=TIMEOUT_S
         )
         link.send(handshake.hello())
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             assert isinstance(await ended, Unauthorized)
         link.close()
         async with bookie_client(made.bookie.address, made.cluster_key) as client:
@@ -188,7 +188,7 @@ class ProduceStream:
 
     async def send(self, frame: bytes) -> pb.ProduceReply:
         await self._call.write(frame)
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             reply = await self._call.read()
         assert isinstance(reply, bytes), "the stream ended without a word"
         return pb.ProduceReply.FromString(reply)

@@ -8,8 +8,8 @@ from typing import Protocol
 
 from magnetar import Client
 
-GOES_ON_S = 30.0
-"""How long a wait for something that must happen may take."""
+TIMEOUT_S = 30.0
+"""The default timeout of a wait for something that must happen."""
 
 
 class FeatureCluster(Protocol):
@@ -17,7 +17,7 @@ class FeatureCluster(Protocol):
 
     @property
     def in_process(self) -> bool:
-        """Whether it runs in this process, whose memory and clock are then its own."""
+        """Whether the cluster runs in the test's process, and so shares its memory and clock."""
 
     @property
     def service_url(self) -> str: ...
@@ -29,48 +29,47 @@ class FeatureCluster(Protocol):
     def bookie_names(self) -> tuple[str, ...]: ...
 
     def address_of(self, broker: str) -> str:
-        """The broker's `host:port`, for whoever wants this one and no other."""
+        """Return the `host:port` of one broker."""
 
     async def owner_of(self, topic: str) -> str:
-        """The name of the broker that serves the topic, which gets one by the question."""
+        """Return the name of the broker that serves the topic. The lookup assigns one if needed."""
 
     async def kill(self, name: str) -> None:
-        """End a broker or bookie at once, without a word to anybody."""
+        """Kill a broker or a bookie without an orderly shutdown."""
 
     async def restart(self, name: str) -> None:
-        """Start a killed one again, with its old data and port."""
+        """Start a killed broker or bookie again, with its old data and port."""
 
     async def silence(self, broker: str) -> None:
-        """Make it dead for the rest of the cluster, of which it learns nothing. A process of its
-        own stands still, and serves no client either."""
+        """Make a broker look dead to the cluster without its knowledge. A process is paused."""
 
     async def wake(self, broker: str) -> None:
-        """Let a silenced process go on. In this process none stands still: it stays cut off."""
+        """Resume a silenced process. A broker in the test's process stays cut off."""
 
     def bookie_bytes(self) -> dict[str, int]:
-        """Bytes of each bookie's log files on disk."""
+        """Return the size of each bookie's log files."""
 
     async def live_bytes(self) -> dict[str, int]:
-        """Of that, by each bookie's own account, what belongs to ledgers that are not deleted."""
+        """Return the bytes that each bookie reports for ledgers that are not deleted."""
 
     def resident_bytes(self, name: str) -> int:
-        """Resident memory of the process that the part runs in."""
+        """Return the resident memory of the process in which a broker or bookie runs."""
 
 
 async def kill_owner(cluster: FeatureCluster, topic: str) -> str:
-    """Kill the broker that serves the topic, and say which it was."""
+    """Kill the broker that serves the topic, and return its name."""
     name = await cluster.owner_of(topic)
     await cluster.kill(name)
     return name
 
 
-async def eventually(condition: Callable[[], bool], limit_s: float = GOES_ON_S) -> None:
-    """Wait until it holds; raises TimeoutError."""
+async def eventually(condition: Callable[[], bool], limit_s: float = TIMEOUT_S) -> None:
+    """Wait until the condition holds, or raise TimeoutError."""
     async with asyncio.timeout(limit_s):
         while not condition():
             await asyncio.sleep(0.01)
 
 
 def client_of(cluster: FeatureCluster) -> Client:
-    """A client that knows every broker."""
+    """Return a client that knows every broker."""
     return Client(cluster.service_url, operation_timeout_seconds=60)

@@ -1,4 +1,4 @@
-"""`cluster` for every test: in this process, and as `slow` in processes of their own."""
+"""The `cluster` fixture, which runs in this process and, marked `slow`, as real processes."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ SESSION_TIMEOUT_S = 4.0
 
 
 class Processes:
-    """A ProcessCluster as a FeatureCluster; what a test killed or silenced comes back after it."""
+    """Adapts a `ProcessCluster` to the `FeatureCluster` interface."""
 
     in_process = False
 
@@ -61,7 +61,7 @@ class Processes:
         self._silent.discard(broker)
 
     async def heal(self) -> None:
-        """Start again what is not running."""
+        """Resume all silenced servers and restart all killed ones."""
         for name in sorted(self._silent):
             await self.wake(name)
         for name in sorted(self._killed):
@@ -101,7 +101,7 @@ def processes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Processes]:
 
 @pytest.fixture
 def options() -> Options:
-    """Override it in a test's file for other limits or policies of the cluster in process."""
+    """Return the options of the embedded cluster. A test module may override this fixture."""
     return Options()
 
 
@@ -125,6 +125,6 @@ async def cluster(
 
 @pytest.fixture
 def topic(request: pytest.FixtureRequest) -> str:
-    """A topic of the test's own."""
+    """Return a topic name that is unique to the test."""
     name = "".join(one if one.isalnum() else "-" for one in request.node.name)
     return f"persistent://public/default/{name}"

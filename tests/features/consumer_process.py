@@ -1,7 +1,7 @@
-"""A consumer in a process of its own that ends by SIGKILL, so it settles and gives back nothing.
+"""A consumer in its own process, which is killed with SIGKILL and so gives no messages back.
 
-Run as a program it is the consumer: it takes `--count` messages that are numbers, acknowledges
-each but every `--spare`-th number, tells of it on its output, and then holds what it has.
+The program receives `--count` numbered messages, prints each number, and acknowledges all but the
+multiples of `--spare`. Then it waits until it is killed.
 """
 
 from __future__ import annotations
@@ -23,28 +23,28 @@ STARTED_S = 60.0
 
 
 class ConsumerProcess:
-    """What it told so far; readable after its end too."""
+    """Reads the output of a consumer process, also after the process has ended."""
 
     def __init__(self, child: Child) -> None:
         self._child = child
 
     def _lines(self) -> list[str]:
-        """Whole ones: the last may still be being written, or never be finished."""
+        """Return the complete lines of the output."""
         return self._child.log.read_text().split("\n")[:-1]
 
     def taken(self) -> list[int]:
-        """The numbers it was given, in order; none is acknowledged before it is told here."""
+        """Return the received numbers in order. Each is printed before it is acknowledged."""
         return [int(line.removeprefix(TAKEN)) for line in self._lines() if line.startswith(TAKEN)]
 
     async def until_taken(self, count: int) -> None:
-        """Until it has so many; raises TimeoutError, or AssertionError when it has ended."""
-        await eventually(lambda: self._told(len(self.taken()) >= count), STARTED_S)
+        """Wait until the consumer has received `count` messages, and fail if it exits."""
+        await eventually(lambda: self._require_alive_unless(len(self.taken()) >= count), STARTED_S)
 
     async def until_durable(self) -> None:
-        """Until all it acknowledged is durable; raises as `until_taken`."""
-        await eventually(lambda: self._told(DURABLE in self._lines()))
+        """Wait until all acknowledgements are durable, and fail if the consumer exits."""
+        await eventually(lambda: self._require_alive_unless(DURABLE in self._lines()))
 
-    def _told(self, enough: bool) -> bool:
+    def _require_alive_unless(self, enough: bool) -> bool:
         assert enough or self._child.alive, f"the consumer ended: {self._child.log_end()}"
         return enough
 
@@ -53,7 +53,7 @@ class ConsumerProcess:
 def consumer_process(
     cluster: FeatureCluster, topic: str, log: Path, count: int, spare: int = 0
 ) -> Iterator[ConsumerProcess]:
-    """One of the shared subscription `s`, killed at the end of the block. `spare` 0: none is."""
+    """Run a consumer of the shared subscription `s`. With `spare` 0 it acknowledges everything."""
     command = [
         sys.executable, "-m", __name__, cluster.service_url, topic,
         "--count", str(count), "--spare", str(spare),

@@ -40,7 +40,7 @@ class MovedClock(SystemClock):
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """What a test wants otherwise than a cluster has it by itself."""
+    """The policies, broker limits and bookie settings of an embedded cluster."""
 
     policies: TopicPolicies = field(default_factory=TopicPolicies)
     limits: BrokerLimits = field(default_factory=lambda: BrokerLimits(maintenance_interval_s=0.5))
@@ -50,7 +50,7 @@ class Options:
 
 
 class EmbeddedCluster:
-    """Use it as an asynchronous context manager."""
+    """A `FeatureCluster` in this process, used as an asynchronous context manager."""
 
     in_process = True
 
@@ -131,7 +131,7 @@ class EmbeddedCluster:
         await self.metadata.end_session(session.session_id)
 
     async def wake(self, broker: str) -> None:
-        """See FeatureCluster."""
+        """Do nothing, because a silenced broker in this process stays cut off."""
 
     async def _start_bookie(self, name: str, session: EmbeddedSession) -> None:
         folder = self._directory / name
@@ -182,7 +182,7 @@ class EmbeddedCluster:
 
 
 def folder_bytes(folder: Path) -> int:
-    """Of the files in it; one that goes meanwhile counts nothing."""
+    """Return the total size of the folder's files, ignoring those that vanish meanwhile."""
     found = 0
     for file in folder.iterdir():
         with suppress(FileNotFoundError):
@@ -191,7 +191,7 @@ def folder_bytes(folder: Path) -> int:
 
 
 def resident_bytes_of(pid: int) -> int:
-    """Resident memory of a process."""
+    """Return the resident memory of a process."""
     pages = int(Path(f"/proc/{pid}/statm").read_text().split()[1])
     return pages * os.sysconf("SC_PAGE_SIZE")
 
@@ -201,5 +201,5 @@ def _never(error: BaseException) -> None:
 
 
 def clock_of(cluster: EmbeddedCluster) -> Clock:
-    """The clock that all its parts read."""
+    """Return the clock that all servers of the cluster share."""
     return cluster.clock

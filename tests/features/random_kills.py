@@ -16,8 +16,10 @@ async def kill_at_random(
     progress: Callable[[], Awaitable[None]],
     kinds: tuple[str, ...] = ("bookie", "broker"),
 ) -> list[str]:
-    """In each round one part of each kind is killed, `progress` is awaited, and they are started
-    again; the names in order. `progress` shows that things go on without them."""
+    """Kill and restart one server of each kind per round, and return the names of the victims.
+
+    `progress` is awaited before and after the kills, to show that the cluster keeps working.
+    """
     chance = random.Random(seed)
     killed: list[str] = []
     for _ in range(rounds):

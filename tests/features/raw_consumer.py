@@ -1,6 +1,6 @@
-"""A consumer that stays with one broker: no lookup, no reconnecting, no resending.
+"""A consumer that stays with one broker, without lookups, reconnects or resends.
 
-So what it was given, and what it was told of its acknowledgements, came from that very broker.
+So every delivery and every response that it gets comes from that broker.
 """
 
 from __future__ import annotations
@@ -17,21 +17,21 @@ from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.broker_pb2_grpc import BrokerStub
 
 PERMITS = 1_000
-ANSWER_LIMIT_S = 60.0
+RESPONSE_TIMEOUT_S = 60.0
 ACKNOWLEDGEMENT = 1
-"""Its request id."""
+"""The request id of the only acknowledgement."""
 
 
 class RawConsumer:
-    """The only thing it may acknowledge is all it was given, once."""
+    """A consumer that can acknowledge once, for all the messages that it has received."""
 
     def __init__(self, call: Any) -> None:
         self._call = call
         self._given: list[pb.Delivery] = []
 
     async def receive(self, count: int) -> list[bytes]:
-        """So many payloads, in order."""
-        async with asyncio.timeout(ANSWER_LIMIT_S):
+        """Wait for at least `count` messages, and return all payloads in order."""
+        async with asyncio.timeout(RESPONSE_TIMEOUT_S):
             while len(payloads := self._payloads()) < count:
                 reply = await self._call.read()
                 assert reply is not grpc.aio.EOF and not reply.HasField("error"), reply
@@ -46,18 +46,18 @@ class RawConsumer:
         ]
 
     async def acknowledge_all(self) -> None:
-        """Say that everything given is done; `acknowledged` tells what the broker answers."""
+        """Send the acknowledgement. `acknowledged` returns the broker's response."""
         individual = [
             pb.Position(ledger_id=one.ledger_id, entry_id=one.entry_id, batch_index=-1)
             for one in self._given
         ]
-        asked = pb.Acknowledge(request_id=ACKNOWLEDGEMENT, individual=individual)
-        await self._call.write(pb.ConsumeRequest(acknowledge=[asked]))
+        request = pb.Acknowledge(request_id=ACKNOWLEDGEMENT, individual=individual)
+        await self._call.write(pb.ConsumeRequest(acknowledge=[request]))
 
     async def acknowledged(self) -> bool:
-        """Whether the broker took the acknowledgement; a stream that ends instead is a no."""
+        """Return whether the broker confirms the acknowledgement before the stream ends."""
         try:
-            async with asyncio.timeout(ANSWER_LIMIT_S):
+            async with asyncio.timeout(RESPONSE_TIMEOUT_S):
                 while (reply := await self._call.read()) is not grpc.aio.EOF:
                     if reply.HasField("error"):
                         return False
@@ -72,8 +72,7 @@ class RawConsumer:
 async def raw_consumer(
     address: str, topic: str, subscription_type: pb.SubscriptionType.ValueType
 ) -> AsyncIterator[RawConsumer]:
-    """One of the subscription `s`, from the first message on; raises AssertionError when the
-    broker refuses."""
+    """Open a consumer of the subscription `s` at the earliest message, and assert success."""
     async with grpc.aio.insecure_channel(address) as channel:
         call: Any = BrokerStub(channel).Consume()
         opening = pb.OpenConsumer(

@@ -1,4 +1,4 @@
-"""A topic's log read raw: its ledgers from the bookies, entry by entry, past every broker."""
+"""Reads a topic's log directly from the bookies, without a broker."""
 
 from __future__ import annotations
 
@@ -36,8 +36,10 @@ async def _ledgers(store: MetadataStore) -> AsyncIterator[LedgerStore]:
 
 
 async def raw_log(store: MetadataStore, topic: str) -> AsyncIterator[tuple[int, bytes]]:
-    """(append time in ms, payload) of each message, in the log's order; up to what is certain to
-    be confirmed, so publish one message more before."""
+    """Yield the append time in ms and the payload of each message, in log order.
+
+    Only entries that are known to be confirmed are read, so publish one more message first.
+    """
     record, _ = await TopicRepository(store).get(topic)
     async with _ledgers(store) as ledgers:
         for info in record.ledgers:

@@ -1,4 +1,4 @@
-"""What this process received from servers, as the kernel counted it on the sockets."""
+"""The kernel's count of the bytes that this process has received from servers."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ TCP_INFO_BYTES = 192
 
 
 def received_bytes(ports: Collection[int]) -> int:
-    """Sum over this process's connections to these ports."""
+    """Return the bytes received on this process's connections to the given ports."""
     total = 0
     for name in os.listdir("/proc/self/fd"):
         try:
@@ -36,6 +36,6 @@ def received_bytes(ports: Collection[int]) -> int:
 
 
 def ports_of(service_url: str) -> set[int]:
-    """Of all the brokers that a service URL names."""
+    """Return the ports of all brokers in a service URL."""
     hosts = service_url.removeprefix("magnetar://").split(",")
     return {int(host.rpartition(":")[2]) for host in hosts}

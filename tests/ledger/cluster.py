@@ -1,4 +1,4 @@
-"""Bookies in memory under real metadata (the embedded store in memory): what most tests need."""
+"""In-memory bookies with an in-memory embedded metadata store, for most tests of ledgers."""
 
 from __future__ import annotations
 
@@ -113,7 +113,7 @@ async def cluster(*names: str) -> AsyncIterator[Cluster]:
 
 
 async def until(holds: Callable[[], bool]) -> None:
-    """Let the loop run until the condition holds; fails after a while."""
+    """Run the loop until the condition holds, or raise TimeoutError after `WAIT_S`."""
     async with asyncio.timeout(WAIT_S):
         while not holds():
             await asyncio.sleep(0)
@@ -137,7 +137,7 @@ class Results:
 
 
 async def append(log: ManagedLog, *bodies: bytes) -> list[Position]:
-    """Append and wait; fails on an error."""
+    """Append the bodies, assert that all succeed, and return their positions."""
     results = Results()
     for body in bodies:
         log.append(body, results)

@@ -54,7 +54,7 @@ def stored(entry_id: int, body: bytes = b"x", lac: int = -1) -> StoredEntry:
 
 
 class WriterRun:
-    """A writer with its effects collected; slots answer for the given generation."""
+    """Drives a ledger writer, and collects its effects."""
 
     def __init__(self, core: LedgerWriter) -> None:
         self.core = core
@@ -92,7 +92,7 @@ class WriterRun:
         self.take(self.core.add_reply(slot, generation, entry, status))
 
     def generation(self, slot: int) -> int:
-        """The newest the slot was sent anything with."""
+        """Return the newest generation with which an add was sent to the slot."""
         return max(
             (
                 target.generation
@@ -104,19 +104,19 @@ class WriterRun:
         )
 
     def repair(self, *names: str) -> WriteMetadata | None:
-        """Read the record as it is, and offer these bookies."""
+        """Run an ensemble change on the unchanged record, with these bookies as candidates."""
         self.take(self.core.repair(self.core.metadata, self.version, candidates(*names)))
         return self.write
 
     def win(self) -> None:
-        """The write in flight succeeds."""
+        """Let the metadata write in flight succeed."""
         write, self.write = self.write, None
         assert write is not None and write.version == self.version
         self.version += 1
         self.take(self.core.metadata_written(write.metadata, self.version))
 
     def lose(self, found: LedgerMetadata, version: int) -> None:
-        """The write in flight fails; this is what is there."""
+        """Let the metadata write in flight conflict with the record `found`."""
         self.write = None
         self.version = version
         self.take(self.core.metadata_conflict(found, version))

@@ -1,7 +1,7 @@
-"""Bookies in memory that honour fencing and certainty, with faults that a test controls.
+"""In-memory bookies that honour fencing and limbo, with faults that a test controls.
 
-`test_memory_bookies.py` holds them to the rules a real bookie keeps. Replies come through the
-event loop, in the order of the calls, unless a bookie is held or down.
+`test_memory_bookies.py` checks them against the rules of a real bookie. Replies come through the
+event loop in the order of the calls, unless a bookie is held or down.
 """
 
 from __future__ import annotations
@@ -35,8 +35,11 @@ class MemoryLedger:
 
 @dataclass
 class MemoryBookie:
-    """One bookie's disk and mood. `down`: every call is UNKNOWN. `held`: answers wait, except
-    to whoever only asks whether a ledger is here."""
+    """The data and the injected faults of one bookie.
+
+    While it is `down`, every call returns UNKNOWN. While it is `held`, all replies wait, except
+    those to a `read_lac` that does not fence.
+    """
 
     ledgers: dict[LedgerId, MemoryLedger] = field(default_factory=dict)
     down: bool = False
@@ -44,7 +47,7 @@ class MemoryBookie:
     limbo: bool = False
     add_status: Status | None = None
     damaged: set[tuple[int, int]] = field(default_factory=set)
-    """(ledger, entry) that is here and cannot be read."""
+    """The (ledger, entry) pairs that are stored but cannot be read."""
     script: deque[Status] = field(default_factory=deque)
     waiting: list[Callable[[], None]] = field(default_factory=list)
 
@@ -111,26 +114,26 @@ class MemoryBookie:
         return ReadLacReply(Status.OK, EntryId(ledger.last_add_confirmed), EntryId(last))
 
     def _negative(self, status: Status) -> Status:
-        """A bookie in limbo cannot be certain of an absence (R17)."""
+        """Return the negative status, or UNKNOWN in limbo, where an absence is uncertain (R17)."""
         return Status.UNKNOWN if self.limbo else status
 
     def release(self) -> None:
-        """Answer everything that was held, and hold no more."""
+        """Send all held replies, and stop holding new ones."""
         self.held = False
         waiting, self.waiting = self.waiting, []
-        for answer in waiting:
-            answer()
+        for reply in waiting:
+            reply()
 
 
 class MemoryBookies:
-    """A `BookieClient` over `MemoryBookie`s; `adds` records every add as (bookie, entry id)."""
+    """A `BookieClient` for in-memory bookies, which records every add and read."""
 
     def __init__(self, *names: str) -> None:
         self.bookies = {BookieId(name): MemoryBookie() for name in names}
         self.adds: list[tuple[BookieId, AddRequest]] = []
         self.reads: list[tuple[BookieId, ReadRequest]] = []
         self.unreachable: set[LedgerId] = set()
-        """Adds to these ledgers get lost on their way, without an answer."""
+        """The ledgers whose adds are lost without a reply."""
 
     def __getitem__(self, name: str) -> MemoryBookie:
         return self.bookies[BookieId(name)]
@@ -141,7 +144,7 @@ class MemoryBookies:
         self.adds.append((bookie, request))
         if request.ledger_id in self.unreachable:
             return
-        self._answer(bookie, lambda target: target.add(request), on_reply)
+        self._reply(bookie, lambda target: target.add(request), on_reply)
 
     async def add(self, bookie: BookieId, request: AddRequest) -> Status:
         future: asyncio.Future[Status] = asyncio.get_running_loop().create_future()
@@ -151,33 +154,33 @@ class MemoryBookies:
     async def read(self, bookie: BookieId, request: ReadRequest) -> ReadReply:
         self.reads.append((bookie, request))
         future: asyncio.Future[ReadReply] = asyncio.get_running_loop().create_future()
-        self._answer(bookie, lambda target: target.read(request), _setter(future))
+        self._reply(bookie, lambda target: target.read(request), _setter(future))
         return await future
 
     async def read_lac(self, bookie: BookieId, request: ReadLacRequest) -> ReadLacReply:
         future: asyncio.Future[ReadLacReply] = asyncio.get_running_loop().create_future()
         if not request.fence and not self.bookies[bookie].down:
             return self.bookies[bookie].read_lac(request)
-        self._answer(bookie, lambda target: target.read_lac(request), _setter(future))
+        self._reply(bookie, lambda target: target.read_lac(request), _setter(future))
         return await future
 
     async def close(self) -> None:
         for bookie in self.bookies.values():
             bookie.waiting.clear()
 
-    def _answer(
-        self, name: BookieId, ask: Callable[[MemoryBookie], T], on_reply: Callable[[T], None]
+    def _reply(
+        self, name: BookieId, call: Callable[[MemoryBookie], T], on_reply: Callable[[T], None]
     ) -> None:
         bookie = self.bookies[name]
 
-        def answer() -> None:
-            loop.call_soon(on_reply, ask(bookie))
+        def reply() -> None:
+            loop.call_soon(on_reply, call(bookie))
 
         loop = asyncio.get_running_loop()
         if bookie.held and not bookie.down:
-            bookie.waiting.append(answer)
+            bookie.waiting.append(reply)
         else:
-            answer()
+            reply()
 
 
 def _setter(future: asyncio.Future[T]) -> Callable[[T], None]:

@@ -45,7 +45,7 @@ class RecoveryRun:
         return write.metadata
 
     def fenced(self, *replies: ReadLacReply) -> None:
-        """Mark, then these answers of slots 0, 1, .. to the fence."""
+        """Mark the ledger as in recovery, then deliver these fence replies from slots 0, 1, ..."""
         self.win()
         for slot, reply in enumerate(replies):
             self.take(self.core.lac_reply(slot, reply))

@@ -10,7 +10,7 @@ from magnetar.runtime.clock import SystemClock
 
 
 class SkippingClock(SystemClock):
-    """Sleeping takes no time, but moves the clock."""
+    """A clock whose `sleep` advances the time without waiting."""
 
     skipped_s = 0.0
 
@@ -39,7 +39,7 @@ async def repair_parts(world, **limits):
 
 
 async def written(world, quorums=(3, 3, 2), *, close=True):
-    """A ledger of ten entries of 1,000 bytes."""
+    """Write a ledger with ten entries of 1,000 bytes, and return its metadata."""
     writer = await world.store.create(Quorums(*quorums))
     for number in range(10):
         await writer.add(bytes([number]) * 1000)

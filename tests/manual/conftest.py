@@ -35,7 +35,7 @@ class Server:
         await self._running.aclose()
 
     async def restart(self) -> None:
-        """In a crash, the topics write nothing more and their ledgers stay open."""
+        """Restart the broker. In a crash, its topics write nothing more and leave ledgers open."""
         if self._crashes:
             self.node.broker.registry.abandon_all()
         await self.stop()
@@ -69,7 +69,7 @@ def numbers(messages: Iterable[Any]) -> list[int]:
 
 
 def by_key(found: Iterable[int]) -> list[int]:
-    """Grouped by key, in the order in which each key's numbers came."""
+    """Group the numbers by key, keeping their order within each key."""
     return sorted(found, key=key_of)
 
 

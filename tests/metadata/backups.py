@@ -10,7 +10,7 @@ Nodes = dict[str, bytes]
 
 
 async def copy_of(store: MetadataStore, path: str = "/") -> Nodes:
-    """What a backup has below `path`: lasting nodes only."""
+    """Return the persistent nodes below `path`, as a backup holds them."""
     nodes: Nodes = {}
     for name in await child_names(store, path):
         child = f"{path.rstrip('/')}/{name}"
@@ -21,7 +21,7 @@ async def copy_of(store: MetadataStore, path: str = "/") -> Nodes:
 
 
 async def restored(backup: Nodes) -> EmbeddedStore:
-    """Metadata made of a backup."""
+    """Return a new store with the content of the backup."""
     store = EmbeddedStore.open(None)
     session = store.open_session()
     for path, value in sorted(backup.items()):

@@ -21,7 +21,7 @@ from tests.zookeeper_server import ZooKeeperServer, zookeeper
 __all__ = ["zookeeper"]
 
 OpenSession = Callable[[], Awaitable[MetadataStore]]
-"""Another session with the same store."""
+"""A function that opens another session with the same store."""
 
 FORMS = ["memory", "rocksdict", "served", "zookeeper"]
 

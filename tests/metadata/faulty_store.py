@@ -1,4 +1,4 @@
-"""A session whose answers can be lost, with the operation applied or not."""
+"""A session whose requests or responses can be lost."""
 
 from __future__ import annotations
 
@@ -14,15 +14,15 @@ T = TypeVar("T")
 
 
 class Fault(Enum):
-    """What becomes of one operation."""
+    """The fate of one operation."""
 
-    NONE = "answered"
-    UNAPPLIED = "lost on its way there"
-    UNANSWERED = "applied, and the answer lost"
+    NONE = "succeeds"
+    REQUEST_LOST = "request lost"
+    RESPONSE_LOST = "applied, but response lost"
 
 
 class FaultyStore:
-    """Takes the next fault of `faults` for each writing, or of `read_faults` for each reading."""
+    """A session that applies the queued `faults` to writes, and `read_faults` to reads."""
 
     def __init__(self, embedded: EmbeddedStore) -> None:
         self.session: EmbeddedSession = embedded.open_session()
@@ -32,14 +32,14 @@ class FaultyStore:
 
     async def _with(self, faults: list[Fault], operation: Awaitable[T]) -> T:
         fault = faults.pop(0) if faults else Fault.NONE
-        if fault is Fault.UNAPPLIED:
+        if fault is Fault.REQUEST_LOST:
             operation.close()  # type: ignore[attr-defined]
-            raise ConnectionLoss("a request of a test was lost")
+            raise ConnectionLoss("the test dropped the request")
         outcome = await operation
-        if fault is Fault.UNANSWERED:
+        if fault is Fault.RESPONSE_LOST:
             if self.before_loss is not None:
                 await self.before_loss()
-            raise ConnectionLoss("an answer of a test was lost")
+            raise ConnectionLoss("the test dropped the response")
         return outcome
 
     @property

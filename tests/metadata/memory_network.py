@@ -1,4 +1,4 @@
-"""Framed links within one event loop: for tests of whoever speaks over a `Network`."""
+"""A `Network` of framed links within one event loop."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from magnetar.runtime.network import Accept, Address, Buffer, OnClosed, OnFrame
 
 
 class MemoryLink:
-    """One side; frames arrive at the other in a coming turn of the loop."""
+    """One side of a link. Its frames reach the other side in a later turn of the loop."""
 
     def __init__(self, network: MemoryNetwork, is_listening_side: bool) -> None:
         self._is_listening_side = is_listening_side
@@ -72,8 +72,11 @@ class MemoryListener:
 
 
 class MemoryNetwork:
-    """`is_silent` loses every frame while links stay open, `is_mute` those of the listening
-    side only; `break_links` resets links, `refuses` keeps new ones out."""
+    """An in-memory network with injectable faults.
+
+    `is_silent` drops every frame while links stay open, and `is_mute` drops only the frames of the
+    listening side. `refuses` rejects new connections.
+    """
 
     def __init__(self) -> None:
         self.listeners: dict[Address, MemoryListener] = {}
@@ -88,7 +91,7 @@ class MemoryNetwork:
         await asyncio.sleep(0)
         listener = self.listeners.get(address)
         if listener is None or self.refuses:
-            raise ConnectionFailed(f"nobody listens at {address}")
+            raise ConnectionFailed(f"connection refused by {address}")
         near, far = MemoryLink(self, False), MemoryLink(self, True)
         near.other, far.other = far, near
         near.on_frame, near.on_closed = on_frame, on_closed
@@ -106,7 +109,7 @@ class MemoryNetwork:
         return self.listeners[address]
 
     def break_links(self) -> None:
-        """Reset every link: what is under way is lost."""
+        """Reset every link, which loses the frames in flight."""
         for link in self._links:
             link.close()
         self._links.clear()

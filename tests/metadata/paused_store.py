@@ -1,4 +1,4 @@
-"""A session of which single operations can be held up, so that a test decides who comes first."""
+"""A session whose operations can be paused, so that a test decides the outcome of a race."""
 
 from __future__ import annotations
 
@@ -10,29 +10,29 @@ from metadata.store import Guard
 
 
 class Pause:
-    """Holds up the next operation of its kind until it is let go."""
+    """Pauses one operation until it is released."""
 
     def __init__(self) -> None:
         self.reached = asyncio.Event()
-        self._going = asyncio.Event()
+        self._released = asyncio.Event()
 
     async def hold(self) -> None:
         self.reached.set()
-        await self._going.wait()
+        await self._released.wait()
 
-    def let_go(self) -> None:
-        self._going.set()
+    def release(self) -> None:
+        self._released.set()
 
 
 class PausedStore:
-    """Passes everything on to a session, held up where a test asked for it."""
+    """Wraps a session, and pauses the operations that a test has chosen."""
 
     def __init__(self, session: EmbeddedSession) -> None:
         self._session = session
         self._pauses: dict[tuple[str, str], Pause] = {}
 
     def pause(self, operation: str, path: str) -> Pause:
-        """Before the next such operation on this path."""
+        """Pause the next such operation on this path, before it is sent."""
         made = self._pauses[operation, path] = Pause()
         return made
 
@@ -42,7 +42,6 @@ class PausedStore:
             await pause.hold()
 
     def __getattr__(self, name: str) -> Any:
-        """What is not held up: the session's own."""
         return getattr(self._session, name)
 
     async def get(self, path: str) -> Any:

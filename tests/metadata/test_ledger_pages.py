@@ -213,7 +213,7 @@ async def test_a_reader_that_meets_a_deleted_page_reads_the_newer_record() -> No
 
     trimmed = replace(record, ledgers=infos(4, 20), trimmed_ledgers=4)
     version = await topics.update(trimmed, version)
-    pause.let_go()
+    pause.release()
 
     assert await reading == (trimmed, version)
 
@@ -241,10 +241,10 @@ async def test_a_write_repeated_after_it_was_applied_spares_the_pages_of_the_nex
     await pause.reached.wait()
     assert len(await pages(store)) == 2
 
-    store.faults[:] = [Fault.NONE, Fault.UNAPPLIED]
+    store.faults[:] = [Fault.NONE, Fault.REQUEST_LOST]
     assert await topics.update(wanted, before) == version
     assert not store.faults
-    pause.let_go()
+    pause.release()
     version = await writing
 
     assert await topics.get(NAME) == (following, version)
@@ -261,7 +261,7 @@ async def test_a_former_owner_of_a_deleted_topic_leaves_no_page() -> None:
     )
     await pause.reached.wait()
     await topics.delete(NAME, version)
-    pause.let_go()
+    pause.release()
 
     with pytest.raises(NotFound):
         await writing

@@ -139,7 +139,7 @@ async def test_what_is_created_while_it_is_deleted_stays_in_the_index(
 
     with contextlib.suppress(AlreadyExists):
         await creator.create(PartitionedTopicRecord(NAME, 2))
-    pause.let_go()
+    pause.release()
     await deleting
 
     try:
@@ -160,13 +160,13 @@ async def test_a_deletion_seen_late_does_not_hide_a_half_made_topic() -> None:
     await pause.reached.wait()
 
     await deleter.delete(NAME)
-    pause.let_go()
+    pause.release()
     await creating
 
     assert await deleter.list("public", "default") == {NAME: PartitionedTopicRecord(NAME, 2)}
 
 
-@pytest.mark.parametrize("fault", [Fault.UNAPPLIED, Fault.UNANSWERED])
+@pytest.mark.parametrize("fault", [Fault.REQUEST_LOST, Fault.RESPONSE_LOST])
 async def test_lost_answers_are_settled(fault: Fault) -> None:
     store = FaultyStore(EmbeddedStore.open(None))
     topics = PartitionedTopicRepository(store)

@@ -42,7 +42,7 @@ from tests.metadata.faulty_store import Fault, FaultyStore
 from tests.metadata.memory_network import MemoryNetwork
 from tests.metadata.waiting import Signal
 
-UNAPPLIED, UNANSWERED = Fault.UNAPPLIED, Fault.UNANSWERED
+REQUEST_LOST, RESPONSE_LOST = Fault.REQUEST_LOST, Fault.RESPONSE_LOST
 
 
 @pytest.fixture
@@ -71,7 +71,7 @@ def _bookie(name: str, port: int = 1, read_only: bool = False) -> BookieRegistra
 LOSSES = [
     losses
     for length in (1, 2, 3)
-    for losses in itertools.product((UNAPPLIED, UNANSWERED), repeat=length)
+    for losses in itertools.product((REQUEST_LOST, RESPONSE_LOST), repeat=length)
 ]
 
 
@@ -94,8 +94,8 @@ async def test_every_writing_is_settled_whatever_is_lost(
 
 async def test_a_lost_answer_is_settled_through_lost_readings(faulty: FaultyStore) -> None:
     await faulty.create("/a", b"zero")
-    faulty.faults[:] = [UNANSWERED]
-    faulty.read_faults[:] = [UNANSWERED, UNAPPLIED]
+    faulty.faults[:] = [RESPONSE_LOST]
+    faulty.read_faults[:] = [RESPONSE_LOST, REQUEST_LOST]
 
     assert await put_settled(faulty, "/a", b"one", 0) == 1
 
@@ -105,12 +105,12 @@ async def test_another_writer_is_never_taken_for_us(
 ) -> None:
     other = embedded.open_session()
     await faulty.create("/a", b"zero")
-    faulty.faults[:] = [UNAPPLIED]
+    faulty.faults[:] = [REQUEST_LOST]
     await other.put("/a", b"theirs", 0)
 
     with pytest.raises(BadVersion):
         await put_settled(faulty, "/a", b"ours", 0)
-    faulty.faults[:] = [UNAPPLIED]
+    faulty.faults[:] = [REQUEST_LOST]
     with pytest.raises(AlreadyExists):
         await create_settled(faulty, "/a", b"ours")
     assert (await faulty.get("/a")).value == b"theirs"
@@ -121,7 +121,7 @@ async def test_ours_overwritten_before_we_could_look_is_a_changed_node(
 ) -> None:
     other = embedded.open_session()
     await faulty.create("/a", b"zero")
-    faulty.faults[:] = [UNANSWERED]
+    faulty.faults[:] = [RESPONSE_LOST]
 
     async def overwrite() -> None:
         await other.put("/a", b"theirs", 1)
@@ -144,7 +144,7 @@ async def test_what_cannot_be_settled_stays_unknown(
     faulty: FaultyStore, write: Callable[[FaultyStore], Awaitable[object]]
 ) -> None:
     await faulty.create("/a", b"")
-    faulty.faults[:] = [UNAPPLIED] * MAX_ATTEMPTS
+    faulty.faults[:] = [REQUEST_LOST] * MAX_ATTEMPTS
 
     with pytest.raises(ConnectionLoss):
         await write(faulty)
@@ -166,7 +166,7 @@ async def test_ledger_ids_are_unique_and_rising(embedded: EmbeddedStore) -> None
 async def test_a_lost_allocation_skips_its_id(faulty: FaultyStore) -> None:
     ledgers = LedgerRepository(faulty)
     assert await ledgers.allocate() == 0
-    faulty.faults[:] = [UNANSWERED, UNAPPLIED]
+    faulty.faults[:] = [RESPONSE_LOST, REQUEST_LOST]
 
     assert await ledgers.allocate() == 2
 
@@ -179,7 +179,7 @@ async def test_a_ledger_lives_under_compare_and_set(faulty: FaultyStore) -> None
         await ledgers.create(metadata)
     recovering = replace(metadata, state=LedgerState.IN_RECOVERY)
 
-    faulty.faults[:] = [UNANSWERED]
+    faulty.faults[:] = [RESPONSE_LOST]
     assert await ledgers.update(recovering, 0) == 1
     with pytest.raises(BadVersion):
         await ledgers.update(metadata, 0)
@@ -201,7 +201,7 @@ async def test_one_list_tells_of_all_neighbours_of_a_ledger(faulty: FaultyStore)
 async def test_a_ledgers_absence_is_certain_or_an_error(faulty: FaultyStore) -> None:
     ledgers = LedgerRepository(faulty)
     await ledgers.create(_ledger(5))
-    faulty.read_faults[:] = [UNAPPLIED, UNAPPLIED]
+    faulty.read_faults[:] = [REQUEST_LOST, REQUEST_LOST]
 
     with pytest.raises(ConnectionLoss):
         await ledgers.exists(LedgerId(5))
@@ -234,7 +234,7 @@ async def test_a_topic_changes_owner_by_compare_and_set(faulty: FaultyStore) -> 
     topics.watch(record.name, watcher)
     await topics.create(record)
     owned = replace(record, owner=Owner(BrokerId("one"), "x", 1))
-    faulty.faults[:] = [UNANSWERED, UNAPPLIED]
+    faulty.faults[:] = [RESPONSE_LOST, REQUEST_LOST]
 
     _, before = await topics.get(record.name)
     after = await topics.update(owned, before)
@@ -282,7 +282,7 @@ async def test_initialising_a_cluster_twice_changes_nothing(embedded: EmbeddedSt
     stores = [FaultyStore(embedded) for _ in range(3)]
     with pytest.raises(NotFound, match="magnetar cluster init"):
         await read_cluster(stores[0])
-    stores[0].faults[:] = [UNANSWERED, UNAPPLIED, UNANSWERED]
+    stores[0].faults[:] = [RESPONSE_LOST, REQUEST_LOST, RESPONSE_LOST]
 
     records = await asyncio.gather(
         *(
@@ -340,7 +340,7 @@ async def test_cookies_change_by_compare_and_set(faulty: FaultyStore) -> None:
     bookies, bookie_id = BookieRepository(faulty), BookieId("b1")
     with pytest.raises(NotFound):
         await bookies.get_cookie(bookie_id)
-    faulty.faults[:] = [UNANSWERED]
+    faulty.faults[:] = [RESPONSE_LOST]
     assert await bookies.create_cookie(bookie_id, b"one") == 0
     with pytest.raises(AlreadyExists):
         await bookies.create_cookie(bookie_id, b"other")

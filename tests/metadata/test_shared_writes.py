@@ -29,7 +29,7 @@ async def test_changes_during_a_write_of_the_generation_share_the_next_one():
     calls = asyncio.gather(*(generations.advance("t", "n") for _ in range(50)))
     await pause.reached.wait()
 
-    pause.let_go()
+    pause.release()
     await calls
 
     assert (await store.get(path)).version == 1

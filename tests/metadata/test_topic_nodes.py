@@ -117,7 +117,7 @@ async def test_a_change_and_the_end_of_another_topic_at_once_is_a_change(
         await topics.update(replace(FORMER, created_ms=2), version)
 
 
-@pytest.mark.parametrize("fault", [Fault.UNAPPLIED, Fault.UNANSWERED])
+@pytest.mark.parametrize("fault", [Fault.REQUEST_LOST, Fault.RESPONSE_LOST])
 async def test_lost_answers_are_settled(fault: Fault) -> None:
     store = FaultyStore(EmbeddedStore.open(None))
     topics = TopicRepository(store)

@@ -10,7 +10,7 @@ RUN_LIMIT_S = 120
 
 
 def run(*arguments: str) -> tuple[int, str, str]:
-    """The exit status, standard output and standard error."""
+    """Run `magnetar`, and return its exit status, standard output and standard error."""
     done = subprocess.run(
         magnetar(*arguments), capture_output=True, text=True, input="", timeout=RUN_LIMIT_S
     )

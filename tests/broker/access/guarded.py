@@ -31,7 +31,7 @@ def client(node: BrokerNode, role: str = "", **more: Any) -> Client:
 
 
 async def prepare(node: BrokerNode) -> None:
-    """A tenant, a namespace, and an application that may only produce."""
+    """Create a tenant and a namespace, and allow the role `app` only to produce there."""
     async with client(node, "root") as root:
         await root.admin.tenants.create("shop", admin_roles=["boss"])
     async with client(node, "boss") as boss:

@@ -25,7 +25,7 @@ from magnetar.errors import (
     TopicNotFound,
 )
 from magnetar.message_id import MessageId
-from tests.broker.administered import Directly
+from tests.broker.administered import DirectPeers
 from tests.broker.world import TOPIC, Node, Publisher, Subscriber, World, position_of, until, world
 
 EARLIEST = InitialPosition.Earliest
@@ -35,15 +35,15 @@ EARLIEST = InitialPosition.Earliest
 async def one_broker() -> AsyncIterator[tuple[Node, RoutedAdministration]]:
     async with world() as made:
         node = await made.broker()
-        yield node, Directly().add(node).topics
+        yield node, DirectPeers().add(node).topics
 
 
 @asynccontextmanager
 async def owner_and_other(
     made: World,
-) -> AsyncIterator[tuple[Node, Node, RoutedAdministration, Directly]]:
+) -> AsyncIterator[tuple[Node, Node, RoutedAdministration, DirectPeers]]:
     """TOPIC's owner, another broker, and the other's administration."""
-    between = Directly()
+    between = DirectPeers()
     nodes = [await made.broker("b1"), await made.broker("b2")]
     administrations = [between.add(node) for node in nodes]
     await nodes[0].broker.open_producer(SYSTEM, TOPIC, "p", 0, lambda _: None, lambda _: None)
@@ -369,7 +369,7 @@ async def test_a_call_gives_up_when_no_owner_is_found(monkeypatch: pytest.Monkey
 
         with pytest.raises(ConnectionFailed, match=r"no broker .* refused"):
             await admin.topics.stats(TOPIC)
-        assert other.probe.asked
+        assert other.probe.probed
 
 
 async def test_a_backlog_is_given_up_in_parts() -> None:

@@ -24,7 +24,7 @@ from magnetar.errors import (
 from magnetar.message_id import MessageId
 from magnetar.topic import TopicName
 from tenants.policy_view import PolicyView
-from tests.broker.administered import Directly, admin_served
+from tests.broker.administered import DirectPeers, admin_served
 from tests.broker.world import TOPIC, Node, Publisher, Subscriber, position_of, settle, until, world
 
 IN_MEMORY = "non-persistent://public/default/ticks"
@@ -38,7 +38,7 @@ async def member(node: Node, name: str, permits: int = 100) -> Subscriber:
 
 async def group_of_two(node: Node) -> RoutedAdministration:
     """`a` has acknowledged the first of three messages, `b` nothing."""
-    admin = Directly().add(node).topics
+    admin = DirectPeers().add(node).topics
     publisher = await Publisher.open(node, "p")
     first, _ = await member(node, "a"), await member(node, "b", permits=1)
     for number in range(3):
@@ -106,7 +106,7 @@ async def test_a_member_that_is_gone_for_good_is_deleted_alone() -> None:
 async def test_members_on_several_partitions_are_joined() -> None:
     async with world() as made:
         node = await made.broker()
-        admin = Directly().add(node).topics
+        admin = DirectPeers().add(node).topics
         await admin.topics.create(TOPIC, 2)
         for number in range(2):
             name = f"{TOPIC}-partition-{number}"
@@ -128,7 +128,7 @@ async def test_members_on_several_partitions_are_joined() -> None:
 async def test_it_is_told_what_blocks_whom() -> None:
     async with world() as made:
         node = await made.broker()
-        admin = Directly().add(node).topics
+        admin = DirectPeers().add(node).topics
         publisher = await Publisher.open(node, "p")
         slow = await Subscriber.open(node, "slow", permits=1, consumer_name="snail")
         await admin.subscriptions.create(TOPIC, "nobody", InitialPosition.Earliest)
@@ -148,7 +148,7 @@ async def test_it_is_told_what_blocks_whom() -> None:
 async def test_a_topic_in_memory_is_administered_as_far_as_it_goes() -> None:
     async with world() as made:
         node = await made.broker()
-        admin = Directly().add(node).topics
+        admin = DirectPeers().add(node).topics
         with pytest.raises(TopicNotFound):
             await admin.topics.stats(IN_MEMORY)
         publisher = await Publisher.open(node, "p", topic=IN_MEMORY)
@@ -181,7 +181,7 @@ async def test_a_topic_in_memory_is_administered_as_far_as_it_goes() -> None:
 async def test_what_a_topic_in_memory_drops_is_counted() -> None:
     async with world() as made:
         node = await made.broker()
-        admin = Directly().add(node).topics
+        admin = DirectPeers().add(node).topics
         publisher = await Publisher.open(node, "p", topic=IN_MEMORY)
         await Subscriber.open(node, "s", permits=0, topic=IN_MEMORY)
         receipt = await publisher.publish(b"x")

@@ -10,7 +10,7 @@ from magnetar.errors import InvalidArgument
 from magnetar.scheduled_id import ScheduledId
 from magnetar.topic import TopicName
 from tenants.policies import TopicPolicies
-from tests.broker.administered import Directly
+from tests.broker.administered import DirectPeers
 from tests.broker.schedule.scheduled import HOUR_MS, schedule
 from tests.broker.world import TOPIC, Node, Publisher, until, world
 
@@ -20,7 +20,7 @@ PARTITIONED = "persistent://public/default/parts"
 
 async def test_what_keeps_each_ledger_is_told_through_another_broker() -> None:
     async with world() as made:
-        between = Directly()
+        between = DirectPeers()
         owner = await made.broker("b1", policies=TopicPolicies(retention_minutes=60))
         between.add(owner)
         admin = between.add(await made.broker("b2")).topics
@@ -49,7 +49,7 @@ async def test_what_keeps_each_ledger_is_told_through_another_broker() -> None:
 async def test_space_of_partitions_is_summed() -> None:
     async with world() as made:
         node = await made.broker()
-        admin = Directly().add(node).topics
+        admin = DirectPeers().add(node).topics
         await admin.topics.create(PARTITIONED, 2)
         publisher = await Publisher.open(node, "p", topic=f"{PARTITIONED}-partition-1")
         await publisher.publish(b"x")
@@ -63,7 +63,7 @@ async def test_space_of_partitions_is_summed() -> None:
 async def test_the_backlog_and_its_quota_are_told() -> None:
     async with world() as made:
         node = await made.broker(policies=TopicPolicies(backlog_quota_bytes=100))
-        admin = Directly().add(node).topics
+        admin = DirectPeers().add(node).topics
         await admin.topics.create(TOPIC)
         await admin.subscriptions.create(TOPIC, "s", EARLIEST)
         await (await Publisher.open(node, "p")).publish(b"x" * 200)
@@ -90,7 +90,7 @@ async def scheduled(node: Node, topic: str, *hours: int) -> list[ScheduledId]:
 
 async def test_what_waits_is_listed_cancelled_and_moved_through_another_broker() -> None:
     async with world() as made:
-        between = Directly()
+        between = DirectPeers()
         owner, other = await made.broker("b1"), await made.broker("b2")
         between.add(owner)
         admin = between.add(other).topics
@@ -116,7 +116,7 @@ async def test_what_waits_is_listed_cancelled_and_moved_through_another_broker()
 async def test_schedules_of_partitions_are_listed_one_after_the_other() -> None:
     async with world() as made:
         node = await made.broker()
-        admin = Directly().add(node).topics
+        admin = DirectPeers().add(node).topics
         await admin.topics.create(PARTITIONED, 3)
         ids = await scheduled(node, f"{PARTITIONED}-partition-0", 5, 6)
         ids += await scheduled(node, f"{PARTITIONED}-partition-2", 1)
@@ -140,7 +140,7 @@ async def test_schedules_of_partitions_are_listed_one_after_the_other() -> None:
 async def test_a_peeked_message_says_that_it_was_scheduled() -> None:
     async with world() as made:
         node = await made.broker()
-        admin = Directly().add(node).topics
+        admin = DirectPeers().add(node).topics
         await admin.topics.create(TOPIC)
         await admin.subscriptions.create(TOPIC, "s")
         (waits,) = await scheduled(node, TOPIC, 1)

@@ -7,7 +7,7 @@ from magnetar import Client
 from magnetar.admin.topic_values import TopicPage, TopicSummary
 from magnetar.errors import ConnectionFailed
 from metadata.tenants import NamespaceRecord, NamespaceRepository
-from tests.broker.administered import Directly, admin_served
+from tests.broker.administered import DirectPeers, admin_served
 from tests.broker.world import Publisher, world
 
 NAMESPACE = "public/default"
@@ -22,7 +22,7 @@ def names(page: TopicPage) -> list[str]:
 async def test_topics_in_memory_of_every_broker_are_listed() -> None:
     async with world() as made:
         nodes = [await made.broker(name) for name in ("b1", "b2", "b3")]
-        directly = Directly()
+        directly = DirectPeers()
         admins = [directly.add(node).topics for node in nodes]
         for node in nodes:
             local = f"of-{node.broker.settings.broker_id}"
@@ -47,7 +47,7 @@ async def test_topics_in_memory_of_every_broker_are_listed() -> None:
 async def test_pages_go_over_both_kinds() -> None:
     async with world() as made:
         node = await made.broker("b1")
-        admin = Directly().add(node).topics
+        admin = DirectPeers().add(node).topics
         for local in ("a", "b", "c"):
             await node.broker.registry.obtain(IN_MEMORY(local))
             await admin.topics.create(STORED(local))
@@ -75,7 +75,7 @@ async def test_pages_go_over_both_kinds() -> None:
 async def test_a_topic_in_memory_is_listed_while_it_is_there() -> None:
     async with world() as made:
         node = await made.broker("b1")
-        admin = Directly().add(node).topics
+        admin = DirectPeers().add(node).topics
         publisher = await Publisher.open(node, topic=IN_MEMORY("x"))
 
         assert (await admin.topics.list(NAMESPACE)).topics == (TopicSummary(IN_MEMORY("x")),)
@@ -87,7 +87,7 @@ async def test_a_topic_in_memory_is_listed_while_it_is_there() -> None:
         assert (await admin.topics.list(NAMESPACE)).topics == ()
 
 
-class Unreachable(Directly):
+class Unreachable(DirectPeers):
     """No other broker answers."""
 
     def __call__(self, address: str) -> OwnerAdministration:

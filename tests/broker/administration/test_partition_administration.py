@@ -31,7 +31,7 @@ from metadata.tenants import NamespaceRecord, NamespaceRepository, TenantRecord,
 from metadata.topics import TopicRepository
 from tenants.administration import TenantAdministration
 from tenants.policy_view import PolicyView
-from tests.broker.administered import Directly
+from tests.broker.administered import DirectPeers
 from tests.broker.world import TOPIC, Node, Publisher, world
 
 PARTITIONS = [f"{TOPIC}-partition-{number}" for number in range(3)]
@@ -44,7 +44,7 @@ async def two_brokers(
 ) -> AsyncIterator[tuple[list[Node], RoutedAdministration]]:
     """With a topic of three partitions, of which the first two hold a message each."""
     async with world() as made:
-        between = Directly()
+        between = DirectPeers()
         nodes = [await made.broker(name, limits=limits) for name in ("b1", "b2")]
         administrations = [between.add(node) for node in nodes]
         await administrations[0].topics.topics.create(TOPIC, 3)

@@ -222,7 +222,7 @@ async def test_a_deletion_leaves_no_partition_made_meanwhile(operation: str) -> 
         await pause.reached.wait()
 
         await catalog.close_partitions(ORDERS)
-        pause.let_go()
+        pause.release()
         with pytest.raises(TopicNotFound, match="being deleted"):
             await using
 

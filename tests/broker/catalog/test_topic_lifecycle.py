@@ -449,7 +449,7 @@ async def test_who_finishes_a_deletion_late_spares_the_topic_that_was_made_again
         await first_look.reached.wait()
         after_it = store.pause("get", paths.topic_bucket(TOPIC))
         write = store.pause("put", paths.topic(TOPIC))
-        first_look.let_go()
+        first_look.release()
         await asyncio.wait(
             [asyncio.ensure_future(one.reached.wait()) for one in (after_it, write)],
             return_when=asyncio.FIRST_COMPLETED,
@@ -458,8 +458,8 @@ async def test_who_finishes_a_deletion_late_spares_the_topic_that_was_made_again
         await quick.broker.parts.deletion.finish(TOPIC)
         publisher = await Publisher.open(quick)
         await publisher.publish(b"new")
-        after_it.let_go()
-        write.let_go()
+        after_it.release()
+        write.release()
         await asyncio.wait([finishing])
 
         record, _ = await made.ground.topics.get(TOPIC)

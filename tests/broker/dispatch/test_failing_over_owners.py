@@ -188,11 +188,11 @@ class Scene:
     async def time(self) -> None:
         self.pass_time(self.random.choice([1, 31, 300]))
         self.made.forwarder.failure = self.random.choice([None, ConnectionFailed("not now")])
-        self.made.forwarder.lose_answers = self.random.random() < 0.3
+        self.made.forwarder.lose_responses = self.random.random() < 0.3
 
     async def end(self) -> None:
         """Whatever is left comes, and is acknowledged."""
-        self.made.forwarder.failure, self.made.forwarder.lose_answers = None, False
+        self.made.forwarder.failure, self.made.forwarder.lose_responses = None, False
         for _ in range(200):
             self.pass_time(60)
             await self.look()

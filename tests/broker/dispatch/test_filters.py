@@ -140,7 +140,7 @@ async def test_what_does_not_match_is_acknowledged_for_good() -> None:
         await until(lambda: topic.state.subscriptions["s"].durable_floor == 5)
         await made.kill(node)
         successor = await made.broker("b2")
-        await successor.expect_nobody()
+        await successor.stop_expecting_consumers()
         again = await Subscriber.open(successor)  # without a filter now
 
         await publish(await Publisher.open(successor), [b"5"], ["B"])
@@ -159,7 +159,7 @@ async def test_unmatched_messages_survive_the_owner_as_acknowledged_without_any_
         await made.kill(node)
 
         successor = await made.broker("b2")
-        await successor.expect_nobody()
+        await successor.stop_expecting_consumers()
         again = await Subscriber.open(successor)
 
         await until(lambda: len(again.deliveries) == 1)
@@ -221,7 +221,7 @@ async def test_the_filter_is_remembered_and_replaced_when_nobody_is_there() -> N
         remembered = (await successor.topic()).state.subscriptions["s"].filter
         assert (remembered.tags, remembered.expression) == ("A", "x = 1")
 
-        await successor.expect_nobody()
+        await successor.stop_expecting_consumers()
         replaced = await Subscriber.open(successor, filter=wanted("B"))
         await until(lambda: received(replaced) == [b"1"])
         assert (remembered.tags, remembered.expression) == ("B", "")

@@ -14,7 +14,13 @@ from magnetar.dead_letter import DeadLetter, default_dead_letter_topic
 from magnetar.entry import Codec, Columns, encode_batch
 from magnetar.errors import ConnectionFailed, LedgerFenced, TopicTerminated
 from tenants.policies import TopicPolicies
-from tests.broker.dead_lettering import DEAD, EARLIEST, Giver, dead_letters, dead_payloads
+from tests.broker.dead_lettering import (
+    DEAD,
+    EARLIEST,
+    DeadLetterSource,
+    dead_letters,
+    dead_payloads,
+)
 from tests.broker.world import (
     QUEUE_LIMITS,
     TOPIC,
@@ -47,10 +53,10 @@ async def test_a_dead_letter_has_all_of_its_message_and_says_where_from_and_why(
         )
         await until(lambda: bool(publisher.receipts))
         stored = publisher.receipts[0]
-        giver = await Giver.open(node)
+        source = await DeadLetterSource.open(node)
 
-        await giver.give(stored.ledger_id, stored.entry_id, 0b010, reason="no such customer")
-        await giver.wait_done()
+        await source.give(stored.ledger_id, stored.entry_id, 0b010, reason="no such customer")
+        await source.wait_done()
 
         [(view, index)] = await dead_letters(node)
         assert (view.payload(index), view.checksum(index)) == (b"two", crc32c(b"two"))
@@ -73,8 +79,8 @@ async def test_a_dead_letter_has_all_of_its_message_and_says_where_from_and_why(
             1,
         )
         assert abs(letter.failed_at_ms - node.clock.wall_ms()) < 60_000
-        assert giver.subscription.backlog_messages == 2
-        assert giver.subscription.cursor.mask(0, 3) == 0b010
+        assert source.subscription.backlog_messages == 2
+        assert source.subscription.cursor.mask(0, 3) == 0b010
         assert node.broker.parts.forwarding.counters.forwarded_messages == 1
 
 
@@ -83,9 +89,9 @@ async def test_what_is_acknowledged_by_its_dead_letter_stays_so_on_the_next_owne
         node = await made.broker("b1")
         publisher = await Publisher.open(node, "p")
         stored = await publisher.publish(b"bad", b"good")
-        giver = await Giver.open(node)
-        await giver.give(stored.ledger_id, stored.entry_id)
-        await giver.wait_done()
+        source = await DeadLetterSource.open(node)
+        await source.give(stored.ledger_id, stored.entry_id)
+        await source.wait_done()
 
         await made.kill(node)
         second = await made.broker("b2")
@@ -106,10 +112,10 @@ async def test_messages_out_of_a_compressed_batch_keep_their_checksums() -> None
         )
         await until(lambda: bool(publisher.receipts))
         stored = publisher.receipts[0]
-        giver = await Giver.open(node)
+        source = await DeadLetterSource.open(node)
 
-        await giver.give(stored.ledger_id, stored.entry_id, 0b10_0000_0001)
-        await giver.wait_done()
+        await source.give(stored.ledger_id, stored.entry_id, 0b10_0000_0001)
+        await source.wait_done()
 
         found = await dead_letters(node)
         assert [view.payload(index) for view, index in found] == [payloads[0], payloads[9]]
@@ -124,27 +130,29 @@ async def test_what_cannot_go_out_waits_unacknowledged_says_why_and_goes_in_orde
         node = await made.broker()
         publisher = await Publisher.open(node, "p")
         stored = [await publisher.publish(b"%d" % number) for number in range(5)]
-        giver = await Giver.open(node)
+        source = await DeadLetterSource.open(node)
         made.forwarder.failure = TopicTerminated("the topic takes no more")
 
         for one in stored:
-            await giver.give(one.ledger_id, one.entry_id)
+            await source.give(one.ledger_id, one.entry_id)
         await until(lambda: made.forwarder.openings >= 3)
 
-        assert giver.done == []
-        assert giver.subscription.backlog_messages == 5
-        assert giver.topic.forward_queues.waiting_messages == 5
-        assert "takes no more" in giver.topic.forward_queues.problems["s"]
+        assert source.done == []
+        assert source.subscription.backlog_messages == 5
+        assert source.topic.forward_queues.waiting_messages == 5
+        assert "takes no more" in source.topic.forward_queues.problems["s"]
         assert node.broker.parts.forwarding.counters.forward_failures >= 2
 
         made.forwarder.failure = None
-        await giver.wait_done(5)
+        await source.wait_done(5)
 
         assert await dead_payloads(node) == [b"0", b"1", b"2", b"3", b"4"]
         assert (
-            giver.subscription.backlog_messages == giver.topic.forward_queues.waiting_messages == 0
+            source.subscription.backlog_messages
+            == source.topic.forward_queues.waiting_messages
+            == 0
         )
-        assert giver.topic.forward_queues.problems == {}
+        assert source.topic.forward_queues.problems == {}
 
 
 async def test_waiting_dead_letters_keep_no_more_bytes_than_they_may() -> None:
@@ -152,17 +160,17 @@ async def test_waiting_dead_letters_keep_no_more_bytes_than_they_may() -> None:
         node = await made.broker(queue_limits=replace(QUEUE_LIMITS, kept_bytes=1_500))
         publisher = await Publisher.open(node, "p")
         stored = [await publisher.publish(b"%d" % number * 500) for number in range(6)]
-        giver = await Giver.open(node)
+        source = await DeadLetterSource.open(node)
         made.forwarder.failure = ConnectionFailed("nobody there")
 
         for one in stored:
-            await giver.give(one.ledger_id, one.entry_id)
-        assert 0 < giver.queue._kept_bytes <= 1_500
+            await source.give(one.ledger_id, one.entry_id)
+        assert 0 < source.queue._kept_bytes <= 1_500
 
         made.forwarder.failure = None
-        await giver.wait_done(6)
+        await source.wait_done(6)
         assert await dead_payloads(node) == [b"%d" % number * 500 for number in range(6)]
-        assert giver.queue._kept_bytes == 0
+        assert source.queue._kept_bytes == 0
 
 
 async def test_one_that_is_too_large_holds_back_its_key_only_until_the_limit_is_raised() -> None:
@@ -181,24 +189,24 @@ async def test_one_that_is_too_large_holds_back_its_key_only_until_the_limit_is_
         )
         await until(lambda: bool(publisher.receipts))
         stored = publisher.receipts[0]
-        giver = await Giver.open(node)
+        source = await DeadLetterSource.open(node)
         (await node.topic(DEAD)).policies = TopicPolicies(max_message_size_bytes=2_000)
 
-        await giver.give(stored.ledger_id, stored.entry_id, 0b11111)
-        await until(lambda: giver.subscription.backlog_messages == 3)
+        await source.give(stored.ledger_id, stored.entry_id, 0b11111)
+        await until(lambda: source.subscription.backlog_messages == 3)
 
         assert await dead_payloads(node) == [b"other", b"no key"]
-        assert giver.queue.messages_aside == 3
+        assert source.queue.messages_aside == 3
         await until(
-            lambda: "max_message_size_bytes" in giver.topic.forward_queues.problems.get("s", "")
+            lambda: "max_message_size_bytes" in source.topic.forward_queues.problems.get("s", "")
         )
-        assert giver.done == []
+        assert source.done == []
 
         (await node.topic(DEAD)).policies = TopicPolicies(max_message_size_bytes=8_000)
-        await giver.wait_done()
+        await source.wait_done()
 
         assert (await dead_payloads(node))[2:] == [b"large " * 1_000, b"k after", b"k last"]
-        assert giver.topic.forward_queues.problems == {}
+        assert source.topic.forward_queues.problems == {}
 
 
 async def test_one_that_does_not_read_is_set_aside_and_others_go_on() -> None:
@@ -206,20 +214,20 @@ async def test_one_that_does_not_read_is_set_aside_and_others_go_on() -> None:
         node = await made.broker()
         publisher = await Publisher.open(node, "p")
         bad, good = await publisher.publish(b"bad"), await publisher.publish(b"good")
-        giver = await Giver.open(node)
-        entry = await giver.topic.log.entry_at(bad.ledger_id, bad.entry_id)
+        source = await DeadLetterSource.open(node)
+        entry = await source.topic.log.entry_at(bad.ledger_id, bad.entry_id)
         damaged = entry.body[:-1] + b"?"
         entry.body, whole = damaged, entry.body
 
-        await giver.give(bad.ledger_id, bad.entry_id)
-        await giver.give(good.ledger_id, good.entry_id)
-        await giver.wait_done()
+        await source.give(bad.ledger_id, bad.entry_id)
+        await source.give(good.ledger_id, good.entry_id)
+        await source.wait_done()
 
         assert await dead_payloads(node) == [b"good"]
-        await until(lambda: "checksum" in giver.topic.forward_queues.problems.get("s", ""))
+        await until(lambda: "checksum" in source.topic.forward_queues.problems.get("s", ""))
 
         entry.body = whole
-        await giver.wait_done(2)
+        await source.wait_done(2)
         assert await dead_payloads(node) == [b"good", b"bad"]
 
 
@@ -228,16 +236,16 @@ async def test_what_others_acknowledged_meanwhile_is_not_sent() -> None:
         node = await made.broker()
         publisher = await Publisher.open(node, "p")
         stored = await publisher.publish(b"0", b"1")
-        giver = await Giver.open(node)
+        source = await DeadLetterSource.open(node)
         made.forwarder.failure = ConnectionFailed("nobody there")
-        await giver.give(stored.ledger_id, stored.entry_id, 0b11)
+        await source.give(stored.ledger_id, stored.entry_id, 0b11)
 
-        giver.subscription.acknowledge(
+        source.subscription.acknowledge(
             [MessagePosition(stored.ledger_id, stored.entry_id, 0)], None, lambda _error: None
         )
-        await until(lambda: giver.subscription.backlog_messages == 1)
+        await until(lambda: source.subscription.backlog_messages == 1)
         made.forwarder.failure = None
-        await giver.wait_done()
+        await source.wait_done()
 
         assert await dead_payloads(node) == [b"1"]
 
@@ -249,21 +257,21 @@ async def killed_on_the_way(made: World, *, stored: bool) -> Node:
     await dead_owner.topic(DEAD)
     publisher = await Publisher.open(node, "p")
     receipt = await publisher.publish(b"bad", b"good")
-    giver = await Giver.open(node)
-    made.forwarder.lose_answers = stored
+    source = await DeadLetterSource.open(node)
+    made.forwarder.lose_responses = stored
     if not stored:
         made.forwarder.gate.clear()
 
-    await giver.give(receipt.ledger_id, receipt.entry_id)
+    await source.give(receipt.ledger_id, receipt.entry_id)
     if stored:
         await until(lambda: bool(made.forwarder.batches))
     else:
-        await until(lambda: DEAD in giver.subscription.forward_plans)
+        await until(lambda: DEAD in source.subscription.forward_plans)
         await settle()
-    assert giver.subscription.backlog_messages == 2
+    assert source.subscription.backlog_messages == 2
     await made.kill(node)
     await until(lambda: len(dead_owner.broker.directory.all()) == 1)
-    made.forwarder.lose_answers = False
+    made.forwarder.lose_responses = False
     made.forwarder.gate.set()
     return dead_owner
 
@@ -292,10 +300,10 @@ async def test_an_owner_killed_before_the_dead_letter_was_stored_loses_nothing()
 
         assert subscription.backlog_messages == 2
         assert await dead_payloads(second) == []
-        giver = Giver(second, topic)
+        source = DeadLetterSource(second, topic)
         entry = (await topic.log.read(await topic.log.before_ordinal(0), 1, 1))[0]
-        await giver.give(entry.ledger_id, entry.entry_id)
-        await giver.wait_done()
+        await source.give(entry.ledger_id, entry.entry_id)
+        await source.wait_done()
         assert await dead_payloads(second) == [b"bad"]
 
 
@@ -304,12 +312,12 @@ async def test_a_lost_answer_is_looked_up_not_sent_again() -> None:
         node = await made.broker()
         publisher = await Publisher.open(node, "p")
         stored = [await publisher.publish(b"%d" % number) for number in range(3)]
-        giver = await Giver.open(node)
-        made.forwarder.lose_answers = True
+        source = await DeadLetterSource.open(node)
+        made.forwarder.lose_responses = True
 
         for one in stored:
-            await giver.give(one.ledger_id, one.entry_id)
-        await giver.wait_done(3)
+            await source.give(one.ledger_id, one.entry_id)
+        await source.wait_done(3)
 
         assert await dead_payloads(node) == [b"0", b"1", b"2"]
 
@@ -319,17 +327,17 @@ async def test_a_broker_that_lost_the_topic_sends_nothing() -> None:
         node = await made.broker()
         publisher = await Publisher.open(node, "p")
         stored = await publisher.publish(b"bad")
-        giver = await Giver.open(node)
+        source = await DeadLetterSource.open(node)
 
         def fenced(record: object, on_done: object) -> None:
             on_done(LedgerFenced("another owner"))  # type: ignore[operator]
 
-        giver.topic.write_state = fenced  # type: ignore[method-assign, assignment]
-        await giver.give(stored.ledger_id, stored.entry_id)
-        await until(lambda: "another owner" in giver.topic.forward_queues.problems.get("s", ""))
+        source.topic.write_state = fenced  # type: ignore[method-assign, assignment]
+        await source.give(stored.ledger_id, stored.entry_id)
+        await until(lambda: "another owner" in source.topic.forward_queues.problems.get("s", ""))
 
         assert made.forwarder.batches == []
-        assert giver.done == []
+        assert source.done == []
 
 
 async def test_what_waits_follows_the_subscription_to_another_dead_letter_topic() -> None:
@@ -337,20 +345,20 @@ async def test_what_waits_follows_the_subscription_to_another_dead_letter_topic(
         node = await made.broker()
         publisher = await Publisher.open(node, "p")
         stored = [await publisher.publish(b"%d" % number) for number in range(3)]
-        giver = await Giver.open(node)
+        source = await DeadLetterSource.open(node)
         made.forwarder.failing[DEAD] = TopicTerminated("the topic takes no more")
         for one in stored[:2]:
-            await giver.give(one.ledger_id, one.entry_id)
+            await source.give(one.ledger_id, one.entry_id)
         await until(lambda: made.forwarder.openings >= 2)
 
-        giver.subscription.options.dead_letter_topic = "other"
-        await giver.wait_done(2)
-        await giver.give(stored[2].ledger_id, stored[2].entry_id)
-        await giver.wait_done(3)
+        source.subscription.options.dead_letter_topic = "other"
+        await source.wait_done(2)
+        await source.give(stored[2].ledger_id, stored[2].entry_id)
+        await source.wait_done(3)
 
         other = "persistent://public/default/other"
         assert await dead_payloads(node, other) == [b"0", b"1", b"2"]
-        assert giver.topic.forward_queues.problems == {}
+        assert source.topic.forward_queues.problems == {}
 
 
 async def test_a_seek_takes_back_what_was_given_up() -> None:
@@ -359,17 +367,17 @@ async def test_a_seek_takes_back_what_was_given_up() -> None:
         publisher = await Publisher.open(node, "p")
         stored = await publisher.publish(b"bad")
         consumer = await Subscriber.open(node, permits=0, initial_position=EARLIEST)
-        giver = Giver(node, await node.topic())
+        source = DeadLetterSource(node, await node.topic())
         made.forwarder.failure = ConnectionFailed("nobody there")
-        await giver.give(stored.ledger_id, stored.entry_id)
+        await source.give(stored.ledger_id, stored.entry_id)
         await settle()
 
         await consumer.session.seek(initial_position=EARLIEST)
         made.forwarder.failure = None
-        await until(lambda: giver.topic.forward_queues.waiting_messages == 0)
+        await until(lambda: source.topic.forward_queues.waiting_messages == 0)
 
         assert await dead_payloads(node) == []
-        assert giver.subscription.backlog_messages == 1
+        assert source.subscription.backlog_messages == 1
 
 
 async def test_a_plan_is_kept_by_snapshots_and_forgotten_by_a_seek() -> None:
@@ -378,18 +386,18 @@ async def test_a_plan_is_kept_by_snapshots_and_forgotten_by_a_seek() -> None:
         publisher = await Publisher.open(node, "p")
         stored = await publisher.publish(b"bad")
         consumer = await Subscriber.open(node, permits=0, initial_position=EARLIEST)
-        giver = Giver(node, await node.topic())
+        source = DeadLetterSource(node, await node.topic())
         made.forwarder.gate.clear()
-        await giver.give(stored.ledger_id, stored.entry_id)
-        await until(lambda: DEAD in giver.subscription.forward_plans)
+        await source.give(stored.ledger_id, stored.entry_id)
+        await until(lambda: DEAD in source.subscription.forward_plans)
 
-        records = giver.topic.state.snapshot()
+        records = source.topic.state.snapshot()
         assert [one for one in records if isinstance(one, ForwardPlanned)] == [
-            giver.subscription.forward_plans[DEAD]
+            source.subscription.forward_plans[DEAD]
         ]
 
         await consumer.session.seek(initial_position=EARLIEST)
-        assert not any(isinstance(one, ForwardPlanned) for one in giver.topic.state.snapshot())
+        assert not any(isinstance(one, ForwardPlanned) for one in source.topic.state.snapshot())
 
 
 def test_names_of_dead_letter_topics_and_their_producers() -> None:

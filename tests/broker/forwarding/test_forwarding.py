@@ -14,7 +14,7 @@ from broker.forwarding.sdk_forwarder import ForwarderLimits, SdkForwarder
 from magnetar.entry import encode_batch
 from magnetar.errors import AlreadyClosed, InvalidTopicName, ProducerFenced
 from magnetar.runtime.network import Address
-from tests.broker.dead_lettering import DEAD, Giver, dead_payloads
+from tests.broker.dead_lettering import DEAD, DeadLetterSource, dead_payloads
 from tests.broker.served import Served, served
 from tests.broker.world import TOPIC, Publisher, TestClock, settle, until, world
 
@@ -139,13 +139,13 @@ async def test_dead_letters_go_to_another_broker_by_the_sdk() -> None:
         await here.node.topic(TOPIC)
         publisher = await Publisher.open(here.node, "p")
         stored = await publisher.publish(b"bad", b"good")
-        giver = await Giver.open(here.node)
+        source = await DeadLetterSource.open(here.node)
 
-        await giver.give(stored.ledger_id, stored.entry_id)
-        await giver.wait_done()
+        await source.give(stored.ledger_id, stored.entry_id)
+        await source.wait_done()
 
         assert await dead_payloads(there.node) == [b"bad"]
-        assert giver.subscription.backlog_messages == 1
+        assert source.subscription.backlog_messages == 1
 
 
 async def test_a_byte_budget_grants_in_order_and_survives_cancelling() -> None:

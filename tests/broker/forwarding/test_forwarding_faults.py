@@ -10,7 +10,7 @@ import pytest
 
 from broker.forwarding.redrive import Redrive
 from magnetar.errors import ConnectionFailed, MagnetarError, OperationTimeout
-from tests.broker.dead_lettering import DEAD, Giver, dead_payloads
+from tests.broker.dead_lettering import DEAD, DeadLetterSource, dead_payloads
 from tests.broker.memory_forwarder import MemoryForwarder, MemoryForwardProducer
 from tests.broker.redriving import REQUEST, payloads
 from tests.broker.world import QUEUE_LIMITS, TOPIC, Node, Publisher, World, until, world
@@ -73,15 +73,15 @@ async def next_owner(made: World, number: int) -> Node:
     return await made.broker(f"b{number}", queue_limits=replace(QUEUE_LIMITS, max_batch_messages=7))
 
 
-async def give_all_up(node: Node) -> Giver:
+async def give_all_up(node: Node) -> DeadLetterSource:
     """What dispatch does with messages that have failed too often: all that are unacknowledged."""
     topic = await node.topic()
-    giver = Giver(node, topic)
-    cursor = giver.subscription.cursor
+    source = DeadLetterSource(node, topic)
+    cursor = source.subscription.cursor
     for entry in await topic.log.read(await topic.log.before_ordinal(0), 1_000, 1 << 24):
         mask = ((1 << entry.count) - 1) & ~cursor.mask(entry.first_ordinal, entry.count)
-        topic.dead_letters.forward("s", entry, mask, 3, "too often", giver.done.append)
-    return giver
+        topic.dead_letters.forward("s", entry, mask, 3, "too often", source.done.append)
+    return source
 
 
 @pytest.mark.parametrize("seed", range(8))
@@ -93,14 +93,14 @@ async def test_every_dead_letter_arrives_once_and_in_order(seed: int) -> None:
         publisher = await Publisher.open(node, "p")
         for start in range(0, 60, 4):
             await publisher.publish(*MESSAGES[start : start + 4])
-        await Giver.open(node)
+        await DeadLetterSource.open(node)
         for number in range(2, 6):
             await give_all_up(node)
             await asyncio.sleep(chance.random() * 0.05)
             node = await next_owner(made, number)
 
-        giver = await give_all_up(node)
-        await until(lambda: not giver.subscription.backlog_messages)
+        source = await give_all_up(node)
+        await until(lambda: not source.subscription.backlog_messages)
 
         assert await dead_payloads(node) == MESSAGES
 

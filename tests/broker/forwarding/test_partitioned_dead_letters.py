@@ -53,14 +53,14 @@ async def test_what_may_be_in_a_partition_goes_to_no_other_when_there_are_more()
     async with world() as made:
         node = await made.broker("b1")
         await partitioned(node, 2)
-        made.forwarder.lose_answers = True
+        made.forwarder.lose_responses = True
         await given_up(node)
         subscription = await subscription_of(node)
         await until(lambda: len(made.forwarder.batches) > 0)
         assert subscription.forward_plans
         second = await next_owner(made, node)
         await second.broker.catalog.grow_topic(TopicName.parse(DEAD), 7)
-        made.forwarder.lose_answers = False
+        made.forwarder.lose_responses = False
         subscription = await subscription_of(second)
         await until(lambda: subscription.backlog_messages == 0)
 
@@ -91,7 +91,7 @@ async def test_what_waits_for_a_partition_stays_there_and_goes_when_it_can() -> 
 async def test_what_may_be_in_a_former_dead_letter_topic_goes_to_no_other() -> None:
     async with world() as made:
         node = await made.broker()
-        made.forwarder.lose_answers = True
+        made.forwarder.lose_responses = True
         one = await given_up(node)
         await until(lambda: len(made.forwarder.batches) > 0)
         made.forwarder.failing[DEAD] = ConnectionFailed("cannot be asked now")
@@ -100,8 +100,8 @@ async def test_what_may_be_in_a_former_dead_letter_topic_goes_to_no_other() -> N
         await subscription.flushed()
         assert subscription.forward_plans
         second = await next_owner(made, node)
-        made.forwarder.lose_answers = False
-        await second.expect_nobody()
+        made.forwarder.lose_responses = False
+        await second.stop_expecting_consumers()
 
         two = await Subscriber.open(
             second, shared=True, max_deliveries=1, dead_letter_topic="other"
@@ -160,13 +160,13 @@ async def test_a_topic_that_never_tells_again_keeps_nothing_back(restarted: bool
     """Whether it has the messages cannot be found out, so they may be written twice."""
     async with world() as made:
         node = await made.broker()
-        made.forwarder.lose_answers = True
+        made.forwarder.lose_responses = True
         await given_up(node)
         await until(lambda: len(made.forwarder.batches) > 0)
         made.forwarder.failing[DEAD] = TopicTerminated("it takes no messages")
         if restarted:
             node = await next_owner(made, node)
-        made.forwarder.lose_answers = False
+        made.forwarder.lose_responses = False
         topic = await node.topic()
         await until(lambda: "takes no messages" in str(topic.forward_queues.problems))
         await until(lambda: topic.forward_queues.waiting_messages == 8)

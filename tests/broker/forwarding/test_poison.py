@@ -137,14 +137,14 @@ async def test_an_owner_killed_between_dead_letter_and_acknowledgement_repeats_n
             async with Client(owner.url, operation_timeout_seconds=2) as client:
                 await publish(client, {b"poison": "k", b"order": "k"})
                 handler = await subscribed(client)
-                made.forwarder.lose_answers = True
+                made.forwarder.lose_responses = True
                 for _ in range(4):
                     await handler.handle(await handler.consumer.receive(5_000))
                 await until(lambda: bool(made.forwarder.batches))
                 assert await backlog(owner) == 1
                 await made.kill(owner.node)
         await until(lambda: len(other.node.broker.directory.all()) == 1)
-        made.forwarder.lose_answers = False
+        made.forwarder.lose_responses = False
 
         async with Client(other.url) as client:
             handler = await subscribed(client)

@@ -59,14 +59,14 @@ async def test_dead_letters_go_back_as_they_were() -> None:
 async def test_a_second_run_finds_nothing_and_a_message_that_fails_again_is_counted() -> None:
     async with world() as made:
         node = await made.broker()
-        giver = await given_up(node, b"a")
+        source = await given_up(node, b"a")
         await redrive(node)
 
         assert await redrive(node) == RedriveProgress(done=True)
 
-        again = (await giver.topic.log.read(await giver.topic.log.before_ordinal(1), 1, 1))[0]
-        await giver.give(again.ledger_id, again.entry_id)
-        await giver.wait_done(2)
+        again = (await source.topic.log.read(await source.topic.log.before_ordinal(1), 1, 1))[0]
+        await source.give(again.ledger_id, again.entry_id)
+        await source.wait_done(2)
         assert (await redrive(node)).moved == 1
         view, index = (await messages(node))[2]
         assert view.properties(index)["redriven.count"] == "2"
@@ -187,7 +187,7 @@ async def cut_off(made: World, *, stored: bool) -> Node:
     dying = await made.broker("b3")
     topic = await dying.topic(DEAD)
     assert topic.log.end_ordinal == 3
-    made.forwarder.lose_answers = stored
+    made.forwarder.lose_responses = stored
     if not stored:
         made.forwarder.gate.clear()
     run = asyncio.ensure_future(redrive(dying))
@@ -199,7 +199,7 @@ async def cut_off(made: World, *, stored: bool) -> Node:
     await made.kill(dying)
     await until(lambda: len(other.broker.directory.all()) == 1)
     await asyncio.gather(run, return_exceptions=True)
-    made.forwarder.lose_answers = False
+    made.forwarder.lose_responses = False
     made.forwarder.gate.set()
     return other
 

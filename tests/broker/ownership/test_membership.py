@@ -108,7 +108,7 @@ async def test_a_silent_broker_has_its_id_until_its_session_ends(cluster: Cluste
     cluster.probe.result = ProbeResult.SILENT
     moved = cluster.member(THERE, "m2")
     joining = asyncio.ensure_future(moved.join())
-    await until(lambda: len(cluster.probe.asked) > 1)
+    await until(lambda: len(cluster.probe.probed) > 1)
     assert not joining.done()
     await cluster.sessions[0].close()
     await joining

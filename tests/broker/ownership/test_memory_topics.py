@@ -249,9 +249,9 @@ async def test_who_is_sent_to_the_next_broker_is_served_there_if_the_first_is_de
 
         await (await publisher_of(other)).publish(b"x")
 
-        asked = len(other.probe.asked)
+        asked = len(other.probe.probed)
         await asyncio.gather(*(publisher_of(other, f"p{number}") for number in range(5)))
-        assert len(other.probe.asked) == asked, "one probe is enough"
+        assert len(other.probe.probed) == asked, "one probe is enough"
 
 
 async def test_the_next_choice_is_the_same_for_all_who_pass_one_over() -> None:

@@ -86,7 +86,7 @@ async def test_an_owner_that_answers_the_probe_keeps_its_topic() -> None:
         found = await two.broker.lookup(SYSTEM, "orders", ONE)
 
         assert found.owner_address == ONE and found.relay
-        assert [str(address) for address in two.probe.asked] == [ONE]
+        assert [str(address) for address in two.probe.probed] == [ONE]
         assert await two.broker.owner_address(SYSTEM, "orders") == one.broker.address
 
 
@@ -98,7 +98,7 @@ async def test_only_the_owner_is_probed() -> None:
         found = await two.broker.lookup(SYSTEM, "orders", "elsewhere.invalid:80")
 
         assert found.owner_address == ONE and not found.relay
-        assert two.probe.asked == []
+        assert two.probe.probed == []
 
 
 async def test_an_owner_that_refuses_loses_its_topic_and_learns_of_it() -> None:

@@ -46,13 +46,13 @@ async def stored(client: Client, topic: str) -> list[bytes]:
         return [(await reader.read_next(30_000)).data for _ in range(count)]
 
 
-async def eventually(look, expected=None) -> None:
-    """Wait until `look()` gives `expected`, or without that anything true."""
+async def eventually(probe, expected=None) -> None:
+    """Wait until `probe()` returns `expected`, or any true value if `expected` is None."""
     deadline_s = time.monotonic() + 90
     while time.monotonic() < deadline_s:
         found = None
         with suppress(ResourceNotFound, TopicNotFound):
-            found = await one if inspect.isawaitable(one := look()) else one
+            found = await one if inspect.isawaitable(one := probe()) else one
         if found if expected is None else found == expected:
             return
         await asyncio.sleep(0.01)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from magnetar.entry import Codec, encode_batch
 from magnetar.errors import MessageTooLarge
 from tenants.policies import TopicPolicies
-from tests.broker.dead_lettering import Giver, dead_letters, dead_payloads
+from tests.broker.dead_lettering import DeadLetterSource, dead_letters, dead_payloads
 from tests.broker.world import Publisher, until, world
 
 
@@ -34,10 +34,10 @@ async def test_copies_of_compressed_messages_are_compressed():
     async with world() as made:
         node = await made.broker()
         stored = await published(await Publisher.open(node, "p"), compressed(1 << 20))
-        giver = await Giver.open(node)
+        source = await DeadLetterSource.open(node)
 
-        await giver.give(stored.ledger_id, stored.entry_id)
-        await giver.wait_done()
+        await source.give(stored.ledger_id, stored.entry_id)
+        await source.wait_done()
 
         [(view, index)] = await dead_letters(node)
         assert view.payload(index) == bytes(1 << 20) and view.header.stored_bytes < 1_000
@@ -49,13 +49,13 @@ async def test_a_stored_message_above_every_limit_waits_alone(monkeypatch):
         node = await made.broker()
         stored = await published(await Publisher.open(node, "p"), compressed(9 << 20, 1))
         monkeypatch.undo()
-        giver = await Giver.open(node)
+        source = await DeadLetterSource.open(node)
 
-        await giver.give(stored.ledger_id, stored.entry_id, 0b11)
-        await until(lambda: giver.subscription.backlog_messages == 1)
+        await source.give(stored.ledger_id, stored.entry_id, 0b11)
+        await until(lambda: source.subscription.backlog_messages == 1)
 
         assert await dead_payloads(node) == [bytes(1)]
-        await until(lambda: "skip the message" in giver.topic.forward_queues.problems.get("s", ""))
+        await until(lambda: "skip the message" in source.topic.forward_queues.problems.get("s", ""))
 
 
 async def test_a_message_without_room_for_more_properties_waits_alone():
@@ -68,10 +68,10 @@ async def test_a_message_without_room_for_more_properties_waits_alone():
                 b"full", b"good", properties=[dict.fromkeys(map(str, range(65_535)), ""), None]
             ),
         )
-        giver = await Giver.open(node)
+        source = await DeadLetterSource.open(node)
 
-        await giver.give(stored.ledger_id, stored.entry_id, 0b11)
-        await until(lambda: giver.subscription.backlog_messages == 1)
+        await source.give(stored.ledger_id, stored.entry_id, 0b11)
+        await until(lambda: source.subscription.backlog_messages == 1)
 
         assert await dead_payloads(node) == [b"good"]
-        await until(lambda: "properties" in giver.topic.forward_queues.problems.get("s", ""))
+        await until(lambda: "properties" in source.topic.forward_queues.problems.get("s", ""))

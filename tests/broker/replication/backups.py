@@ -17,7 +17,7 @@ NAMESPACE = "public/default"
 
 
 class Restorable(Cluster):
-    """Each start gets a new address, so peers reach it only after `introduce`."""
+    """A cluster with a new address after each start, which peers learn through `introduce`."""
 
     def __init__(self, name, folder) -> None:
         self.name = name
@@ -36,7 +36,7 @@ class Restorable(Cluster):
         await self.admin.clusters.rename(self.name)
 
     async def stop(self):
-        """Returns a backup."""
+        """Stop the cluster, and return its data as a backup."""
         await self._running.aclose()
         return self._metadata, self._disk
 
@@ -46,12 +46,12 @@ class Restorable(Cluster):
         return backup
 
     async def copy_while_running(self):
-        """Returns a backup; call it while nothing is written to the metadata."""
+        """Return a backup. Call it only while nothing is written to the metadata."""
         copy = shutil.copytree(self._metadata, next(self._folders))
         return copy, self._disk.crash()
 
     async def restore(self, backup=()) -> None:
-        """Without a backup, it starts with empty disks."""
+        """Restart from the backup, or with empty disks if there is none."""
         await self.stop()
         await self.start(*backup)
 
@@ -62,7 +62,7 @@ class Restorable(Cluster):
         return [message.data.decode() for message in messages]
 
     async def fail_over(self):
-        """The status of a planned failover to this cluster."""
+        """Fail over to this cluster, and return the final status."""
         found = []
 
         async def is_done():
@@ -88,7 +88,7 @@ async def settle(*everyone: Restorable) -> None:
 
 @asynccontextmanager
 async def two_sites(folder, **policies):
-    """East and west, with a replicated subscription "s"."""
+    """Run the clusters east and west, with a replicated subscription `s`."""
     east, west = Restorable("east", folder), Restorable("west", folder)
     async with AsyncExitStack() as stack:
         stack.enter_context(patch("broker.peers.sharing.INTERVAL_S", 0.02))

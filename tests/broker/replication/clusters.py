@@ -88,7 +88,7 @@ class Cluster:
         await eventually(is_drained)
 
     async def messages(self, topic: str = TOPIC) -> list[Message]:
-        """All that the topic has now."""
+        """Return all messages that the topic has now."""
         count = (await self.client.admin.topics.stats(topic)).messages
         async with await self.client.create_reader(topic, MessageId.earliest) as reader:
             return [await reader.read_next(WAIT_MS) for _ in range(count)]
@@ -103,7 +103,7 @@ class Cluster:
 
 @asynccontextmanager
 async def clusters(*names: str, **policies: PolicyValue) -> AsyncIterator[list[Cluster]]:
-    """`public/default` is replicated to all of them, unless the policies say otherwise."""
+    """Run clusters that all replicate `public/default`, unless the policies say otherwise."""
     async with AsyncExitStack() as stack:
         made = []
         for name in names:

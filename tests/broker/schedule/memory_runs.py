@@ -1,4 +1,4 @@
-"""Runs in memory, in place of ledgers: what is begun counts once it is completed."""
+"""Schedule runs that are kept in memory instead of ledgers."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from metadata.topics import ScheduleRun
 
 
 class MemoryRunWriter:
-    """As `ledger.schedule_runs.RunWriter`."""
+    """An in-memory version of `ledger.schedule_runs.RunWriter`."""
 
     def __init__(self, runs: MemoryRuns, ledger_id: LedgerId) -> None:
         self._runs = runs
@@ -32,7 +32,7 @@ class MemoryRunWriter:
 
 
 class MemoryRuns:
-    """As `ledger.schedule_runs.ScheduleRuns`."""
+    """An in-memory version of `ledger.schedule_runs.ScheduleRuns`."""
 
     def __init__(self) -> None:
         self._last_id = 1_000

@@ -1,4 +1,4 @@
-"""What the tests of schedules share: delayed batches, and the log as it lies there."""
+"""Helpers that publish delayed batches and read a topic's raw log."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Stored:
 
 
 async def stored(node: Node) -> list[Stored]:
-    """Everything in the topic's log, raw."""
+    """Return every message of the topic's log."""
     topic = await node.topic()
     found = []
     for entry in await topic.log.read(BEFORE_FIRST, 100_000, 1 << 30):
@@ -55,7 +55,7 @@ async def until_stored(node: Node, count: int) -> list[Stored]:
 async def schedule(
     publisher: Publisher, *messages: tuple[bytes, int], first: int | None = None
 ) -> Receipt:
-    """One batch of (payload, due time), durable."""
+    """Publish one batch of (payload, due time) pairs, and wait for its receipt."""
     expected = len(publisher.receipts) + publisher.session.outstanding + 1
     publisher.session.publish(delayed(publisher, *messages, first=first))
     await until(lambda: len(publisher.receipts) >= expected)
@@ -76,13 +76,13 @@ def place_of(receipt: Receipt, index: int = 0) -> SchedulePlace:
 
 
 async def pass_time(node: Node, milliseconds: int) -> None:
-    """Move the wall clock, and have the schedule look at it."""
+    """Advance the wall clock, and fire the messages that are due."""
     node.clock.wall_offset_ms += milliseconds
     (await node.topic()).schedule.fire()
 
 
 async def takeover(made: World, node: Node, name: str) -> Node:
-    """The owner dies; the next one's clock is as far."""
+    """Kill the owner, and load the topic at a new broker with the same clock offset."""
     offset_ms = node.clock.wall_offset_ms
     await made.kill(node)
     following = await made.broker(name)

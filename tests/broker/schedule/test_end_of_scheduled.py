@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from magnetar.errors import ResourceInUse, TopicNotFound
-from tests.broker.administered import Directly
+from tests.broker.administered import DirectPeers
 from tests.broker.schedule.scheduled import HOUR_MS, pass_time, place_of, schedule, until_stored
 from tests.broker.world import TOPIC, Node, Publisher, World, settle, until, world
 
@@ -83,7 +83,7 @@ async def test_it_is_deleted_by_force_only() -> None:
 async def test_nor_is_a_partitioned_one() -> None:
     async with world() as made:
         node = await made.broker()
-        admin = Directly().add(node).topics
+        admin = DirectPeers().add(node).topics
         await admin.topics.create(TOPIC, 2)
         publisher = await Publisher.open(node, "p", topic=f"{TOPIC}-partition-1")
         due_ms = node.clock.wall_ms() + HOUR_MS

@@ -1,4 +1,4 @@
-"""A message of nothing but what a test gives it."""
+"""A stand-in for a message in tests of selectors."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from broker.selector.expression import FieldName
 
 
 class GivenFields:
-    """Properties, and fields by their names."""
+    """A message that has only the given properties and fields."""
 
     def __init__(self, properties: Mapping[str, str | None], **fields: str | int) -> None:
         self._properties = properties

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from magnetar.entry import Codec
-from tests.client.partitioned import PATIENCE_MS, Place, place
+from tests.client.partitioned import TIMEOUT_MS, Place, place
 
 
 @pytest.fixture
@@ -93,7 +93,7 @@ async def test_what_is_said_of_lines_goes_with_them(here: Place) -> None:
     )
 
     reader = await here.client.create_reader("said")
-    messages = [await reader.read_next(PATIENCE_MS) for _ in range(2)]
+    messages = [await reader.read_next(TIMEOUT_MS) for _ in range(2)]
 
     assert sorted(len(message.data) for message in messages) == [5, 1_000]
     assert {message.entry.view.header.codec for message in messages} == {Codec.ZSTD}

@@ -25,7 +25,7 @@ from magnetar.topic import TopicName
 from metadata.tenants import NamespaceRecord, NamespaceRepository
 from tests.broker.served import served
 from tests.broker.world import settle, until
-from tests.client.partitioned import PATIENCE_MS, Place, data, place, received
+from tests.client.partitioned import TIMEOUT_MS, Place, data, place, received
 
 EARLIEST = InitialPosition.Earliest
 ORDERS = "persistent://public/default/orders-.*"
@@ -131,7 +131,7 @@ async def test_a_topic_that_is_deleted_is_let_go_without_an_error(here: Place) -
     consumer = await here.client.subscribe(
         subscription_name="s", pattern=ORDERS, initial_position=EARLIEST
     )
-    message = await consumer.receive(PATIENCE_MS)
+    message = await consumer.receive(TIMEOUT_MS)
 
     await here.catalog.close_partitions(TopicName.parse("orders-us"))
     await until(lambda: consumer.topics == [full("orders-eu")])
@@ -206,7 +206,7 @@ async def test_a_message_of_a_topic_that_is_gone_is_settled_by_that(here: Place)
     consumer = await here.client.subscribe(
         subscription_name="s", pattern=ORDERS, initial_position=EARLIEST
     )
-    message = await consumer.receive(PATIENCE_MS)
+    message = await consumer.receive(TIMEOUT_MS)
     await here.catalog.close_partitions(TopicName.parse("orders-us"))
     await until(lambda: consumer.topics == [])
 
@@ -233,7 +233,7 @@ async def test_one_topic_in_trouble_is_told_once_and_does_not_keep_the_others(he
         found, errors = [], []
         while not (found and errors):
             try:
-                found.append((await consumer.receive(PATIENCE_MS)).data)
+                found.append((await consumer.receive(TIMEOUT_MS)).data)
             except ConsumerBusy as error:
                 errors.append(str(error))
         assert found == [b"a"]
@@ -249,7 +249,7 @@ async def test_a_member_that_ends_is_told_and_the_others_go_on(here: Place) -> N
     await end_sessions(here, "a")
 
     with pytest.raises(SubscriptionNotFound, match="default/a: an administrator deleted it"):
-        await consumer.receive(PATIENCE_MS)
+        await consumer.receive(TIMEOUT_MS)
     await publish(here, "b", b"b")
     assert data(await received(consumer, 1)) == [b"b"]
     assert consumer.topics == [full("b")]
@@ -262,7 +262,7 @@ async def test_what_a_member_that_ended_gave_is_not_said_to_be_acknowledged(here
 
     await end_sessions(here, "a")
     with pytest.raises(SubscriptionNotFound):
-        await consumer.receive(PATIENCE_MS)
+        await consumer.receive(TIMEOUT_MS)
 
     for what in (message, message.message_id):
         for acknowledge in (consumer.acknowledge, consumer.acknowledge_cumulative):
@@ -331,7 +331,7 @@ async def test_the_end_of_the_last_topic_ends_the_consumer(here: Place) -> None:
     messages, errors = [], []
     while not (messages and errors):
         try:
-            messages.append((await consumer.receive(PATIENCE_MS)).data)
+            messages.append((await consumer.receive(TIMEOUT_MS)).data)
         except SubscriptionNotFound as error:
             errors.append(str(error))
     assert (messages, "many-partition-0" in errors[0]) == ([b"last"], True)
@@ -340,7 +340,7 @@ async def test_the_end_of_the_last_topic_ends_the_consumer(here: Place) -> None:
     await end_sessions(here, "many-partition-1")
     for _ in range(2):
         with pytest.raises(SubscriptionNotFound, match="many-partition-1"):
-            await consumer.receive(PATIENCE_MS)
+            await consumer.receive(TIMEOUT_MS)
     assert consumer.closed
     await until(lambda: here.broker.node.broker.parts.topic_watches.watchers == 0)
     await consumer.close()
@@ -400,7 +400,7 @@ async def test_following_goes_on_at_another_broker(here: Place) -> None:
             async with await client.create_producer("orders-x") as producer:
                 await producer.send(b"x")
 
-            assert (await consumer.receive(PATIENCE_MS)).data == b"x"
+            assert (await consumer.receive(TIMEOUT_MS)).data == b"x"
 
 
 async def test_what_cannot_be_subscribed_to_is_refused(here: Place) -> None:

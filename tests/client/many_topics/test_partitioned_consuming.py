@@ -25,7 +25,7 @@ from magnetar.murmur3 import murmur3_32
 from magnetar.receiving.reader import Reader
 from magnetar.topic import TopicName
 from tests.broker.world import settle, until
-from tests.client.partitioned import PATIENCE_MS, Place, data, place, received
+from tests.client.partitioned import TIMEOUT_MS, Place, data, place, received
 
 ORDERS = TopicName.parse("orders")
 EARLIEST = InitialPosition.Earliest
@@ -203,7 +203,7 @@ async def test_members_share_the_partitions(here: Place) -> None:
 
     async def consume(consumer: object) -> None:
         while len(found) < 2_000:
-            messages = await consumer.receive_many(100, PATIENCE_MS)  # type: ignore[attr-defined]
+            messages = await consumer.receive_many(100, TIMEOUT_MS)  # type: ignore[attr-defined]
             found.extend(data(messages))
             consumer.acknowledge_many(messages)  # type: ignore[attr-defined]
 
@@ -278,7 +278,7 @@ async def test_a_batch_is_collected_over_partitions(here: Place) -> None:
         "orders",
         "s",
         initial_position=EARLIEST,
-        batch_receive_policy=BatchReceivePolicy(50, 0, PATIENCE_MS),
+        batch_receive_policy=BatchReceivePolicy(50, 0, TIMEOUT_MS),
     )
     collecting = asyncio.create_task(consumer.batch_receive())
     await publish(here, 49)
@@ -290,7 +290,7 @@ async def test_a_batch_is_collected_over_partitions(here: Place) -> None:
     assert len(await collecting) == 50
     assert await consumer.batch_receive(BatchReceivePolicy(10, 0, 1)) == []
     await publish(here, 20)
-    some = await consumer.batch_receive(BatchReceivePolicy(0, 30, PATIENCE_MS))
+    some = await consumer.batch_receive(BatchReceivePolicy(0, 30, TIMEOUT_MS))
     sizes = [message.entry.view.message_bytes(message.index) for message in some]
     assert len(sizes) > 1 and sum(sizes) <= 30
 
@@ -310,7 +310,7 @@ async def test_pausing_holds_for_all_and_for_what_comes_later(here: Place) -> No
     assert consumer.paused
 
     consumer.resume()
-    assert (await consumer.receive(PATIENCE_MS)).data == b"late"
+    assert (await consumer.receive(TIMEOUT_MS)).data == b"late"
 
 
 async def test_closing_ends_everything(here: Place) -> None:
@@ -359,7 +359,7 @@ async def test_the_end_comes_when_all_partitions_are_terminated(here: Place) -> 
     async with asyncio.timeout(20):
         assert len([message async for message in consumer]) == 40
     with pytest.raises(EndOfTopic):
-        await consumer.receive(PATIENCE_MS)
+        await consumer.receive(TIMEOUT_MS)
     await consumer.seek(EARLIEST)
     assert len(await received(consumer, 40)) == 40
 
@@ -411,16 +411,16 @@ async def test_a_reader_reads_all_partitions(here: Place) -> None:
 
     found = []
     while await reader.has_message_available():
-        found += await reader.read_many(50, PATIENCE_MS)
+        found += await reader.read_many(50, TIMEOUT_MS)
 
     assert sorted(one.message_id for one in found) == sorted(ids)
     assert set(await reader.last_message_ids()) == {partition(number) for number in range(4)}
     await reader.seek(1)
-    assert (await reader.read_next(PATIENCE_MS)).data in data(found)
+    assert (await reader.read_next(TIMEOUT_MS)).data in data(found)
     await reader.seek(InitialPosition.Latest)
     assert not await reader.has_message_available()
     await publish(here, 1, first=1_000)
-    assert (await reader.read_next(PATIENCE_MS)).data == b"1000"
+    assert (await reader.read_next(TIMEOUT_MS)).data == b"1000"
     with pytest.raises(InvalidArgument, match="last_message_ids"):
         await reader.last_message_id()
     await reader.close()
@@ -437,10 +437,10 @@ async def test_a_reader_goes_on_after_one_message_of_each_partition(here: Place)
     expected = [one for one in ids if one.partition not in begun or one > begun[one.partition]]
     found = []
     while len(found) < len(expected):
-        found += await reader.read_many(1_000, PATIENCE_MS)
+        found += await reader.read_many(1_000, TIMEOUT_MS)
     assert sorted(one.message_id for one in found) == sorted(expected)
     await reader.seek(ids[0])
-    again = await reader.read_next(PATIENCE_MS)
+    again = await reader.read_next(TIMEOUT_MS)
     assert again.message_id == ids[0]
 
 
@@ -448,7 +448,7 @@ async def test_a_reader_of_one_partition_and_refusals(here: Place) -> None:
     ids = await publish(here, 20)
     reader = await here.client.create_reader(partition(ids[0].partition))
     assert isinstance(reader, Reader)
-    assert (await reader.read_next(PATIENCE_MS)).message_id == ids[0]
+    assert (await reader.read_next(TIMEOUT_MS)).message_id == ids[0]
     assert await reader.last_message_ids() == {
         partition(ids[0].partition): max(one for one in ids if one.partition == ids[0].partition)
     }
@@ -472,4 +472,4 @@ async def test_a_reader_follows_growth(here: Place) -> None:
     async with await here.client.create_producer(partition(4)) as producer:
         await producer.send(b"first")
 
-    assert (await reader.read_next(PATIENCE_MS)).data == b"first"
+    assert (await reader.read_next(TIMEOUT_MS)).data == b"first"

@@ -8,7 +8,7 @@ from magnetar.runtime.network import FrameLink, OnClosed, OnFrame
 
 
 class Peer:
-    """Collects what a link delivers."""
+    """Collects the frames that a link delivers."""
 
     def __init__(self) -> None:
         self.frames: list[bytes] = []

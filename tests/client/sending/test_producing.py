@@ -180,7 +180,7 @@ async def test_another_broker_takes_over(cluster: MemoryCluster) -> None:
         await producer.send(b"two")
 
         assert cluster.owner == other.address
-        assert cluster.unreachable_told == [cluster.brokers[0].address]
+        assert cluster.reported_unreachable == [cluster.brokers[0].address]
         assert cluster.topic("t").payloads() == [b"one", b"two"]
 
 
@@ -377,7 +377,7 @@ async def test_a_closed_producer_says_so(client: Client) -> None:
 
 
 async def test_a_link_lost_during_close_ends_it(client: Client, cluster: MemoryCluster) -> None:
-    cluster.lose_goodbyes = True
+    cluster.lose_close_requests = True
     producer = await client.create_producer("t")
     set_operation_timeout(client, 3_600)
 

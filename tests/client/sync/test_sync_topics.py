@@ -11,7 +11,7 @@ from magnetar import InitialPosition
 from magnetar.errors import InvalidArgument
 from magnetar.sync import THREAD, Client
 from magnetar.topic import TopicName
-from tests.client.partitioned import PATIENCE_MS, Place, place
+from tests.client.partitioned import TIMEOUT_MS, Place, place
 
 
 @pytest.fixture
@@ -39,7 +39,7 @@ def test_all_partitions_of_a_topic(here: Place) -> None:
         with client.subscribe("many", "s", initial_position=InitialPosition.Earliest) as consumer:
             found = []
             while len(found) < 320:
-                found += consumer.receive_many(100, timeout_millis=PATIENCE_MS)
+                found += consumer.receive_many(100, timeout_millis=TIMEOUT_MS)
             assert set(ids) <= {message.message_id for message in found}
             consumer.acknowledge_many(found)
             assert len(consumer.topics) == 3
@@ -61,7 +61,7 @@ def test_topics_that_match_and_come_later(here: Place) -> None:
         with client.create_producer("b") as producer:
             producer.send(b"b")
 
-        message = consumer.receive(PATIENCE_MS)
+        message = consumer.receive(TIMEOUT_MS)
         assert message.topic_name == TopicName.parse("orders-new").full
         consumer.acknowledge(message)
-        assert both.receive(PATIENCE_MS).data == b"b"
+        assert both.receive(TIMEOUT_MS).data == b"b"

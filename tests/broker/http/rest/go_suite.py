@@ -29,7 +29,7 @@ def admin_calls() -> str:
 
 
 def run(program: Path, source: Path, name: str) -> dict[str, object]:
-    """In a process of its own, since a test that panics ends all later ones."""
+    """Run one test in its own process, because a test that panics would end all later ones."""
     before = admin_calls()
     done = subprocess.run(
         [program, "-test.v", "-test.timeout=90s", f"-test.run=^{name}$"],

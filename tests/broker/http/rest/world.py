@@ -1,4 +1,4 @@
-"""A broker's REST API over loopback, as the tests of it call it."""
+"""A client for a broker's REST API on loopback."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ SECRET = b"a secret of thirty-two bytes or more"
 
 
 def enforced(folder: Path) -> AccessSettings:
-    """Access control with the superuser `root`; the key is saved in `folder`."""
+    """Return access settings with the superuser `root`, and save their key in `folder`."""
     (folder / "key").write_bytes(SECRET)
     return AccessSettings(AccessControlMode.ENFORCE, str(folder / "key"), superusers=("root",))
 
@@ -29,7 +29,7 @@ def token_of(role: str) -> str:
 
 
 class Rest:
-    """Calls with one base; answers the status and what the body says."""
+    """Calls the REST API of one broker."""
 
     def __init__(self, node: BrokerNode, http: aiohttp.ClientSession) -> None:
         self.node = node
@@ -37,7 +37,7 @@ class Rest:
         self.base = f"http://{node.admin_address}"
 
     async def __call__(self, method: str, path: str, body=None, **more):
-        """`body` is sent as JSON; `path` as it is."""
+        """Send `body` as JSON to the unescaped `path`, and return the status and decoded body."""
         if body is not None:
             more["json"] = body
         prefix = "" if path.startswith("/") else "/admin/v2/"
