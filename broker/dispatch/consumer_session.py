@@ -23,7 +23,10 @@ if TYPE_CHECKING:
     from broker.dispatch.dispatcher import Dispatcher
 
 SPARE_BEGUN = 64
-"""Number of stale items tolerated in `begun`, beyond twice the number of held entries."""
+"""Number of stale items allowed in `begun` before it is pruned.
+
+It is pruned when its size exceeds twice the number of entries in flight plus this number.
+"""
 
 
 class ConsumerHost(Protocol):
@@ -79,11 +82,12 @@ class ConsumerHost(Protocol):
 
 
 class ConsumerSession:
-    """A connected consumer: receives its permits, acknowledgements and seeks, and sends it
-    messages.
+    """The broker's side of a connected consumer.
 
-    `backlog_bytes` returns the number of bytes that the stream has not sent yet. Above the limit,
-    dispatch to this consumer waits until `resume()` is called.
+    The session receives the client's permits, acknowledgements and seeks, and sends messages to the
+    client. `backlog_bytes` returns the number of bytes that the stream has not sent yet. When they
+    reach the setting `consumer_backlog_bytes`, dispatch to this consumer pauses until `resume()` is
+    called.
     """
 
     __slots__ = (
@@ -147,20 +151,21 @@ class ConsumerSession:
         """
         self.held: dict[tuple[int, int], None] = {}
         self.reports_begun = False
-        """Whether the client reports when its application starts to process a suspect message.
+        """Whether the client reports which messages its application has started to process.
 
-        Such a consumer may reconnect with its `return_token`.
+        It does so for messages suspected of having crashed an earlier consumer. Such a client can
+        also resume its session after a reconnect, by presenting `return_token`.
         """
         self.return_token = ""
         self.lost_access = False
-        """Whether the session ended because its credentials or permissions were no longer valid.
+        """Whether the session ended because its credentials or permissions became invalid.
 
-        Its messages then do not count as failed.
+        If so, the redelivery count of its unacknowledged messages is not incremented.
         """
         self.begun: dict[tuple[int, int], int] = {}
         """The masks of the messages that the application has started to process, by entry."""
         self.parked = False
-        """Whether the picker removed this consumer from the rotation because it had no capacity."""
+        """Whether round-robin dispatch skips this consumer, because it could not take messages."""
         self.skipped_messages = self.missed_messages = 0
         """Number of stored messages before the start position, if this consumer created the
         subscription.
@@ -191,8 +196,9 @@ class ConsumerSession:
     def acknowledgements_may_wait(self) -> bool:
         """Whether the client may delay acknowledgements to send them in groups.
 
-        ACKNOWLEDGE_AT_ONCE ends the delay. With key ordering there is none, since later messages
-        often wait for the acknowledgement of earlier ones.
+        This is false with key ordering, where later messages often wait for the acknowledgement of
+        earlier ones. If it is true, the broker can still request the delayed acknowledgements with
+        the event ACKNOWLEDGE_AT_ONCE.
         """
         return not self._subscription.dispatcher.mode.ordered
 
@@ -233,8 +239,8 @@ class ConsumerSession:
     ) -> None:
         """Negatively acknowledge messages, so that they are redelivered after `delay_ms`.
 
-        If `counted` is true, this counts as a failure with the given reason. Otherwise the messages
-        count as unused, and keep their position in the order.
+        If `counted` is true, their redelivery count is incremented. Pass false for messages that
+        the application never processed.
         """
         if positions and not self.closed:
             self._subscription.negative(
@@ -244,7 +250,8 @@ class ConsumerSession:
     def begin(self, positions: Sequence[MessagePosition]) -> None:
         """Record that the application has started to process these messages.
 
-        If the consumer then crashes, they count as delivered.
+        If the consumer then crashes, this counts as a failed delivery for those that were already
+        suspected of crashing a consumer.
         """
         if len(self.begun) > 2 * len(self.held) + SPARE_BEGUN:
             self.begun = {key: mask for key, mask in self.begun.items() if key in self.held}
@@ -252,11 +259,11 @@ class ConsumerSession:
             self.begun[key] = self.begun.get(key, 0) | mask
 
     def redeliver(self, positions: Sequence[MessagePosition]) -> None:
-        """Redeliver these messages, and count a failure."""
+        """Redeliver these messages, and increment their redelivery count."""
         self.negative(positions)
 
     def give_back(self, positions: Sequence[MessagePosition]) -> None:
-        """Redeliver unused messages in their original order, without counting a failure."""
+        """Redeliver prefetched messages in order, without incrementing their redelivery count."""
         self.negative(positions, counted=False)
 
     async def seek(
@@ -267,9 +274,10 @@ class ConsumerSession:
         *,
         inclusive: bool = True,
     ) -> int:
-        """Seek to a message, a publish time or an end of the topic.
+        """Seek to a message, a publish time, or the start or end of the topic.
 
-        Return the new delivery epoch.
+        Return the new delivery epoch, which distinguishes later deliveries from those before the
+        seek.
         """
         return await self._subscription.seek(
             position, initial_position, publish_time_ms, inclusive=inclusive
@@ -305,7 +313,8 @@ class ConsumerSession:
     def close(self, in_progress: Sequence[MessagePosition] = ()) -> None:
         """Close the session at the client's request, and redeliver its unacknowledged messages.
 
-        If `reports_begun` is set, only the messages in `in_progress` count as delivered.
+        Their redelivery count is incremented. If `reports_begun` is set, that applies only to the
+        messages in `in_progress`, since the others were merely prefetched.
         """
         if not self.closed:
             self.closed = True
@@ -324,7 +333,7 @@ class ConsumerSession:
             self._subscription.connection_lost(self)
 
     def replaced(self) -> None:
-        """End this session, because the client has reconnected before the old connection failed."""
+        """End this session, because its client has reconnected on a new connection."""
         if not self.closed:
             self.connection_lost()
             self._ended(ConnectionFailed("the consumer reconnected"))

@@ -1,7 +1,7 @@
 """Sends a subscription's messages to its consumers, and tracks them until they are acknowledged.
 
 Redeliveries go first, in log order, then new messages. The `Mode` decides how consumers share them.
-A turn yields to the event loop after `TURN_BYTES`.
+Dispatch runs in *turns*: it sends up to `TURN_BYTES`, and then yields to the event loop.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class DispatchHost(SenderHost, OutcomeHost, FilterHost, Protocol):
     def may_dispatch(self) -> bool: ...
 
     def turn_ended(self) -> None:
-        """Handle the end of a turn after which nothing more can be delivered for now."""
+        """Handle the end of a dispatch turn that sent all that can be sent for now."""
 
 
 class Dispatcher:
@@ -129,9 +129,9 @@ class Dispatcher:
 
     @property
     def has_untracked(self) -> bool:
-        """Whether some messages in flight are no longer tracked.
+        """Whether the records of some in-flight messages were dropped to save memory.
 
-        They are redelivered when the consumer leaves.
+        If the consumer leaves, dispatch restarts from the cursor, which redelivers them.
         """
         return self.sender.has_untracked
 
@@ -147,7 +147,7 @@ class Dispatcher:
 
     @property
     def switching(self) -> bool:
-        """Whether a failover is waiting for the old active consumer to settle its messages."""
+        """Whether a failover is waiting for the active consumer's outstanding acknowledgements."""
         return self.sender.picker.switching
 
     @property
@@ -202,7 +202,10 @@ class Dispatcher:
     def remove_absent(
         self, consumer: ConsumerSession, take_back: Callable[[ConsumerSession], None]
     ) -> None:
-        """Remove a suspended consumer that did not reconnect, and take its messages back."""
+        """Remove a disconnected consumer that did not reconnect in time.
+
+        `take_back` is called to queue its unacknowledged messages for redelivery.
+        """
         take_back(consumer)
         self.sender.leave(consumer)
         self.schedule()
@@ -223,12 +226,12 @@ class Dispatcher:
         self.schedule()
 
     def offer(self, consumer: ConsumerSession) -> None:
-        """Schedule a turn, because this consumer may have capacity for more messages."""
+        """Schedule dispatch, because this consumer may be able to take more messages."""
         self.sender.picker.offer(consumer)
         self.schedule()
 
     def offer_all(self) -> None:
-        """Make all consumers eligible again after their limits changed, and schedule a turn."""
+        """Schedule dispatch, and reconsider consumers that were skipped under the old limits."""
         for consumer in self.consumers:
             self.sender.picker.offer(consumer)
         self.schedule()
@@ -239,7 +242,7 @@ class Dispatcher:
     # --- turns
 
     def schedule(self) -> None:
-        """Schedule a turn, unless one is already scheduled."""
+        """Schedule a dispatch turn, unless one is already scheduled."""
         if not self._scheduled and self.consumers and not self.paused:
             self._scheduled = True
             asyncio.get_running_loop().call_soon(self._run_turn)

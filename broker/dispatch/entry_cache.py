@@ -1,4 +1,4 @@
-"""Caches the bytes of waiting entries, and reads them again after eviction."""
+"""Caches log entries that wait for delivery or redelivery, and reads them again after eviction."""
 
 from __future__ import annotations
 

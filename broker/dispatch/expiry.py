@@ -23,7 +23,7 @@ from magnetar.runtime.clock import Clock
 from tenants.policies import TopicPolicies
 
 MAX_DEAD_LETTERING_ENTRIES = 1_000
-"""Number of expired entries waiting for the dead-letter topic at which dispatch pauses."""
+"""Dispatch pauses when this many expired entries are waiting to be dead-lettered."""
 EXPIRED = "expired"
 """The failure reason stored with an expired message in the dead-letter topic."""
 
@@ -91,7 +91,7 @@ class Expiry:
         return self._host.counts.mask_delivered(entry.first_ordinal, times) if times else 0
 
     def begin_turn(self) -> None:
-        """Read the clock and the policies once for the whole turn."""
+        """Read the clock and the policies, to use them throughout the next dispatch turn."""
         self._now_ms = self._clock.wall_ms()
         policies = self._host.policies
         self._ttl_ms = policies.message_ttl_ms
@@ -100,9 +100,10 @@ class Expiry:
         )
 
     def live(self, entry: StoredEntry, mask: int) -> int:
-        """Expire the overdue messages in `mask`, and return the mask of the others.
+        """Return the mask of the messages in `mask` that have not expired.
 
-        The messages in `mask` must be unacknowledged.
+        The expired ones are acknowledged or dead-lettered. The messages in `mask` must be
+        unacknowledged.
         """
         if not self._host.name:
             return mask
@@ -114,7 +115,7 @@ class Expiry:
         return mask & ~expired
 
     def expired_of(self, entry: StoredEntry, mask: int) -> int:
-        """Return the messages in `mask` that had expired when the turn began."""
+        """Return the messages in `mask` that had expired at the last call of `begin_turn`."""
         age_ms = self._now_ms - entry.append_time_ms
         if self._ttl_ms and age_ms >= self._ttl_ms:
             expired = mask
@@ -173,7 +174,7 @@ class Expiry:
         dead_letters.forward(self._host.name, entry, mask, deliveries, EXPIRED, done)
 
     def forget_below(self, floor: int) -> None:
-        """Stop tracking the dead-lettering of entries below the cursor's floor."""
+        """Stop tracking entries below the ordinal `floor`, since they are all acknowledged."""
         for first, mask in list(self._dead_lettering.items()):
             if first + mask.bit_length() <= floor:
                 del self._dead_lettering[first]

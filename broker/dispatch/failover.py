@@ -9,12 +9,13 @@ C = TypeVar("C", bound=Hashable)
 
 
 class Failover(Generic[C]):
-    """A group of consumers of which one is active and the others are on standby.
+    """The consumers of a failover subscription. One is active, and the others are on standby.
 
     On an unpartitioned topic, the active member stays active until it leaves, and then the oldest
-    member takes over. On a partition, the members are sorted by name, and the partition number
-    modulo their count selects the active one. That spreads the partitions over the members. If the
-    selection changes, the old member gets no more messages, but stays active until `switch()`.
+    member takes over. On a partition, the members are sorted by name, and the active one has the
+    index `partition % len(members)`. That spreads the partitions over the members. When a different
+    member is selected, the old one gets no more messages, but stays active until `switch()` is
+    called.
     """
 
     def __init__(self, partition: int = -1) -> None:
@@ -23,7 +24,7 @@ class Failover(Generic[C]):
         self._joins = 0
         self.active: C | None = None
         self.successor: C | None = None
-        """The next active member, while the current one drains."""
+        """The member that becomes active once the current one has no messages in flight."""
 
     def __len__(self) -> int:
         return len(self._members)
@@ -40,14 +41,21 @@ class Failover(Generic[C]):
         self._choose()
 
     def leave(self, consumer: C) -> None:
-        """Remove a member. The caller takes its messages back, so no draining is needed."""
+        """Remove a member.
+
+        If it was active, the next one takes over at once, because the caller redelivers the
+        unacknowledged messages.
+        """
         self._members.pop(consumer, None)
         if self.active is consumer:
             self.active = self.successor = None
         self._choose()
 
     def replace(self, consumer: C, successor: C) -> None:
-        """Replace a member with its new session after a reconnect, keeping its rank and role."""
+        """Replace a reconnected member's old session with its new one, `successor`.
+
+        The member keeps its place in the order, and stays active if it was.
+        """
         self._members = {
             successor if one is consumer else one: known for one, known in self._members.items()
         }

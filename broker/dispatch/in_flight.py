@@ -1,6 +1,7 @@
 """Tracks messages in flight: delivered to a consumer, and not yet acknowledged.
 
-Each consumer's count is kept exact as messages are settled, so reading it takes constant time.
+Each consumer's count of such messages is updated on every change, so reading it takes constant
+time.
 """
 
 from __future__ import annotations
@@ -17,7 +18,10 @@ Key = tuple[int, int]
 """Identifies a log entry as (ledger id, entry id)."""
 
 LATE_SPARE = 64
-"""Number of stale items tolerated in the out-of-order heap, beyond twice the entries in flight."""
+"""Number of stale items allowed in the heap `_late` before it is rebuilt.
+
+It is rebuilt when its size exceeds twice the number of entries in flight plus this number.
+"""
 
 
 class Part:
@@ -50,9 +54,10 @@ class InFlightEntry:
 
 
 class InFlightEntries:
-    """One subscription's entries in flight.
+    """One subscription's entries that are delivered, but not fully acknowledged.
 
-    `on_capacity` is called when messages of a parked consumer are settled.
+    `on_capacity` is called when messages are removed from a consumer that dispatch is skipping,
+    because that consumer may now be able to take more.
     """
 
     def __init__(self, on_capacity: Callable[[ConsumerSession], None]) -> None:
@@ -140,9 +145,9 @@ class InFlightEntries:
         return key not in self.entries
 
     def take(self, key: Key, consumer: ConsumerSession, mask: int) -> list[tuple[int, int, str]]:
-        """Remove these messages from a consumer.
+        """Record that these messages are no longer in flight to this consumer.
 
-        Return (mask, redelivery count, last failure reason) for each group of them that it had.
+        Return the removed messages in groups of (mask, redelivery count, last failure reason).
         """
         sent = self.entries.get(key)
         taken: list[tuple[int, int, str]] = []

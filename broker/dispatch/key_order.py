@@ -2,9 +2,9 @@
 
 There are two independent rules:
 
-- `sticky`: a key goes to the consumer that owns its slot. When the owner changes, later messages of
-  the key wait until the former owner has settled the earlier ones (see `key_phase`).
-- `hold`: later messages of a key wait while an earlier one has failed and is not settled.
+- `sticky`: a key goes to the consumer that owns its hash slot. When the owner changes, later
+  messages of the key wait until the former owner has none in flight (see `key_phase`).
+- `hold`: after a message fails, later messages of its key wait until it is acknowledged.
 
 State is kept per key, so two keys of one slot never block each other. It is kept only for keys with
 in-flight, waiting or failed messages. This module does no I/O. The caller reports events and asks
@@ -55,7 +55,7 @@ class KeyState(Generic[C, T]):
         self.consumer: C | None = None
         """The consumer that has, or last had, messages of this key."""
         self.version = -1
-        """The version of the slot assignment that `phase` reflects."""
+        """The value of `StickySlots.version` when `phase` was last updated."""
         self.in_flight = 0
         self.waiting: list[tuple[int, bool, T]] = []
         """The key's waiting messages, as a heap of (ordinal, never delivered, caller's token)."""
@@ -63,7 +63,7 @@ class KeyState(Generic[C, T]):
         self.failed_order: list[int] = []
 
     def first_failed(self) -> int | None:
-        """Return the lowest ordinal that has failed and is not settled, or None."""
+        """Return the ordinal of the key's first failed, unacknowledged message, or None."""
         while self.failed_order and self.failed_order[0] not in self.failed:
             heappop(self.failed_order)
         return self.failed_order[0] if self.failed_order else None
@@ -77,7 +77,7 @@ class Routed(NamedTuple, Generic[C]):
     unrestricted: int
     """Messages that any consumer may get."""
     aside: int
-    """Messages that the caller must pass to `set_aside`."""
+    """Messages that must wait. The caller must queue them with `set_aside`."""
 
 
 class KeyOrder(Generic[C, T]):
@@ -94,10 +94,10 @@ class KeyOrder(Generic[C, T]):
         self._ready: dict[C | None, list[tuple[bool, int, KeyState[C, T]]]] = {}
         self._backed_up: dict[KeyState[C, T], None] = {}
         self._withdrawn: set[int] = set()
-        """Ordinals that no longer need delivery, but are still in their keys' heaps."""
+        """Ordinals of messages that no longer need delivery, but are still queued by key."""
         self._moved = False
         self.held_keys = 0
-        """Number of keys with an unsettled failed message."""
+        """Number of keys that are blocked by a failed, unacknowledged message."""
 
     def __len__(self) -> int:
         """Return the number of tracked keys."""
@@ -112,7 +112,10 @@ class KeyOrder(Generic[C, T]):
             self._moved = True
 
     def leave(self, consumer: C) -> None:
-        """Reassign a consumer's keys. The caller must still take back or settle its messages."""
+        """Reassign a consumer's keys to the other consumers.
+
+        The caller must still report its in-flight messages with `returned` or `settled`.
+        """
         if self.sticky:
             self._slots.leave(consumer)
             self._moved = True
@@ -180,7 +183,10 @@ class KeyOrder(Generic[C, T]):
         return Routed(sent, unrestricted, aside)
 
     def set_aside(self, first: int, keys: Keys, mask: int, token: T, *, fresh: bool) -> None:
-        """Queue messages under their keys. They are new, or their redelivery delay has ended."""
+        """Add messages to the queues of their keys, to be sent later.
+
+        `fresh` is true if they were never delivered.
+        """
         for index in set_bits(mask):
             key = keys[index]
             if key is not None:
@@ -189,8 +195,8 @@ class KeyOrder(Generic[C, T]):
     def first(self, consumer: C | None) -> KeyState[C, T] | None:
         """Return the next key with a waiting message that this consumer may get.
 
-        Redeliveries come first, then new messages in log order. Pass None as the consumer if keys
-        are not sticky.
+        Redeliveries come first, then new messages in log order. If keys are not assigned to
+        consumers (`sticky` is false), pass None as the consumer.
         """
         if self._moved:
             self._rebuild_ready()
@@ -210,9 +216,9 @@ class KeyOrder(Generic[C, T]):
         return list(self._ready)
 
     def first_of_all(self) -> KeyState[C, T] | None:
-        """Return the next key with a sendable message, whichever consumer owns it.
+        """Return the next key with a sendable message, whichever consumer owns the key.
 
-        This is used to bypass idle owners.
+        This is used when the owners accept no messages, so that another consumer can take over.
         """
         firsts = [
             state
@@ -258,11 +264,11 @@ class KeyOrder(Generic[C, T]):
     def returned(
         self, first: int, keys: Keys, mask: int, token: T, *, failed: bool, now: bool
     ) -> None:
-        """Take back messages that were in flight.
+        """Record that messages in flight need redelivery.
 
-        If `now` is true, they are queued for redelivery at once. Otherwise the caller queues them
-        later with `set_aside`. If they `failed` and `hold` is on, later messages of their keys wait
-        for them.
+        If `now` is true, they are queued at once. Otherwise the caller queues them later with
+        `set_aside`. If `failed` and `self.hold` are true, they block later messages with the same
+        keys.
         """
         for index in set_bits(mask):
             key = keys[index]
@@ -274,10 +280,7 @@ class KeyOrder(Generic[C, T]):
             self._put_back(state, first + index, token, failed=failed, now=now)
 
     def kept(self, first: int, keys: Keys, mask: int, token: T, *, failed: bool, now: bool) -> None:
-        """Register messages for redelivery that were not in flight.
-
-        The arguments are as in `returned`.
-        """
+        """Record that messages need redelivery, like `returned`, but for messages not in flight."""
         for index in set_bits(mask):
             key = keys[index]
             if key is not None:
@@ -286,7 +289,7 @@ class KeyOrder(Generic[C, T]):
     def withdrawn(self, first: int, keys: Keys, mask: int, *, waits: bool) -> None:
         """Drop messages that are not in flight and no longer need delivery.
 
-        `waits` is true if they are queued under their keys.
+        `waits` is true if they are currently in the queues of their keys.
         """
         for index in set_bits(mask):
             key = keys[index]
@@ -317,7 +320,7 @@ class KeyOrder(Generic[C, T]):
             yield state, failed is not None and failed < state.waiting[0][0]
 
     def owner(self, state: KeyState[C, T]) -> C | None:
-        """Return the consumer that owns the key's slot."""
+        """Return the consumer that owns the key's hash slot."""
         return self._slots.owner(state.slot)
 
     # --- internals
@@ -377,7 +380,7 @@ class KeyOrder(Generic[C, T]):
             self._states.pop(state.key, None)
 
     def _mark_ready(self, state: KeyState[C, T]) -> None:
-        """Add the key to the ready heap of the consumer that may get its first waiting message."""
+        """Queue the key for the consumer that may get its next message, unless it is blocked."""
         target = self._target(state)
         if target is not NOWHERE:
             entry = (*_rank(state), state)
@@ -409,7 +412,7 @@ class KeyOrder(Generic[C, T]):
         )
 
     def _update_phase(self, state: KeyState[C, T]) -> None:
-        """Update the key's phase if the owner of its slot has changed."""
+        """Update the key's phase if its hash slot has moved to another consumer."""
         if state.version == self._slots.version:
             return
         state.version = self._slots.version
@@ -420,7 +423,7 @@ class KeyOrder(Generic[C, T]):
             state.phase = TRANSITIONS[state.phase, Step.MOVED_BACK]
 
     def _rebuild_ready(self) -> None:
-        """Rebuild the ready heaps after slots were reassigned."""
+        """Recompute which consumer may get each waiting key, after hash slots were reassigned."""
         self._moved = False
         self._ready.clear()
         for state in self._backed_up:
@@ -428,6 +431,6 @@ class KeyOrder(Generic[C, T]):
 
 
 def _rank(state: KeyState[C, T]) -> tuple[bool, int]:
-    """Return the sort key of the ready heaps: redeliveries first, then log order."""
+    """Sort keys by their next message: redeliveries first, then log order."""
     ordinal, fresh, _ = state.waiting[0]
     return fresh, ordinal

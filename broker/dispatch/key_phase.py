@@ -8,13 +8,13 @@ from enum import IntEnum, auto
 
 class Phase(IntEnum):
     IDLE = auto()
-    """No message of the key is in flight. The next one goes to the owner of the key's slot."""
+    """No message of the key is in flight. The next one goes to the owner of its hash slot."""
     FLOWING = auto()
-    """The slot's owner has messages of the key in flight, and gets the next ones too."""
+    """The consumer that owns the key has messages of it in flight, and gets the next ones too."""
     DRAINING = auto()
-    """A consumer other than the slot's owner has messages of the key in flight.
+    """Messages of the key are in flight to a consumer that does not own the key.
 
-    The next ones wait until those are settled.
+    Later messages of the key wait until none is in flight.
     """
 
 
@@ -23,13 +23,13 @@ class Step(IntEnum):
 
     SENT_TO_OWNER = auto()
     SENT_TO_ANOTHER = auto()
-    """A message was sent to another consumer, because an idle owner stalled the subscription."""
+    """A message went to a consumer that does not own the key, because the owner accepted none."""
     LAST_SETTLED = auto()
-    """The last message in flight was acknowledged or taken back."""
+    """The key's last message in flight was acknowledged or queued for redelivery."""
     MOVED_AWAY = auto()
-    """The consumer with messages in flight lost the key's slot."""
+    """The key was reassigned while its owner had messages of it in flight."""
     MOVED_BACK = auto()
-    """The consumer with messages in flight regained the key's slot."""
+    """The key was assigned back to the consumer that has its messages in flight."""
 
 
 TRANSITIONS: Mapping[tuple[Phase, Step], Phase] = {

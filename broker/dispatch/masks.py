@@ -8,9 +8,9 @@ from heapq import heapify, heappop, heappush
 from magnetar.entry import indexes_of
 
 SPARSE = 16
-"""A mask is sparse if at most one bit in this many is set.
+"""A mask is sparse if at most one in `SPARSE` of its bits is set.
 
-`set_bits` then finds them one by one.
+For a sparse mask, `set_bits` jumps from one set bit to the next instead of testing every bit.
 """
 
 

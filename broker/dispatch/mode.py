@@ -42,7 +42,7 @@ class Mode:
 
     @property
     def ordered(self) -> bool:
-        """Whether dispatch must track keys."""
+        """Whether messages are ordered per key, which requires dispatch to track keys."""
         return self.sticky or self.hold
 
     @property
@@ -59,10 +59,13 @@ class Mode:
 
     @property
     def cumulative(self) -> bool:
-        """Whether cumulative acknowledgement is safe, because no earlier message is held back."""
+        """Whether cumulative acknowledgement is allowed, which requires delivery in log order."""
         return self.in_order and not self.hold
 
     @property
     def guarded(self) -> bool:
-        """Whether an old and a new owner of the topic must never dispatch at the same time."""
+        """Whether dispatch must be guarded against two brokers delivering at the same time.
+
+        That could happen while the topic moves from one broker to another.
+        """
         return self.kind is not SubscriptionKind.SHARED

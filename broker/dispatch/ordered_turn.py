@@ -1,4 +1,4 @@
-"""A dispatch turn with key ordering. It routes single messages, and sends them grouped by entry."""
+"""Dispatch with key ordering. Messages are routed one by one, and sent grouped by entry."""
 
 from __future__ import annotations
 
@@ -26,11 +26,13 @@ class Unrouted(NamedTuple):
 
 
 class OrderedTurn:
-    """Sends waiting messages first, then messages without a key, then new messages.
+    """Dispatches messages while keeping each key in order.
 
-    Up to `look_ahead_messages` blocked messages are set aside, so that other keys can pass them. If
-    nothing is in flight and a key's owner accepts nothing for `idle_owner_s`, other consumers get
-    its messages. `wake_in` schedules a turn after the given number of seconds.
+    It sends the messages queued by key first, then messages without a key, then new messages. Up to
+    `look_ahead_messages` messages of blocked keys are queued, so that other keys can continue. If
+    nothing is in flight and the consumer that owns a key accepts nothing for `idle_owner_s`, other
+    consumers get the key's messages. `wake_in` schedules dispatch after the given number of
+    seconds.
     """
 
     def __init__(
@@ -58,7 +60,7 @@ class OrderedTurn:
         return self._unrouted is None
 
     def run(self, now_s: float) -> None:
-        """Send messages until the budget, the consumers' capacity or the backlog runs out."""
+        """Send messages until the turn's byte budget is spent or nothing more can be sent."""
         sender = self._sender
         if sender.unsent:
             self._reroute_unsent()
@@ -96,9 +98,9 @@ class OrderedTurn:
             pass
 
     def _serve_entry(self, owner: ConsumerSession | None, consumer: ConsumerSession) -> bool:
-        """Send waiting messages of one entry that share a failure history.
+        """Send waiting messages of one entry that have the same redelivery count and reason.
 
-        Return whether any progress was made.
+        Return whether any message was sent or dropped.
         """
         sender, order = self._sender, self._order
         state = order.first(owner)
@@ -138,9 +140,9 @@ class OrderedTurn:
         return run > 0 or withdrawn
 
     def _bypass_idle_owners(self, now_s: float) -> None:
-        """Send waiting messages to another consumer if the owners of their keys are idle.
+        """Send waiting messages to another consumer if the owners of their keys accept none.
 
-        This prevents idle owners from stalling the subscription.
+        Otherwise a consumer without permits could stall the whole subscription.
         """
         sender, order = self._sender, self._order
         if sender.in_flight.messages or order.first_of_all() is None:
@@ -241,9 +243,10 @@ class OrderedTurn:
     def _route_redelivered(
         self, entry: StoredEntry, keys: Keys | None, mask: int, history: History
     ) -> Piece | None:
-        """Route messages that failed under an earlier owner or mode.
+        """Route messages that were just read from the log, but have failed before.
 
-        Return those that any consumer may get.
+        That happens after the topic moved to this broker or the subscription's type changed. Return
+        the messages without a key, which any consumer may get.
         """
         if self._outcomes.defer_if_needed(entry, mask, keys, history):
             return None

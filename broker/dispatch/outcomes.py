@@ -31,9 +31,9 @@ Order = KeyOrder[ConsumerSession, WaitingEntry]
 class Failure:
     """Describes why messages were not acknowledged, and how to redeliver them.
 
-    `counted` raises their redelivery count. With `holds`, later messages of their keys wait for
-    them, if the subscription's options allow that. `suspect` means that one of them may have
-    crashed its consumer (see `broker.state.suspects`).
+    If `counted` is true, their redelivery count is incremented. If `holds` is true, they block
+    later messages with the same keys, subject to the option `hold_failed_keys`. `suspect` means
+    that one of them may have crashed its consumer (see `broker.state.suspects`).
     """
 
     counted: bool = True
@@ -46,7 +46,10 @@ class Failure:
 LEFT = Failure(holds=False)
 """The consumer left. Its messages count as failed, but do not block their keys."""
 LOST = Failure(counted=False, holds=False, suspect=True)
-"""The consumer was lost, and it is unknown whether its application had received the messages."""
+"""The consumer's connection was lost, so any of its messages may have crashed it.
+
+They do not count as failed, because they may only have been prefetched.
+"""
 UNUSED = Failure(counted=False, holds=False)
 """The messages were only prefetched, so they do not count as failed."""
 
@@ -66,7 +69,7 @@ class OutcomeHost(Protocol):
 
 
 class OutcomeHandler:
-    """Settles, redelivers or dead-letters a subscription's delivered messages.
+    """Tracks what happens to delivered messages: acknowledgement, redelivery or dead-lettering.
 
     `wake` is called when messages become ready for redelivery.
     """
@@ -100,7 +103,10 @@ class OutcomeHandler:
     # --- redelivery
 
     def take_back(self, consumer: ConsumerSession, key: Key, mask: int, failure: Failure) -> bool:
-        """Take messages back from a consumer. Return False if the entry is not in flight."""
+        """Queue a consumer's in-flight messages for redelivery or dead-lettering.
+
+        Return False if the entry is not in flight.
+        """
         sent = self._in_flight.get(key)
         if sent is None:
             return False
@@ -121,14 +127,17 @@ class OutcomeHandler:
         return True
 
     def take_all_back(self, consumer: ConsumerSession) -> None:
-        """Take back all messages of a consumer that left, and count a failure for each."""
+        """Queue all messages of a consumer that left for redelivery.
+
+        Their redelivery count is incremented, unless the consumer's credentials or permissions
+        became invalid.
+        """
         for key in list(consumer.held):
             self.take_back(consumer, key, -1, UNUSED if consumer.lost_access else LEFT)
 
     def take_back_late(self, consumer: ConsumerSession) -> None:
-        """Take back a consumer's messages after the drain timeout of a failover.
-
-        Many of them may only have been prefetched.
+        """Queue for redelivery what the active consumer did not acknowledge in time for a
+        failover.
         """
         if consumer.reports_begun:
             self.take_back_lost(consumer)
@@ -136,10 +145,11 @@ class OutcomeHandler:
             self.take_all_back(consumer)
 
     def take_back_lost(self, consumer: ConsumerSession) -> None:
-        """Take back the messages of a lost or slow consumer.
+        """Queue the messages of a disconnected or unresponsive consumer for redelivery.
 
-        Suspect messages that its application had started to process count as failed. All other
-        messages become suspects.
+        A message counts as failed only if it was already suspected of crashing a consumer and the
+        application had started to process it. All others are marked as suspected (see
+        `broker.state.suspects`).
         """
         if consumer.lost_access:
             self.take_all_back(consumer)
@@ -152,7 +162,10 @@ class OutcomeHandler:
             self.take_back(consumer, key, -1, LOST)
 
     def take_back_unused(self, consumer: ConsumerSession, in_progress: Mapping[Key, int]) -> None:
-        """Take back a consumer's messages except `in_progress`, without counting a failure."""
+        """Queue for redelivery the messages that a consumer has only prefetched.
+
+        These are all except `in_progress`. Their redelivery count is not incremented.
+        """
         for key in list(consumer.held):
             self.take_back(consumer, key, ~in_progress.get(key, 0), UNUSED)
 
@@ -167,7 +180,7 @@ class OutcomeHandler:
     def take_back_untracked(
         self, entry: StoredEntry, mask: int, before: History, failure: Failure
     ) -> None:
-        """Take back messages that were delivered, but are no longer tracked as in flight."""
+        """Queue delivered messages for redelivery whose in-flight records were dropped."""
         self._requeue(
             (entry.ledger_id, entry.entry_id),
             entry.first_ordinal,
@@ -380,7 +393,7 @@ class OutcomeHandler:
         return known
 
     def settle(self, key: Key, mask: int) -> None:
-        """Stop tracking acknowledged messages."""
+        """Stop tracking these messages, because they were acknowledged."""
         if self.order is None:
             self._in_flight.settle(key, mask)
         elif (sent := self._in_flight.get(key)) is not None:
@@ -391,7 +404,7 @@ class OutcomeHandler:
             self._withdraw(self._waiting.settle(key, mask))
 
     def settle_below(self, floor: int) -> None:
-        """Stop tracking the messages below the cursor's floor."""
+        """Stop tracking the messages below the ordinal `floor`, which are all acknowledged."""
         for sent, hit in self._in_flight.settle_below(floor):
             if self.order is not None and sent.keys is not None:
                 self.order.settled(sent.first_ordinal, sent.keys, hit)

@@ -39,7 +39,7 @@ class ConsumerPicker(Protocol):
 
     @property
     def switching(self) -> bool:
-        """Whether delivery is paused until the active consumer has settled its messages."""
+        """Whether a failover is waiting for the active consumer's outstanding acknowledgements."""
 
     def close(self) -> None: ...
 
@@ -123,8 +123,9 @@ class RoundRobinPicker:
 class FailoverPicker:
     """Picks the active consumer of a failover subscription, and notifies consumers of changes.
 
-    Before a switch, the active consumer has `drain_s` seconds to acknowledge its messages. After
-    that, the picker calls `take_back` and `wake`.
+    Before another consumer becomes active, the current one has `drain_s` seconds to acknowledge its
+    messages. After that, the picker calls `take_back` to queue them for redelivery, and `wake` to
+    resume dispatch.
     """
 
     def __init__(
@@ -201,7 +202,10 @@ class FailoverPicker:
                 self._announced.notify(ConsumerEvent.BECAME_ACTIVE)
 
     def _force_switch(self) -> None:
-        """Take back the active consumer's messages and switch, after the drain timeout."""
+        """Activate the next consumer, because the active one did not acknowledge in time.
+
+        Its unacknowledged messages are redelivered.
+        """
         self._timer = None
         if self.switching and self._group.active is not None:
             self._take_back(self._group.active)

@@ -1,4 +1,4 @@
-"""A dispatch turn without key ordering: each entry goes to the next consumer."""
+"""Dispatch without key ordering: each entry goes to the next consumer."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ class PlainTurn:
         self._outcomes = outcomes
 
     def run(self) -> None:
-        """Send messages until the budget, the consumers' capacity or the backlog runs out."""
+        """Send messages until the turn's byte budget is spent or nothing more can be sent."""
         sender = self._sender
         while sender.budget > 0:
             pieces = sender.next_queue()
@@ -50,7 +50,7 @@ class PlainTurn:
         return True
 
     def _queue_redelivered(self, entry: StoredEntry, mask: int) -> None:
-        """Queue an entry in which some messages failed under an earlier owner of the topic."""
+        """Queue an entry in which some messages failed before the topic moved to this broker."""
         sender, found = self._sender, []
         for part, history in sender.host.counts.split(entry.first_ordinal, mask) if mask else ():
             if not self._outcomes.defer_if_needed(entry, part, None, history):

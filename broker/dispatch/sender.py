@@ -1,4 +1,4 @@
-"""Sends messages to consumers within their permits, the limits and the budget of a turn."""
+"""Sends messages to consumers, within their permits and the subscription's limits."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ class Piece(NamedTuple):
 
 
 EXPIRED_COST_BYTES = 1_000
-"""The amount charged to a turn's budget for skipping an entry's expired messages."""
+"""The bytes charged to a dispatch turn's budget for skipping an entry's expired messages."""
 
 
 class SenderHost(Protocol):
@@ -82,7 +82,7 @@ class SenderHost(Protocol):
 
 
 class Sender:
-    """Sends messages to consumers for both kinds of turn.
+    """Sends messages to consumers on behalf of `PlainTurn` and `OrderedTurn`.
 
     If `tracked` is false, sent messages are not recorded as in flight.
     """
@@ -121,7 +121,7 @@ class Sender:
         self.budget = 0
         self._served: dict[int, ConsumerSession] = {}
         self.last_capacity = 0
-        """The capacity of the consumer that was last passed to `has_capacity`."""
+        """How many messages the consumer in the last `has_capacity` call could take."""
         self.opened = OpenedEntry()
         self.reading = False
         """Whether the next entry to send is still being read."""
@@ -136,9 +136,9 @@ class Sender:
     # --- turns
 
     def begin_turn(self, budget: int) -> None:
-        """Start a turn with a budget in bytes.
+        """Start a dispatch turn that may send `budget` bytes.
 
-        Sending, cutting and skipping entries all use it up.
+        Splitting batches and skipping entries are also charged to the budget.
         """
         policies = self.host.policies
         self._consumer_bound = _bound(policies.max_unacked_messages_per_consumer)
@@ -147,7 +147,7 @@ class Sender:
         self.reading = False
 
     def end_turn(self) -> None:
-        """Flush the deliveries of this turn."""
+        """End a dispatch turn by flushing its deliveries to the consumers."""
         self.opened.forget()
         served, self._served = self._served, {}
         for consumer in served.values():
@@ -227,7 +227,7 @@ class Sender:
         return entries >= self.limits.in_flight_entries and not self._may_untrack
 
     def at_look_ahead_bound(self) -> bool:
-        """Return whether the limit on messages set aside for busy keys is reached."""
+        """Return whether `look_ahead_messages` messages are queued behind blocked keys."""
         return self.waiting.messages[Wait.KEY] >= self.limits.look_ahead_messages
 
     @property
@@ -255,10 +255,11 @@ class Sender:
         return live
 
     def next_queue(self) -> deque[Piece] | None:
-        """Return the queue that holds the next piece to send.
+        """Return the queue whose first item is to be sent next.
 
-        Return None if there is no piece, or if its entry is still being read. In-order modes get
-        the piece with the lowest ordinal, as cumulative acknowledgement requires.
+        Return None if there is nothing to send, or if the next entry is still being read. If the
+        subscription delivers in log order, the messages with the lowest ordinal come first, as
+        cumulative acknowledgement requires.
         """
         pieces = self.redeliveries or self.unsent or None
         entry = self.waiting.first_in_turn() if self.waiting.entries else None
@@ -291,9 +292,9 @@ class Sender:
         return [pieces[place]._replace(mask=run) for place, run in runs]
 
     def serve(self, pieces: deque[Piece]) -> bool:
-        """Send as much of the first piece as the next consumer can take.
+        """Send messages from `pieces[0]` to the next consumer, as many as it can take.
 
-        Return False if there is no capacity.
+        Return False if no consumer can take any, or a limit of the subscription is reached.
         """
         consumer = self.picker.first(self.has_capacity)
         if consumer is None:

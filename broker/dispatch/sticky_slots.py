@@ -86,9 +86,9 @@ class StickySlots(Generic[C]):
         return taken
 
     def _resize(self, size: int, new_size: int) -> int:
-        """Move the member that has had `size` slots longest to `new_size` in the index by size.
+        """Record that one member with `size` slots now has `new_size`, and return its number.
 
-        Return the member's number.
+        The member that has had `size` slots the longest is chosen.
         """
         numbers = self._by_size[size]
         number = next(iter(numbers))

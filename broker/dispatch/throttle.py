@@ -42,11 +42,11 @@ class DispatchThrottle:
         self._of_subscription = RateQueue(_subscription_limit(policies), clock)
         self._turn = turn
         self.queues: list[RateQueue] = []
-        """The rate queues that have a limit set."""
+        """The rate limiters that apply: the subscription's, the topic's, both or neither."""
         self.follow(policies)
 
     def follow(self, policies: TopicPolicies) -> None:
-        """Apply new policies. Call this after the topic's rate queue has applied them."""
+        """Apply new policies. Call this after the topic's rate limiter has been updated."""
         self._of_subscription.follow(_subscription_limit(policies))
         self.queues = [one for one in (self._of_subscription, self._of_topic) if one.rate.limit]
 
@@ -56,7 +56,7 @@ class DispatchThrottle:
         return next((one.rate.limit for one in self.queues if self._turn in one), None)
 
     def admits(self) -> bool:
-        """Return whether the rate limits allow a turn to begin."""
+        """Return whether the rate limits allow dispatch now."""
         return all(queue.admits(self._turn) for queue in self.queues)
 
     def affordable(self, entry: StoredEntry, messages: int) -> int:
@@ -69,7 +69,7 @@ class DispatchThrottle:
         return messages
 
     def spend(self, messages: int, size_bytes: int) -> bool:
-        """Charge a delivery to every limit. Return False if the turn must end."""
+        """Charge a delivery to every rate limit. Return False if dispatch must pause."""
         left = [queue.spend(self._turn, messages, size_bytes) for queue in self.queues]
         return all(left)
 

@@ -1,4 +1,4 @@
-"""Messages that cannot be delivered yet: set aside, failed, delayed, or to be dead-lettered."""
+"""Tracks messages that wait for redelivery, for a blocked key, or to be dead-lettered."""
 
 from __future__ import annotations
 
@@ -10,24 +10,27 @@ from broker.dispatch.in_flight import Key
 from broker.state.cursor import full_mask
 
 SPARE = 64
-"""Number of stale items tolerated in a heap, beyond twice the number of live ones."""
+"""Number of stale items allowed in a heap before it is rebuilt.
+
+It is rebuilt when its size exceeds twice the number of valid items plus this number.
+"""
 
 
 class Wait(IntEnum):
     """The reason why messages are waiting."""
 
     TURN = 0
-    """The messages are redelivered as soon as a consumer has capacity."""
+    """The messages wait only for a consumer that can take their redelivery."""
     TIME = 1
     """The messages wait for their redelivery delay to end."""
     KEY = 2
-    """The messages were never delivered, because their key or its consumer is busy."""
+    """The messages were never delivered, because their key is blocked or its consumer is full."""
     DEAD_LETTER = 3
     """The messages wait to be moved to the dead-letter topic."""
 
 
 class WaitingPart:
-    """Waiting messages of one entry that have the same failure history.
+    """Waiting messages of one entry with the same redelivery count and failure reason.
 
     `ordered` is true if `KeyOrder` decides when they are sent. `dead_lettering` is true once
     dead-lettering has begun.
@@ -63,17 +66,17 @@ class WaitingEntry:
 
     @property
     def has_turn(self) -> bool:
-        """Whether the entry has messages that are ready for redelivery and not subject to key
-        order.
+        """Whether the entry has messages that are ready for redelivery.
+
+        Messages that `KeyOrder` schedules are ignored.
         """
         return any(part.wait is Wait.TURN and not part.ordered for part in self.parts)
 
     @property
     def turn_ordinal(self) -> int:
-        """The ordinal of the first message that is ready for redelivery and not subject to key
-        order.
+        """The ordinal of the first message that is ready for redelivery.
 
-        Requires `has_turn`.
+        Messages that `KeyOrder` schedules are ignored. `has_turn` must be true.
         """
         lowest = min(
             part.mask & -part.mask
@@ -84,9 +87,10 @@ class WaitingEntry:
 
 
 class Waiting:
-    """One subscription's waiting messages.
+    """One subscription's messages that wait for delivery, redelivery or dead-lettering.
 
-    The counts are exact, but the heaps are cleaned lazily.
+    The message counts are always exact. The heaps may contain stale items, which are removed
+    lazily.
     """
 
     def __init__(self) -> None:
@@ -155,7 +159,7 @@ class Waiting:
             self._join(entry, part)
 
     def _join(self, entry: WaitingEntry, part: WaitingPart) -> None:
-        """Add a part, merging it with another that has the same failure history if possible."""
+        """Add `part` to the entry, merging it into a part with the same state if there is one."""
         for one in entry.parts:
             if (
                 one.wait is part.wait
@@ -177,7 +181,7 @@ class Waiting:
     def first_in_turn(self) -> WaitingEntry | None:
         """Return the first entry in log order with messages ready for redelivery, or None.
 
-        Messages subject to key order are not considered.
+        Messages that `KeyOrder` schedules are ignored.
         """
         while self._turns:
             entry = self.entries.get(self._turns[0])
@@ -187,8 +191,9 @@ class Waiting:
         return None
 
     def take_turn(self, entry: WaitingEntry) -> list[WaitingPart]:
-        """Remove and return the entry's parts that are ready for redelivery and not subject to key
-        order.
+        """Remove and return the entry's messages that are ready for redelivery.
+
+        Messages that `KeyOrder` schedules are left in place.
         """
         taken: list[WaitingPart] = []
         kept: list[WaitingPart] = []

@@ -1,4 +1,4 @@
-"""The pending messages of a forward queue, and the batch that it sends next."""
+"""The messages waiting to be copied to another topic, and the next batch of copies."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from magnetar.entry import parse_header, parse_prefix
 from magnetar.errors import InvalidFrame
 
 OnSettled = Callable[[int], None]
-"""Called with a mask of messages that are forwarded or acknowledged.
+"""Called with a mask of messages that were copied to the target topic, or acknowledged meanwhile.
 
 Each message is reported once.
 """
 
 
 class QueuedEntry:
-    """The messages of one entry that a queue must forward.
+    """The messages of one entry that are queued to be copied to another topic.
 
     `body` is None if the queue's cache was full. The entry is then read again from the log.
     """
@@ -83,7 +83,7 @@ class Piece:
 
 @dataclass(slots=True)
 class ForwardBatch:
-    """The copies for one batch, in order. `pieces[i]` is the message that `copies[i]` copies."""
+    """A batch of message copies for another topic. `pieces[i]` is the original of `copies[i]`."""
 
     pieces: list[Piece] = field(default_factory=list)
     copies: list[Copy] = field(default_factory=list)
@@ -111,7 +111,7 @@ class ForwardBatch:
 
     @property
     def parts(self) -> tuple[PlannedPart, ...]:
-        """The batch's messages, grouped by entry, as the plan records them."""
+        """The original messages grouped by entry, for the batch's `ForwardPlanned` record."""
         ordinals = {piece.queued.key: piece.queued.first_ordinal for piece in self.pieces}
         return tuple(
             PlannedPart(*key, first_ordinal, self._masks[key])
@@ -120,10 +120,11 @@ class ForwardBatch:
 
 
 class PendingPieces:
-    """A FIFO queue of pieces, plus the pieces that are set aside because they cannot be sent.
+    """A FIFO queue of messages to copy to another topic.
 
-    Later messages with the same key are set aside too, to keep their order. Messages with other
-    keys continue.
+    A message that cannot be sent, for example because it is too large, moves to a separate list to
+    be retried. Later messages with the same key follow it there, to keep their order. Messages with
+    other keys continue.
     """
 
     def __init__(self) -> None:
@@ -136,7 +137,7 @@ class PendingPieces:
 
     @property
     def messages(self) -> int:
-        """Number of messages, including those set aside."""
+        """Number of queued messages, including those that wait for a retry."""
         return sum(piece.mask.bit_count() for piece in (*self._pieces, *self._aside))
 
     @property
@@ -159,17 +160,17 @@ class PendingPieces:
         self._pieces.extendleft(reversed(pieces))
 
     def set_aside(self, piece: Piece, key: str | None) -> None:
-        """Hold back a piece that cannot be sent now, and later messages of its key."""
+        """Keep messages that cannot be sent for a later retry, and block their key until then."""
         self._aside.append(piece)
         if key is not None:
             self._keys.add(key)
 
     def holds(self, key: str | None) -> bool:
-        """Return whether an earlier message with this key is set aside."""
+        """Return whether this key is blocked by an earlier message that could not be sent."""
         return key in self._keys
 
     def retry_set_aside(self) -> None:
-        """Move the pieces that were set aside to the front of the queue."""
+        """Move the messages that could not be sent to the front of the queue, to retry them."""
         self._pieces.extendleft(reversed(self._aside))
         self._aside.clear()
         self._keys.clear()

@@ -33,14 +33,14 @@ _COPIED_COLUMNS = columns_except(
 
 @dataclass(frozen=True, slots=True)
 class Copy:
-    """A message to forward. Its delivery time and time to live are not copied."""
+    """A copy of a message for another topic, without its delivery time and time to live."""
 
     payload: bytes
     checksum: int | None
     key: str | None
     """The key that orders the message."""
     values: list[object]
-    """The message's value in each of the columns that are copied unchanged."""
+    """The message's other fields, which are copied unchanged."""
     properties: dict[str, str]
     origin: Provenance
     """The original producer, which consumers of the copy see."""
@@ -59,7 +59,7 @@ class Labels(Protocol):
 
     @property
     def cancelled(self) -> bool:
-        """Whether forwarding was cancelled."""
+        """Whether the copies are no longer wanted, for example because their redrive has ended."""
 
     def properties(self, view: EntryView, entry: StoredEntry, index: int) -> dict[str, str]:
         """Return the complete properties for the copy of a message."""

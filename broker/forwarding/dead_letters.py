@@ -27,8 +27,11 @@ from magnetar.message_id import MessageId
 from magnetar.topic import TopicName
 
 MAX_DEFAULT_TOPICS = 2
-"""The maximum number of default dead-letter topics that one message may pass through under the same
-subscription name."""
+"""Limit on how often one subscription name may send a message to a default dead-letter topic.
+
+A pattern subscription that matches its own dead-letter topics would otherwise create new ones
+forever.
+"""
 
 
 class DeadLetterSource(QueueHost, Protocol):
@@ -76,9 +79,9 @@ class DeadLetterLabels:
         properties = view.properties(index)
         if is_forwarding(view.header.producer_name) and self._is_endless(properties):
             raise NotSupported(
-                "cannot dead-letter this message again, because it could loop forever; keep the"
-                " subscription off dead-letter topics, and skip the message or delete the"
-                " subscription"
+                "cannot dead-letter this message again, because it could loop forever; skip the"
+                " message or delete the subscription, and make sure that the consumer does not"
+                " subscribe to its own dead-letter topics"
             )
         producer_name, sequence_id, time_ms, _ = view.origin(index)
         message_id = MessageId(self.partition, entry.ledger_id, entry.entry_id, index)
@@ -98,8 +101,9 @@ class DeadLetterLabels:
     def _is_endless(self, properties: Mapping[str, str]) -> bool:
         """Return whether dead-lettering this message again could continue forever.
 
-        A pattern subscription can match dead-letter topics, which leads to cycles or ever longer
-        topic names.
+        A pattern subscription can match its own dead-letter topics. A message that keeps failing
+        would then go round in a cycle, or to ever more topics such as the dead-letter topic of a
+        dead-letter topic.
         """
         prefixes = [PREFIX + BEFORE * level for level in range(MAX_LEVELS)]
         failed_in = [
@@ -169,9 +173,10 @@ class TopicDeadLetters:
             self._queue(subscription).enqueue(entry, mask, labels, settled)
 
     def _queue(self, subscription: str) -> ForwardQueue:
-        """Return the queue for the current target.
+        """Return the queue for the subscription's current dead-letter topic.
 
-        A new queue takes over the pending messages of the queues for former targets.
+        If the dead-letter topic has changed, the new queue takes over the pending messages of the
+        old queues.
         """
         target = self._host.queue_hosts()[subscription].dead_letter_target
         known = target in self._queues.of(subscription)
@@ -205,7 +210,10 @@ class TopicDeadLetters:
         ]
 
     def _on_failure(self, subscription: str) -> None:
-        """Apply any change of the subscription's target or roles after a queue has failed."""
+        """Handle a queue's failure by applying the subscription's current dead-letter settings.
+
+        The dead-letter topic, or the roles that authorize publishing to it, may have changed.
+        """
         host = self._host.queue_hosts().get(subscription)
         if host is None:
             return
@@ -218,9 +226,9 @@ class TopicDeadLetters:
 
 
 def _renew_roles(queue: ForwardQueue, host: DeadLetterSource) -> None:
-    """Update a queue's roles.
+    """Update the roles that authorize the queue to publish to the dead-letter topic.
 
-    A queue for a former target keeps the roles that chose that target.
+    A queue for a former dead-letter topic keeps the roles of the client that configured that topic.
     """
     if _belongs(queue.target, host.dead_letter_target):
         queue.roles = host.dead_letter_roles

@@ -1,9 +1,9 @@
-"""Forwards one subscription's messages to another topic: plan, publish, acknowledge.
+"""Moves one subscription's messages to another topic, by publishing and then acknowledging them.
 
-One atomic batch is in flight at a time. Its plan, which lists its messages and sequence ids, is
-durable in the state ledger before the batch is sent. The topic's next owner takes over the producer
-name, and learns from the last sequence id whether the batch arrived. So a crash neither loses nor
-duplicates a message. A former owner cannot write a plan, and therefore sends nothing.
+One atomic batch is in flight at a time. Before it is sent, a *plan* that lists its messages and
+sequence ids is written to the state ledger. After a crash, the topic's next owner opens a producer
+with the same name. That producer's last sequence id shows whether the planned batch arrived, so no
+message is lost or duplicated. A former owner cannot write a plan, and therefore sends nothing.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ TARGET_GONE = (TopicNotFound, ResourceNotFound, InvalidTopicName, TopicTerminate
 
 @dataclass(slots=True)
 class ForwardCounters:
-    """A broker's forwarding counters, exported as metrics."""
+    """A broker's counters for dead-lettering and redrive, exported as metrics."""
 
     forwarded_messages: int = 0
     forward_failures: int = 0
@@ -75,13 +75,16 @@ class QueueHost(Protocol):
     cursor: Cursor
     epoch: int
     forward_plans: dict[str, ForwardPlanned]
-    """The plans whose outcome is still unknown, by target."""
+    """The record of the batch that may or may not have arrived, for each target topic."""
 
     @property
     def topic_name(self) -> str: ...
 
     async def write(self, record: ForwardPlanned) -> None:
-        """Write a plan to the state ledger and wait until it is durable. Write errors propagate."""
+        """Record a batch in the state ledger before it is sent, and wait for durability.
+
+        Write errors propagate.
+        """
 
     def acknowledge(
         self,
@@ -112,7 +115,10 @@ class ForwardContext:
 
 
 class ForwardQueue:
-    """A queue of messages for one target topic, with a task that runs only while there is work."""
+    """Publishes a subscription's queued messages to one target topic, then acknowledges them.
+
+    Its background task runs only while there is work.
+    """
 
     def __init__(
         self, host: QueueHost, target: str, entries: EntrySource, context: ForwardContext
@@ -145,11 +151,11 @@ class ForwardQueue:
         self._task: asyncio.Task[None] | None = None
         self._closed = False
         self._target_gone = False
-        """Whether the target is gone, so that the plan's outcome cannot be learned."""
+        """Whether the target topic can no longer be asked if the last batch arrived."""
         self.problem: str | None = None
         """The reason why the last attempt failed, or None."""
         self.problem_aside: str | None = None
-        """The reason why messages are set aside, or None."""
+        """The reason why individual messages could not be sent and await a retry, or None."""
 
     @property
     def waiting_messages(self) -> int:
@@ -168,13 +174,13 @@ class ForwardQueue:
 
     @property
     def plan(self) -> ForwardPlanned | None:
-        """The plan whose outcome is unknown, if any."""
+        """The record of the batch that may or may not have reached the target topic, or None."""
         return self._host.forward_plans.get(self.target)
 
     def enqueue(self, entry: StoredEntry, mask: int, labels: Labels, on_settled: OnSettled) -> None:
-        """Queue the messages in `mask` for forwarding.
+        """Queue the messages in `mask` to be copied to the target topic.
 
-        They are acknowledged once they are stored in the target, and `on_settled` is then called.
+        Once the copies are stored, the originals are acknowledged and `on_settled` is called.
         Failures are retried until the queue closes.
         """
         keep = self._kept_bytes + len(entry.body) <= self._limits.kept_bytes
@@ -190,9 +196,10 @@ class ForwardQueue:
         self.resume()
 
     def take_all(self) -> list[Piece]:
-        """Remove and return the pending pieces, so that another queue can send them.
+        """Remove and return the pending messages, so that another queue can send them.
 
-        Nothing is returned while a plan's outcome is unknown, unless the target is gone.
+        While it is unknown whether the last batch arrived, nothing is returned, because that could
+        duplicate messages. The exception is a target topic that can no longer be asked.
         """
         plan = self.plan
         if plan is not None:
@@ -206,7 +213,7 @@ class ForwardQueue:
         return taken
 
     def resume(self) -> None:
-        """Start or wake the task, which handles queued messages and unresolved plans."""
+        """Start or wake the task that checks whether the last batch arrived and sends the next."""
         self._wakeup.set()
         if not self._closed and (self._task is None or self._task.done()):
             self._task = asyncio.get_running_loop().create_task(
@@ -214,7 +221,11 @@ class ForwardQueue:
             )
 
     def close(self) -> None:
-        """Stop at once. The topic's next owner resolves a batch in flight from its plan."""
+        """Stop at once.
+
+        If a batch is in flight, the topic's next owner finds its record in the state ledger and
+        checks whether it arrived.
+        """
         self._closed = True
         if self._task is not None:
             self._task.cancel()
@@ -304,7 +315,7 @@ class ForwardQueue:
         return self._producer
 
     async def _resolve_plan(self, plan: ForwardPlanned) -> None:
-        """Find out whether a planned batch arrived, and if so acknowledge its messages."""
+        """Find out whether the batch in `plan` reached the target, and if so acknowledge it."""
         try:
             producer = await self._open()
         except TARGET_GONE as error:
@@ -441,8 +452,8 @@ class ForwardQueue:
     def _full(self, batch: ForwardBatch) -> bool:
         """Return whether the batch has reached its size limit.
 
-        The limit is lower under a publish rate, where a large batch would delay the target's other
-        producers.
+        The limit is lower if the target topic has a publish rate limit, because a large batch would
+        then delay the topic's other producers.
         """
         assert self._producer is not None
         messages_per_s, bytes_per_s = self._producer.publish_rate
@@ -451,7 +462,10 @@ class ForwardQueue:
         ) or batch.size_bytes >= paced_size(self._limits.max_batch_bytes, bytes_per_s)
 
     def _unacknowledged(self, piece: Piece) -> int:
-        """Return a mask of the piece's messages that are still unacknowledged and wanted."""
+        """Return a mask of the piece's messages that are still unacknowledged.
+
+        Return 0 if a seek or a cancellation has made the piece obsolete.
+        """
         queued, cursor = piece.queued, self._host.cursor
         if queued.epoch != self._host.epoch or queued.labels.cancelled:
             self._forget(queued)
@@ -516,7 +530,7 @@ class ForwardQueue:
 
 
 def producer_name(topic: str, subscription: str) -> str:
-    """Return the unique producer name under which a subscription forwards messages."""
+    """Return the unique producer name for a subscription's dead letters or redriven messages."""
     name = f"from {topic} by {subscription!r}"
     if len(name.encode()) <= MAX_PRODUCER_NAME_BYTES:
         return name

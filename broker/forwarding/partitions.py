@@ -1,4 +1,4 @@
-"""Routes forwarded messages to the partitions of their target by key, as a producer does."""
+"""Routes dead letters and redriven messages to partitions by key, as a producer does."""
 
 from __future__ import annotations
 
@@ -35,7 +35,11 @@ def planned(
     mask: int,
     wanted: Callable[[str], bool],
 ) -> dict[str, int]:
-    """Return, for each `wanted` target, the messages in `mask` that have an unresolved plan."""
+    """Return the messages in `mask` that may already have been sent, by target topic.
+
+    These are the messages listed in `plans`. Only targets for which `wanted` returns True are
+    included.
+    """
     return {
         target: mask & part.mask
         for target, plan in plans.items()
@@ -46,10 +50,10 @@ def planned(
 
 
 class PartitionRoutes:
-    """Routes one queue's messages to the partitions of its target.
+    """Routes one queue's messages to the partitions of its target topic.
 
-    `pass_on` hands a piece to a partition's queue. A message with an unresolved plan goes to the
-    partition in that plan.
+    `pass_on` hands messages to a partition's queue. A message that may already have been sent goes
+    to the same partition again, because only that partition knows whether it arrived.
     """
 
     def __init__(

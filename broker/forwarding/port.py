@@ -53,20 +53,22 @@ class Forwarder(Protocol):
     async def open(self, topic: str, producer_name: str, *, fresh: bool) -> ForwardProducer:
         """Open a producer, waiting while all producers of the pool are in use.
 
-        For a partitioned topic, it publishes to partition 0. A `fresh` producer fences earlier
-        producers of this name, so that none of their batches is still in flight. Otherwise a
-        released producer may be reused. Raises the same errors as opening a client's producer.
+        On a partitioned topic, the producer publishes to partition 0. If `fresh` is true, a new
+        producer is opened and fences earlier ones with this name, so that none of their batches is
+        still in flight. Otherwise a pooled producer may be reused. Raises the same errors as
+        opening a client's producer.
         """
 
     async def redrive(self, principal: Principal, request: RedriveRequest) -> RedriveProgress:
-        """Redrive all partitions of a dead-letter topic at their owners, on behalf of `principal`.
+        """Redrive all partitions of a dead-letter topic, with the permissions of `principal`.
 
-        The request must have no filter. Raises the same errors as `Broker.redrive`.
+        Each partition is redriven by the broker that owns it. The request must have no filter.
+        Raises the same errors as `Broker.redrive`.
         """
 
 
 class NoForwarder:
-    """The default for a broker without a forwarder. Every method raises NotSupported."""
+    """The `Forwarder` of a broker that cannot publish to other topics. It raises NotSupported."""
 
     async def partitions(self, topic: str) -> int:
         raise NotSupported(f"this broker cannot look up {topic}: it has no forwarder")

@@ -1,8 +1,9 @@
 """Moves dead letters back to their original topics, in one pass over a dead-letter topic.
 
-The messages go through the queues of the subscription `redrive`, so each is written once and then
-acknowledged, even across crashes. The next run continues an interrupted one. Messages that the
-filter rejects stay where they are.
+Progress is stored in a subscription on the dead-letter topic, usually `redrive`. Each message is
+published exactly once and then acknowledged in that subscription, even across crashes. So an
+interrupted redrive continues where it stopped when it is started again. Messages that the filter
+rejects stay where they are.
 """
 
 from __future__ import annotations
@@ -71,8 +72,8 @@ class RedriveLabels:
     def properties(self, view: EntryView, entry: StoredEntry, index: int) -> dict[str, str]:
         """Return the properties for a redriven message.
 
-        The dead-letter properties that it got at the target topic or later are removed, and the
-        redrive's count and source are added.
+        The properties added by dead-lettering are removed, back to the state in which the message
+        was in the target topic. The number of redrives and the source of this one are added.
         """
         kept = without_dead_letter(view.properties(index), self.to)
         before = kept.get(REDRIVEN_COUNT, "")
@@ -134,7 +135,7 @@ class Redrive:
         self._permitted = Recent(clock, PERMITTED_S, MAX_PERMITTED)
         self._used: set[str] = set()
         self._labels: dict[str, RedriveLabels] = {}
-        """The labels for each target topic."""
+        """The supplier of the redriven messages' properties, for each target topic."""
 
     async def run(self) -> RedriveProgress:
         """Move the dead letters back, and return the final counts.
@@ -146,7 +147,7 @@ class Redrive:
         request = self._request
         if not request.subscription:
             raise InvalidArgument(
-                "a redrive needs the name of a subscription, which keeps its position"
+                "the subscription name is empty; a redrive needs one to store its progress"
             )
         if request.to and TopicName.parse(request.to).base == TopicName.parse(request.topic).base:
             raise InvalidArgument(
@@ -207,7 +208,7 @@ class Redrive:
         return 0 < self._request.max_messages <= self._chosen
 
     async def _enqueue(self, entry: StoredEntry, mask: int) -> None:
-        """Queue each message in `mask` that passes the filter for its target."""
+        """Queue the messages in `mask` that match the filter, each for its own target topic."""
         try:
             view = view_of(entry)
             targets = [
@@ -309,7 +310,7 @@ class Redrive:
 
     @property
     def _aside(self) -> int:
-        """Number of messages that the queues have set aside."""
+        """Number of messages that could not be sent and are waiting for a retry."""
         return sum(queue.messages_aside for queue in self._queues())
 
     def _queues(self) -> list[ForwardQueue]:

@@ -1,4 +1,7 @@
-"""The forward queues of one topic: one per subscription and target, created on first use."""
+"""One topic's queues for dead-lettering and redrive.
+
+There is one for each subscription and target topic, created on first use.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,7 @@ from broker.forwarding.partitions import PartitionRoutes
 
 
 class QueuesHost(Protocol):
-    """The topic interface that forward queues use."""
+    """The topic interface that `TopicQueues` uses."""
 
     @property
     def name(self) -> str: ...
@@ -65,7 +68,7 @@ class TopicQueues:
         return self._queues.get(subscription, {})
 
     def resume(self) -> None:
-        """Resolve the batches that were in flight when the topic changed its owner."""
+        """Check whether the batches that the topic's previous owner was sending have arrived."""
         for name, host in self._host.queue_hosts().items():
             for target, plan in list(host.forward_plans.items()):
                 open_parts = any(
@@ -103,7 +106,7 @@ class TopicQueues:
 
     @property
     def problems(self) -> dict[str, str]:
-        """The reason why forwarding is stuck, for each affected subscription."""
+        """The reason why dead-lettering or a redrive is stuck, for each affected subscription."""
         return {
             name: problem
             for name, queues in self._queues.items()

@@ -14,7 +14,11 @@ _log = logging.getLogger(__name__)
 
 
 class Cut(NamedTuple):
-    """An entry's bytes for a `Delivery`, with a bitmap of either skipped or picked messages."""
+    """The bytes of an entry to deliver, and which of its messages are for the consumer.
+
+    If the entry is whole, `skip` is a bitmap of the messages to ignore. If it was reduced, `picked`
+    is a bitmap of the original messages that remain.
+    """
 
     body: bytes
     skip: bytes
@@ -22,9 +26,9 @@ class Cut(NamedTuple):
 
 
 CUT_MESSAGE_COST_BYTES = 250
-"""The cost of extracting one message, as the number of bytes that cost as much to send."""
+"""The CPU cost of extracting one message from a batch, in equivalent bytes sent."""
 WHOLE_BYTES = 4_096
-"""The minimum number of bytes that cutting must save. Otherwise the entry is sent whole."""
+"""An entry is sent whole unless removing unwanted messages saves more than this many bytes."""
 
 
 def cutting_cost_bytes(entry: StoredEntry, messages: int) -> int:
@@ -56,8 +60,8 @@ def whole_entry(entry: StoredEntry, mask: int) -> Cut:
 def cut_entry(entry: StoredEntry, mask: int, opened: OpenedEntry | None = None) -> Cut:
     """Return an entry with only the messages of `mask`, which keep their producer's checksums.
 
-    An entry that cannot be decoded is sent whole, so that the consumer sees the error. At most
-    MAX_UNCOMPRESSED_BYTES are decompressed, and nothing if the entry is already `opened`.
+    An entry that cannot be decoded is returned whole, so that the consumer sees the error. At most
+    MAX_UNCOMPRESSED_BYTES are decompressed. `opened` caches the decompressed entry between calls.
     """
     if mask == full_mask(entry.count):
         return Cut(entry.body, b"", b"")
@@ -73,7 +77,7 @@ def cut_entry(entry: StoredEntry, mask: int, opened: OpenedEntry | None = None) 
 
 
 class OpenedEntry:
-    """Caches the last decoded entry, so that cutting it repeatedly decompresses it once."""
+    """Caches the last decoded entry, so that splitting it among consumers decompresses it once."""
 
     __slots__ = ("_entry", "_view")
 

@@ -1,7 +1,7 @@
 """Reads the log for a subscription, and skips the messages that its filter rejects.
 
-Skipped messages count as acknowledged. After `TURN_STEPS` steps of filtering, a turn yields to the
-event loop, even in the middle of a batch.
+Skipped messages count as acknowledged. Filtering yields to the event loop after a fixed amount of
+work (`TURN_STEPS`), even in the middle of a batch.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from magnetar.entry import EntryView, parse_prefix
 from magnetar.errors import InvalidFrame
 
 TURN_STEPS = 5_000
-"""The budget of filter steps for one dispatch turn.
+"""The number of filter steps after which dispatch yields to the event loop.
 
 A step evaluates one value or operator for one message, or reads a few bytes of its properties. It
 takes about 1 µs on a busy core.
 """
 PROPERTY_BYTES_PER_STEP = 16
 COMPARISONS_PER_STEP = 1_600
-"""The number of character comparisons per step, for LIKE patterns that contain `_`."""
+"""How many character comparisons count as one filter step, for LIKE patterns with `_`."""
 ENTRY_COST_BYTES = 100
 """The fixed cost of dispatching an entry, in addition to its bytes."""
 
@@ -78,7 +78,7 @@ class FilteredLog:
         return self._entry is None and self._reader.at_end
 
     def begin_turn(self) -> None:
-        """Reset the budget of filter steps."""
+        """Allow another `TURN_STEPS` of filtering work, at the start of a dispatch turn."""
         self._steps = TURN_STEPS
 
     def next(self) -> StoredEntry | None:
@@ -113,7 +113,7 @@ class FilteredLog:
     def _decide(self, wanted: MessageFilter) -> bool:
         """Apply the filter to the current entry.
 
-        Return False if the turn's budget runs out first.
+        Return False if filtering must yield to the event loop before the entry is finished.
         """
         entry, view = self._entry, self._view
         assert entry is not None and view is not None
@@ -139,7 +139,7 @@ class FilteredLog:
 
 
 def _texts_cost(view: EntryView, wanted: MessageFilter) -> int:
-    """Return the number of steps needed to read and match the strings of the whole entry."""
+    """Return the cost of reading and matching the entry's strings, in filter steps."""
     header = view.header
     texts_bytes = header.properties_bytes + header.columns_bytes
     return (

@@ -20,9 +20,9 @@ from metadata.topics import LedgerInfo
 LOST: Final = (EntryDamaged, EntryNotFound, LedgerNotFound)
 """The read errors that mean that an entry is lost, and not merely unavailable."""
 TRIED_ONE_BY_ONE: Final = 64
-"""The number of lost entries after which the search takes growing steps.
+"""Number of lost entries that the search for a readable entry tries one by one.
 
-Losses are usually contiguous.
+After that it doubles its step each time, because losses are usually contiguous.
 """
 
 

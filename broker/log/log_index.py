@@ -1,9 +1,9 @@
-"""Estimates the byte offsets of ordinals in a topic's ledgers, without I/O.
+"""Estimates the byte offsets of messages in a topic's ledgers, without I/O.
 
-For each ledger that this owner wrote or replayed, up to `MAX_SAMPLES` evenly spaced entries are
-sampled. Between samples, and in other ledgers, messages are assumed to be of equal size. So a
-backlog's size is exact to the entry for short ledgers, and to a fraction of a percent of a ledger
-for long ones.
+For each ledger that this broker wrote or replayed, the offsets of up to `MAX_SAMPLES` evenly spaced
+entries are recorded. Between these samples, and in other ledgers, messages are assumed to be of
+equal size. So the error in a backlog's size is at most one entry for short ledgers, and a fraction
+of a percent of the ledger for long ones.
 """
 
 from __future__ import annotations
@@ -19,7 +19,10 @@ from metadata.topics import LedgerInfo
 MAX_SAMPLES = 256
 """The maximum number of samples per ledger. They take 4 KiB."""
 MAX_SAMPLED_LEDGERS = 64
-"""The number of ledgers with samples. For older ones, only the first ordinal and size are known."""
+"""The maximum number of ledgers whose entry offsets are sampled.
+
+For older ledgers, only the first ordinal and the size are known.
+"""
 
 
 class _Samples:

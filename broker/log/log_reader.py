@@ -25,8 +25,9 @@ class LogReader:
     If `next` returns None because a read is needed, `wake` is called when the read completes. One
     read of up to `read_ahead_bytes` runs at a time.
 
-    Lost entries are skipped once all their ordinals are below `given_up_below()`. Until then,
-    `on_held_up` is called with the reason every `LOST_RETRY_S`.
+    The reader stops at lost entries, and calls `on_held_up` with the reason every `LOST_RETRY_S`.
+    It continues once an operator has skipped the lost messages, which raises `given_up_below()`
+    past their ordinals.
     """
 
     def __init__(

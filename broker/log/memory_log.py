@@ -1,8 +1,8 @@
 """The log of a non-persistent topic: an in-memory replacement for `ledger.managed_log`.
 
-Segments take the place of ledgers, with the same positions and the same record, so the rest of the
-broker works unchanged. Appends are confirmed at once. The oldest segments may be dropped at any
-time, and everything is lost when the topic closes.
+In-memory segments take the place of ledgers. They use the same kind of positions and metadata, so
+the rest of the broker works unchanged. Appends are confirmed at once. The oldest segments may be
+dropped at any time, and everything is lost when the topic closes.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ class MemoryState:
 
 
 class NoRuns:
-    """An empty `RunStore`."""
+    """An always empty `RunStore`, since a non-persistent topic has no delayed messages."""
 
     finished: tuple[ScheduleRun, ...] = ()
     covered = Covered(BEFORE_FIRST, 0)
@@ -73,15 +73,17 @@ class NoRuns:
         raise NotSupported("a non-persistent topic cannot delay messages")
 
     async def drop(self, ledger_ids: Sequence[LedgerId]) -> None:
-        """Do nothing, because there are no runs."""
+        """Do nothing, because no delayed messages are stored."""
 
     async def drop_unfinished(self) -> None:
-        """Do nothing, because there are no runs."""
+        """Do nothing, because no delayed messages are stored."""
 
     async def read(
         self, ledger_id: LedgerId, first: int, max_entries: int, max_bytes: int
     ) -> list[bytes]:
-        raise LedgerNotFound(f"a non-persistent topic has no run {ledger_id}")
+        raise LedgerNotFound(
+            f"cannot read ledger {ledger_id}: a non-persistent topic has no delayed messages"
+        )
 
 
 class MemorySchedule:

@@ -1,4 +1,7 @@
-"""The schedule's interface to stored runs; `ledger.schedule_runs` implements it."""
+"""The interface for storing *runs*: ledgers of delayed messages, sorted by due time.
+
+`ledger.schedule_runs` implements it.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,10 @@ from metadata.topics import ScheduleRun
 
 
 class RunSink(Protocol):
-    """A run that is being written. `RunWriter` implements this interface."""
+    """Writes one run, which is a ledger of delayed messages sorted by due time.
+
+    `RunWriter` implements this interface.
+    """
 
     @property
     def ledger_id(self) -> LedgerId: ...
@@ -20,33 +26,36 @@ class RunSink(Protocol):
         """Append an entry, waiting first if too many writes are pending."""
 
     async def complete(self, replaced: Sequence[LedgerId], covered: Covered | None) -> ScheduleRun:
-        """Commit the run, which atomically replaces the given runs."""
+        """Commit this sorted run, and atomically remove the runs in `replaced`."""
 
     def abandon(self, reason: str) -> None:
-        """Stop writing, and leave the run unfinished."""
+        """Stop writing, without committing the sorted run."""
 
 
 class RunStore(Protocol):
-    """The sorted runs of one topic's schedule. `ScheduleRuns` implements this interface."""
+    """Stores one topic's runs, which are ledgers of delayed messages sorted by due time.
+
+    `ScheduleRuns` implements this interface.
+    """
 
     @property
     def finished(self) -> tuple[ScheduleRun, ...]:
-        """The committed runs."""
+        """The sorted runs of delayed messages that were completely written and committed."""
 
     @property
     def covered(self) -> Covered:
-        """The last schedule record that the runs cover."""
+        """The point in the schedule log up to which messages have been moved into sorted runs."""
 
     async def begin(self) -> RunSink:
-        """Start writing a run."""
+        """Start writing a sorted run of delayed messages to a new ledger."""
 
     async def drop(self, ledger_ids: Sequence[LedgerId]) -> None:
-        """Delete these runs."""
+        """Delete the sorted runs that are stored in these ledgers."""
 
     async def drop_unfinished(self) -> None:
-        """Delete the runs that were never completed."""
+        """Delete the sorted runs that were started but never committed."""
 
     async def read(
         self, ledger_id: LedgerId, first: int, max_entries: int, max_bytes: int
     ) -> list[bytes]:
-        """Read the entries of a run, starting at entry `first`."""
+        """Read entries from the ledger of a sorted run, starting at entry `first`."""

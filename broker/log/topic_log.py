@@ -30,9 +30,10 @@ from magnetar.runtime.network import Buffer
 OnStored = Callable[[StoredEntry | MagnetarError], None]
 
 NEAR_END_ENTRIES = 4
-"""A search first probes this many entries before the end of a ledger.
+"""The binary search of a ledger starts this many entries before its end.
 
-After a change of owner, consumers that keep up are usually near that position.
+After a topic moves to another broker, the cursors of consumers that keep up are usually near the
+end.
 """
 
 
@@ -48,10 +49,11 @@ class _Appended(NamedTuple):
 
 
 class TopicLog:
-    """Appends batches with the broker's prefix, and finds entries by ordinal and by time.
+    """A topic's log: appends batches, and finds entries by ordinal (message number) and by time.
 
-    `next_ordinal` is the first ordinal of the next append. `end_ordinal` is the ordinal after the
-    last confirmed message. Consumers see only messages below `end_ordinal`.
+    Each batch is stored behind a prefix with the broker's metadata. `next_ordinal` is the first
+    ordinal of the next append. `end_ordinal` is the ordinal after the last confirmed message.
+    Consumers see only messages below `end_ordinal`.
     """
 
     def __init__(self, log: AnyLog, cache: TailCache, clock: Clock) -> None:
@@ -64,9 +66,9 @@ class TopicLog:
         self.end_ordinal = 0
         self.append_time_ms = 0
         self.fired = ScheduleMark(-1, -1)
-        """The newest schedule mark in the confirmed entries.
+        """The due time and sequence number of the last delayed message stored in the log.
 
-        It shows how far the schedule has delivered.
+        Delayed messages are appended in that order, so all earlier ones are in the log too.
         """
         self.pending_bytes = 0
         self.appended_bytes = 0
@@ -76,7 +78,7 @@ class TopicLog:
         self.on_entry: Callable[[StoredEntry], None] | None = None
         """Called with each confirmed entry, before the append's own callback."""
         self._hole: Hole | None = None
-        """The last hole found, cached because other readers will reach it too."""
+        """The last range of lost entries found, cached because other readers will reach it too."""
 
     @property
     def last_position(self) -> Position:
@@ -118,9 +120,10 @@ class TopicLog:
     ) -> None:
         """Append one batch. The `on_stored` callbacks are called in the order of the appends.
 
-        A batch of due messages from the schedule has a `mark`. A batch from another cluster has
-        `copied`, and keeps its `origin_time_ms` if that is known, so that a time selects the same
-        messages in every cluster (G10).
+        For delayed messages that have become due, `mark` is the due time and sequence number of the
+        last one. For a batch replicated from another cluster, `copied` identifies its origin. Such
+        a batch uses `origin_time_ms` as its append time, if known, so that a seek by time selects
+        the same messages in every cluster (G10).
 
         Append times never decrease, even if the clock goes back or a new owner's clock is behind.
         """
@@ -206,7 +209,10 @@ class TopicLog:
         return any(info.ledger_id == ledger_id for info in self.managed.record.ledgers)
 
     def was_trimmed(self, ledger_id: int) -> bool:
-        """Return whether the ledger predates all of the topic's ledgers, and so may be trimmed."""
+        """Return whether the ledger is older than all that the topic still has.
+
+        If the topic ever had this ledger, it has been trimmed.
+        """
         record = self.managed.record
         oldest = record.ledgers[0].ledger_id if record.ledgers else record.last_ledger_id + 1
         return ledger_id < oldest
@@ -333,10 +339,11 @@ class TopicLog:
         *,
         inclusive: bool = True,
     ) -> tuple[Position, int]:
-        """Resolve a start or seek target to the position to read after and the first ordinal.
+        """Find where to read for a start position or a seek.
 
-        A trimmed message resolves to the oldest remaining one. A message of another topic raises
-        InvalidArgument.
+        Return the position to read after, and the ordinal of the first message to deliver. If the
+        requested message was trimmed, the oldest remaining one is used. Raises InvalidArgument for
+        a message of another topic.
         """
         if position is not None and not self.was_trimmed(position.ledger_id):
             entry = await self.entry_at(position.ledger_id, position.entry_id)

@@ -1,4 +1,4 @@
-"""Takes delayed batches from producers into the schedule, and settles their receipts."""
+"""Stores producers' delayed batches in the topic's schedule, and completes their receipts."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ class Intake:
 
     @property
     def congested(self) -> bool:
-        """Whether producers must wait because the schedule memory is full."""
+        """Whether producers must wait because the memory for delayed messages is full."""
         return self._schedule.congested
 
     def in_flight(self, producer_name: str) -> BatchInFlight | None:

@@ -49,7 +49,10 @@ class ProducerAdmission:
         return self._access.waiting
 
     def loaded(self, grace_s: float) -> None:
-        """Give the exclusive producer of the topic's previous owner `grace_s` to reconnect."""
+        """Reserve exclusive access for `grace_s` after the topic is loaded.
+
+        The producer that had it on the previous broker can reconnect during that time.
+        """
         self._last_written = self._access.record
         if self._access.state is AccessState.EXPECTED:
             self._grace = asyncio.get_running_loop().call_later(grace_s, self._end_grace_period)
@@ -102,7 +105,7 @@ class ProducerAdmission:
             self._wake((promoted,))
 
     def reserve(self, grant: ProducerGrant, grace_s: float) -> None:
-        """Keep the place of a producer whose credentials ended, for up to `grace_s`."""
+        """Reserve a producer's access for up to `grace_s`, while it renews its credentials."""
         if self._close_error is None:
             self._release(grant.name)
             self._reserved[grant.name] = (

@@ -88,17 +88,21 @@ class ProducerSession:
         self._outstanding: deque[Receipt] = deque()
         self._flush_scheduled = False
         self.held: deque[Arrived] = deque()
-        """The batches that wait for earlier writes. Later batches queue behind them."""
+        """Batches that wait so that the producer's sequence ids are stored in order.
+
+        Delayed and immediate batches go to different ledgers, so one kind waits for pending writes
+        of the other. Later batches queue behind them.
+        """
         self.closed = False
         self._held_up = ""
         self.on_held_up: Callable[[str], None] = lambda _reason: None
         """Called once with each new reason why writes are blocked."""
         self.on_pace: Callable[[], None] = lambda: None
-        """Called when `pace` has changed."""
+        """Called when the publish rate, or whether this producer is throttled, has changed."""
         self.barred = False
-        """True after a batch partly repeated stored sequence ids.
+        """Whether further batches are dropped, because a resent batch was only partly a duplicate.
 
-        Later batches are then dropped, because they would overtake the unstored part of that batch.
+        The new messages of that batch were not stored, and later batches must not overtake them.
         """
 
     @property
@@ -148,7 +152,7 @@ class ProducerSession:
             raise AlreadyClosed("the producer's session ended")
 
     def expect(self, receipt: Receipt, batch: Buffer) -> None:
-        """Queue the receipt of the next batch."""
+        """Reserve a batch's place in the order of receipts. `settle` fills in the result later."""
         if _log.isEnabledFor(logging.DEBUG):
             receipt.request_id = request_id.of_batch(batch)
         self._outstanding.append(receipt)
@@ -179,7 +183,7 @@ class ProducerSession:
             asyncio.get_running_loop().call_soon(self.flush)
 
     def flush(self) -> None:
-        """Send the settled receipts, up to the first one that is still pending."""
+        """Send the completed receipts, up to the first one that is still pending."""
         self._flush_scheduled = False
         if self.closed:
             return
@@ -208,7 +212,7 @@ class ProducerSession:
             self._host.producer_closed(self, permanently=permanently)
 
     def end(self, error: MagnetarError) -> None:
-        """End the session from the broker's side, after sending the settled receipts."""
+        """End the session from the broker's side, after sending the completed receipts."""
         if not self.closed:
             self.flush()
             self.closed = True

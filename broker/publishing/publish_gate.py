@@ -1,8 +1,8 @@
 """Stops publishing to a topic that was terminated or whose backlog is too large.
 
-The gate either holds producers back, so that their streams are not read, or rejects their batches.
-A batch that arrives while the termination is being written gets its response once the termination
-has succeeded or failed.
+The gate either pauses producers, by not reading their streams, or rejects their batches. If a batch
+arrives while the topic is being terminated, the response waits until the termination has succeeded
+or failed.
 """
 
 from __future__ import annotations
@@ -74,7 +74,10 @@ class PublishGate:
             raise error
 
     def check_copies(self) -> None:
-        """Raise if replicated messages are refused, which happens only because of termination."""
+        """Raise if termination keeps the topic from accepting messages from other clusters.
+
+        The backlog quota does not apply to replicated messages.
+        """
         if self._terminating is not None:
             raise ConnectionFailed("the topic is about to be terminated")
         if (error := self._termination()) is not None:

@@ -144,7 +144,7 @@ class Publishing:
         self.traffic = TrafficCounter(clock.monotonic_s())
         self._generated_names = 0
         self._held_bytes = 0
-        """The size of the batches held back by `_waits_for_other_chain`."""
+        """The size of the batches that wait for their producer's earlier writes to finish."""
         self._waiters = Waiters()
         self._storage = StorageWatch(log, lambda: self.pending_bytes, self._hold_up)
         self.throttle = PublishThrottle(
@@ -160,8 +160,8 @@ class Publishing:
     def congested(self) -> bool:
         """Whether all producers must wait.
 
-        They wait while too many bytes are pending, the publish gate holds them, or the schedule's
-        memory is full.
+        They wait while too many bytes are being written, the backlog quota blocks them, the topic
+        is being terminated, or the memory for delayed messages is full.
         """
         return (
             self.pending_bytes > self._limits.pending_publish_bytes
@@ -286,8 +286,8 @@ class Publishing:
     ) -> None:
         """Replace any older session with the same producer name.
 
-        This waits until the older session's batches and the new epoch are durable. On failure, it
-        closes the new session, passing on `permanently`.
+        This waits until the older session's batches and the new producer epoch are durable. On
+        failure, the new session is closed with `close(permanently=permanently)`.
         """
         name, source = session.producer_name, session.source
         before = self.producers.pop(name, None)
@@ -339,7 +339,8 @@ class Publishing:
     ) -> None:
         """Remove a producer whose stream has ended.
 
-        If `expected` is true, its access is reserved briefly so that it can reconnect.
+        `expected` is true if the producer is expected to reconnect with new credentials. Its access
+        is then reserved for `exclusive_return_s`.
         """
         self._host.touch()
         self._drop_held(session)
@@ -353,7 +354,7 @@ class Publishing:
             self._state.sources.closed(session.source, self._clock.wall_ms())
 
     def publish(self, session: ProducerSession, batch: Buffer) -> None:
-        """Validate a session's batch, and then store it or settle its receipt with an error.
+        """Validate a session's batch, and then store it or reject it with an error receipt.
 
         Raises InvalidFrame if the batch is malformed.
         """
@@ -433,11 +434,12 @@ class Publishing:
         self._take(session, arrived)
 
     def _waits_for_other_chain(self, session: ProducerSession, header: EntryHeader) -> bool:
-        """Return whether the batch must wait for the producer's earlier batches.
+        """Return whether the batch must wait for the producer's writes to another ledger.
 
-        A delayed batch waits for pending writes to the log, and an immediate batch for pending
-        writes to the schedule, because a stored sequence id must imply that all lower ones are
-        stored. If the batch must wait, this arranges for the session to resume after those writes.
+        Delayed batches are written to the schedule, and immediate batches to the log. Deduplication
+        assumes that if a sequence id is stored, all lower ones are too. So a batch of one kind
+        waits for pending writes of the other kind. If it must wait, this arranges for the session
+        to resume after those writes.
         """
         other = self._newest_in_flight(session, delayed=not header.delayed)
         if other is None:
@@ -583,8 +585,9 @@ class Publishing:
 def _taken_over(name: str, same_producer: bool) -> MagnetarError:
     """Return the error for a session that a newer one has replaced.
 
-    The error is retryable if both sessions belong to the same producer, because an abandoned
-    connection attempt can overtake the current one.
+    The error is retryable if both sessions belong to the same producer. The newer session may then
+    come from a connection attempt that the client has already given up, so the client must be able
+    to reconnect.
     """
     if same_producer:
         return ConnectionFailed(

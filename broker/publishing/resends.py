@@ -1,4 +1,4 @@
-"""Settles the receipts of batches that a producer sends again."""
+"""Answers duplicate batches with the message ids under which they were first stored."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from magnetar.runtime.network import Buffer
 def settle_if_known(
     session: ProducerSession, receipt: Receipt, source: Source, batch: Buffer, header: EntryHeader
 ) -> bool:
-    """Return whether the batch is a duplicate.
+    """Return whether the batch is a duplicate, and if so complete its receipt.
 
-    If so, settle its receipt now or later. Raises InvalidArgument if the batch was rejected earlier
-    and later batches have been stored.
+    If the original is still being written, the receipt waits for that write. Raises InvalidArgument
+    if the batch was rejected earlier and later batches have been stored.
     """
     first, last = header.first_sequence_id, header.last_sequence_id
     if first > source.last_pushed:
@@ -55,10 +55,11 @@ def _settle(
     header: EntryHeader,
     overlap: SequenceOverlap | None = None,
 ) -> None:
-    """Settle the receipt of a duplicate batch with the ids under which it was first stored.
+    """Complete the receipt of a duplicate batch with the ids under which it was first stored.
 
-    Clients number the messages of a receipt from 0. So the receipt names a single entry only if the
-    batch indexes match. Otherwise it lists the entries in `parts`.
+    A client derives each message id from the receipt's entry and the message's index in the batch.
+    That works only if the indexes are the same as in the stored batch. Otherwise the receipt lists
+    the stored entries in `parts`.
     """
     stored = source.overlapping(header.first_sequence_id, header.last_sequence_id)
     if overlap is None and len(stored) == 1 and _same_indexes(stored[0], header):

@@ -10,7 +10,10 @@ from typing import Final
 from broker.log.topic_log import TopicLog
 
 REPORT_AFTER_S: Final = 1.0
-"""The delay before a blocked write is reported. Replacing a failed bookie takes less time."""
+"""How long a write must be blocked before producers are told.
+
+Replacing a failed bookie normally takes less time, and so is not reported.
+"""
 
 _log = logging.getLogger(__name__)
 

@@ -1,9 +1,9 @@
-"""Limits the producers of a topic to its publish rate.
+"""Limits the producers of a topic to its publish rate, with a token bucket.
 
-Producers take turns, one batch each. A batch takes its tokens first and waits until the debt is
-repaid, so the rate holds for batches of any size. The stream of a waiting producer is not read.
-That limits the queue to one frame per producer, and does not affect the other streams of its
-connection.
+Producers take turns, one batch each. A batch takes its tokens even if that makes the balance
+negative, and then waits until the balance is back at zero. So the rate holds for batches of any
+size. The stream of a waiting producer is not read. That limits the queue to one frame per producer,
+and does not affect the other streams of its connection.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class PublishThrottle:
         self.on = bool(self.limit)
         self.waiting: dict[ProducerSession, deque[Arrived]] = {}
         self._paid: Arrived | None = None
-        """The first batch of the first producer, once it has taken its tokens."""
+        """The next batch to admit, if it has already been charged to the rate limit."""
         self._timer: asyncio.TimerHandle | None = None
         self.throttled: dict[ProducerSession, asyncio.TimerHandle] = {}
         """The throttled producers, each with the timer that checks whether it is still
@@ -77,7 +77,7 @@ class PublishThrottle:
                 session.on_pace()
 
     def leave(self, session: ProducerSession) -> None:
-        """Drop the batches of a producer that has left, and give back their tokens."""
+        """Drop the waiting batches of a producer that has left, and refund the rate limit."""
         self._waited.discard(session)
         if (timer := self.throttled.pop(session, None)) is not None:
             timer.cancel()

@@ -25,12 +25,15 @@ from magnetar.runtime.clock import Clock
 Key = tuple[int, int]
 
 FULL_BACKLOG_BYTES = 1 << 62
-"""A backlog size that makes the dispatcher stop sending."""
+"""A count of unsent bytes so large that the dispatcher stops sending to the consumer."""
 
 LEASE_OVER = "not settled within its lease"
 
 READING_S = 0.05
-"""Minimum wait of a call while there is a backlog, so that it can be read from the bookies."""
+"""Minimum time for which a pull waits if there is a backlog.
+
+This leaves time to read the messages from the bookies.
+"""
 
 
 @dataclass(slots=True)
@@ -82,7 +85,10 @@ class PullSession:
         self._wake_caller(None)
 
     def backlog_bytes(self) -> int:
-        """Return `FULL_BACKLOG_BYTES` if the response is full, and otherwise 0."""
+        """Return a huge number of unsent bytes if the response is full, and otherwise 0.
+
+        The huge number makes the dispatcher stop sending.
+        """
         outgoing_bytes = 0 if self._consumer is None else self._consumer.outgoing_bytes
         return (
             FULL_BACKLOG_BYTES if self._collected_bytes + outgoing_bytes >= self._max_bytes else 0
@@ -206,7 +212,7 @@ class PullSession:
         self._leased(self, key, ends_s)
 
     def settled(self, positions: Sequence[MessagePosition]) -> None:
-        """End the leases of messages that were acknowledged or given back."""
+        """End the leases of messages that were acknowledged or queued for redelivery."""
         self.last_used_s = self._clock.monotonic_s()
         for position in positions:
             self._end_leases((position.ledger_id, position.entry_id), bits_of(position))

@@ -1,7 +1,8 @@
 """The pull consumers of one topic, with one session per subscription and consumer name.
 
-A session begins with its first call, and ends after some idle time without leases. Its messages can
-still be acknowledged afterwards, even if the topic has moved to another broker.
+A session begins with its first call. It ends when it has had no calls and no leased messages for
+some time. Its messages can still be acknowledged afterwards, even if the topic has moved to another
+broker.
 """
 
 from __future__ import annotations
@@ -133,7 +134,7 @@ class PullSessions:
         )
 
     async def settle(self, settlement: Settlement) -> None:
-        """Acknowledge or fail messages, or extend their leases.
+        """Acknowledge or negatively acknowledge messages, or extend their leases.
 
         Returns once the acknowledgements are durable. Acknowledging works without a session. Raises
         SubscriptionNotFound, InvalidArgument or a write error.
@@ -249,7 +250,7 @@ class PullSessions:
             self._drop_settled()
 
     def _drop_settled(self) -> None:
-        """Remove the deadlines of settled leases, which would pile up if leases are long."""
+        """Remove the deadlines of leases that ended early, which would otherwise pile up."""
         self._deadlines = [
             deadline for deadline in self._deadlines if deadline[2].holds(deadline[3], deadline[0])
         ]

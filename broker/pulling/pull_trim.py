@@ -47,8 +47,8 @@ def isolate_last_attempt(
 ) -> tuple[list[Delivery], list[MessagePosition]]:
     """Trim deliveries so that a failed message on its last attempt is sent alone.
 
-    If it then crashes the worker, no other message is dead-lettered with it. Return the deliveries
-    to send and the positions of the rest.
+    If that message crashes the worker, it cannot cause others in the same response to be
+    dead-lettered too. Return the deliveries to send and the positions of the rest.
     """
     for number, delivery in enumerate(deliveries):
         if delivery.redelivery_count > 0 and 0 < max_deliveries <= delivery.redelivery_count + 1:

@@ -71,7 +71,7 @@ class TruthLiteral:
 class Property:
     name: str
     otherwise: FieldName | None = None
-    """The field to use if the message lacks this property."""
+    """The message field to use if the message lacks this property."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -199,7 +199,7 @@ def height_of(expression: Expression) -> int:
 
 
 def size_of(expression: Expression) -> int:
-    """Return the number of nodes, not counting the options of IN."""
+    """Return the number of nodes, not counting the values in IN lists."""
     return sum(map(len, _levels(expression)))
 
 

@@ -9,7 +9,10 @@ import re
 from dataclasses import dataclass
 
 MAX_WILDCARD_TEXT = 8_192
-"""Maximum length of a text matched against a pattern with `_`. Longer texts give unknown."""
+"""Maximum length of a text that is matched against a LIKE pattern with `_`.
+
+For longer texts, the result is SQL's UNKNOWN.
+"""
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,7 +16,7 @@ class MessageFilter:
     """A parsed filter. Two filters that differ only in formatting compare equal.
 
     A message matches if its tag is in `tags` and the expression is true. If `tags` is None, the tag
-    is not checked. An unknown result counts as false.
+    is not checked. As in SQL, an expression that evaluates to UNKNOWN does not match.
     """
 
     tags: frozenset[str] | None

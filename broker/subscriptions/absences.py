@@ -2,9 +2,12 @@
 
 During the grace period, no other consumer gets these messages. A consumer that reconnects lists the
 messages that its application is processing, and keeps them. The others were only prefetched, and
-are redelivered. None of them counts as delivered, since a broken connection is not a failure of a
-message. If the consumer does not reconnect in time, suspect messages that it had started to process
-count as failed, and the others become suspects (see `broker.state.suspects`).
+are redelivered. No redelivery count is incremented, since the messages did not cause the
+disconnect.
+
+If the consumer does not reconnect in time, it may have crashed, and its messages are marked as
+suspected of causing that. A message counts as failed only if it was already suspected and the
+application had started to process it (see `broker.state.suspects`).
 
 A consumer whose credentials expired gets a grace period even if it has no messages, and remains the
 exclusive or active consumer.
@@ -42,8 +45,9 @@ class Absences:
             self._expire(consumer)
 
     def replace(self, token: str) -> None:
-        """End the session with this token, if its consumer reconnected before the old connection
-        failed.
+        """End a reconnecting consumer's old session, if the broker still considers it connected.
+
+        `token` is the session's `return_token`.
         """
         for consumer in self._subscription.consumers if token else ():
             if consumer.return_token == token:
@@ -53,7 +57,8 @@ class Absences:
     def refuse_if_reserved(self, request: OpenConsumer) -> None:
         """Raise ConnectionFailed if the subscription is reserved for a consumer that may reconnect.
 
-        This applies while a single-consumer subscription's consumer renews its credentials.
+        A subscription that allows only one consumer is reserved while that consumer renews its
+        credentials.
         """
         if (
             self._subscription.dispatcher.mode.single_consumer
@@ -86,12 +91,12 @@ class Absences:
         dispatcher.join(consumer)
 
     def expire_all(self) -> None:
-        """End the grace period of all disconnected consumers, and take their messages back."""
+        """End the grace period of all disconnected consumers, and redeliver their messages."""
         for consumer in list(self._timers):
             self._expire(consumer)
 
     def clear(self) -> None:
-        """Forget the absent consumers without taking their messages back."""
+        """Forget the disconnected consumers, without queuing their messages for redelivery."""
         for consumer in list(self._timers):
             self._end(consumer)
 
@@ -115,5 +120,8 @@ class Absences:
 
 
 def _identity(request: OpenConsumer) -> str:
-    """Return a substitute return token for a client that sends none, such as release 0.1.0."""
+    """Return a string by which to recognize a reconnecting client that has no `return_token`.
+
+    Clients of release 0.1.0 send no token.
+    """
     return f"{request.host}/{request.consumer_name} {request.peer}"

@@ -142,10 +142,10 @@ class Acknowledging:
         invalid: InvalidArgument | None,
         on_done: OnDone,
     ) -> None:
-        """Acknowledge messages that the dispatcher does not track, by reading their entries from
-        the log.
+        """Acknowledge messages that the dispatcher does not track.
 
-        If a seek happens meanwhile, the remaining positions are ignored.
+        Their entries are read from the log to find their ordinals. If a seek happens meanwhile, the
+        remaining positions are ignored.
         """
         epoch = self._host.epoch
         for acknowledge, position in requested:
@@ -198,7 +198,10 @@ class Acknowledging:
             self._host.wake()
 
     def acknowledge_range(self, first: int, end: int) -> None:
-        """Acknowledge the ordinals first..end-1 without delivering them. None may be in flight."""
+        """Acknowledge the ordinals first..end-1 without delivering them.
+
+        None of these messages may be in flight.
+        """
         if first < end:
             self._host.cursor.add_range(first, end)
             self._outcomes.settle_range(first, end)
@@ -216,7 +219,11 @@ class Acknowledging:
             self._record_skipped(lambda delta: delta.add_mask(first, mask))
 
     def acknowledge_ordinals(self, ranges: Iterable[tuple[int, int, int]]) -> None:
-        """Acknowledge ranges given as (first, end, mask). A mask of -1 selects the whole range."""
+        """Acknowledge messages by ordinal. Each item of `ranges` is (first, end, mask).
+
+        Bit i of the mask selects the message with the ordinal `first + i`. A mask of -1 selects all
+        ordinals first..end-1.
+        """
         cursor = self._host.cursor
         before = cursor.floor, cursor.acknowledged_above_floor
         for first, end, mask in ranges:
@@ -241,9 +248,9 @@ class Acknowledging:
     # --- durability
 
     def _settle_with(self, on_done: OnDone, invalid: InvalidArgument | None = None) -> None:
-        """Call `on_done` once all changes are durable.
+        """Call `on_done` once all acknowledgements so far are durable.
 
-        It gets the write error, or else `invalid`.
+        Its argument is the write error if the write failed, and otherwise `invalid`.
         """
         complete = on_done if invalid is None else (lambda error: on_done(error or invalid))
         writing = self._writing_since_s is not None
@@ -301,7 +308,7 @@ class Acknowledging:
         host.write_state(record, written)
 
     async def flushed(self) -> None:
-        """Wait until all acknowledgements and failures so far are durable.
+        """Wait until all acknowledgements and redelivery counts so far are durable.
 
         Write errors propagate.
         """
@@ -322,9 +329,9 @@ class Acknowledging:
         self._delta = OrdinalBitmap()
 
     def complete(self, error: MagnetarError | None) -> None:
-        """Call the callbacks of all pending acknowledgements with `error`.
+        """Complete all pending acknowledgements: successfully if `error` is None, or else with it.
 
-        If it is not None, later calls of `flushed` raise it too.
+        Later calls of `flushed` raise the same error.
         """
         self._ended_by = error
         waiting, self._waiting = self._waiting, []

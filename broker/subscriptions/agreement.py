@@ -1,8 +1,8 @@
 """Decides which filter and options a subscription has after a consumer joins.
 
-If no other consumer is connected or expected to reconnect, a new consumer sets them, even to the
-defaults. Otherwise it must have the same filter, and either the same options or none. A consumer
-that reconnects changes nothing.
+If no other consumer is connected or expected to reconnect, the new consumer's filter and options
+replace the stored ones, even if it only uses the defaults. Otherwise it must request the same
+filter, and either the same options or none. A consumer that reconnects changes nothing.
 """
 
 from __future__ import annotations
@@ -61,9 +61,10 @@ def agreed_settings(
 ) -> SubscriptionSettings:
     """Return the settings that the subscription would have after this consumer joins.
 
-    On a conflict, raises InvalidArgument if the consumer is reconnecting. Raises ConnectionFailed,
-    so that the client retries, if the other consumers are all disconnected. Otherwise raises
-    ConsumerBusy.
+    Raises:
+        InvalidArgument: The settings conflict, and the consumer is reconnecting.
+        ConnectionFailed: They conflict only with disconnected consumers, so a retry may succeed.
+        ConsumerBusy: They conflict in any other case.
     """
     if _same_filter(current, wanted):
         wanted = replace(wanted, tags=current.tags, expression=current.expression)

@@ -22,7 +22,10 @@ async def skip_messages(log: TopicLog, subscription: Subscription, messages: int
 
 
 def skip_target(log: TopicLog, subscription: Subscription, messages: int) -> int:
-    """Return the ordinal that skipping this many messages leads to. Raises InvalidArgument."""
+    """Return the ordinal at which delivery continues after skipping this many messages.
+
+    Raises InvalidArgument if `messages` is less than 1.
+    """
     if messages < 1:
         raise InvalidArgument(
             f"the number of messages to skip must be at least one, got {messages}"

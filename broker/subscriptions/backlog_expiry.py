@@ -3,7 +3,7 @@
 Normally messages expire on delivery (see `broker.dispatch.expiry`). This module periodically scans
 the oldest unacknowledged messages. It applies the topic's time to live by binary search, since
 append times never decrease. For messages with their own time to live, it reads from the start of
-the backlog to the first live message, with a limit on the reads per scan.
+the backlog to the first unexpired message, with a limit on the reads per scan.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ class BacklogExpiry:
         self._seen_floor = -1
         self._quiet_until_ms: int | None = 0
         self._unfinished = False
-        """Whether the last scan stopped at a limit."""
+        """Whether the last scan stopped early, at its limit of reads or pending dead letters."""
 
     async def run(self) -> None:
         """Scan the backlog once for expired messages.
@@ -91,9 +91,10 @@ class BacklogExpiry:
             host.wake()  # expired messages may have counted towards a limit
 
     async def run_without_consumers(self) -> int | None:
-        """Scan the backlog once, even if the cursor has moved since the last scan.
+        """Scan the backlog of a subscription without consumers for expired messages.
 
-        Return the wall-clock time of the next scan, or None if none is needed until the backlog
+        Unlike `run`, this also scans if the cursor has moved since the last scan. Return the
+        wall-clock time at which to scan again, or None if no scan is needed until the backlog
         changes.
         """
         if not self._host.backlog_messages:
@@ -123,8 +124,8 @@ class BacklogExpiry:
     async def _expire_until(self, time_ms: int, *, exhausted: bool) -> None:
         """Discard the messages appended up to this time, except those in flight.
 
-        If `exhausted` is true, messages that reached `max_deliveries` are also kept, for the
-        dead-letter topic.
+        If `exhausted` is true, messages that reached `max_deliveries` are not discarded either,
+        because they must still be dead-lettered.
         """
         after = await self._log.before_time(time_ms + 1)
         end = await self._log.ordinal_after(after)
@@ -155,7 +156,7 @@ class BacklogExpiry:
         return kept
 
     async def _read_head(self) -> None:
-        """Expire the oldest messages entry by entry, up to the first message that is still live."""
+        """Expire messages from the start of the backlog up to the first unexpired one."""
         floor = self._host.cursor.floor
         if self._host.backlog_messages == 0:
             return
@@ -182,10 +183,10 @@ class BacklogExpiry:
         self._seen_floor = self._host.cursor.floor
 
     def _expire_entry(self, entry: StoredEntry, in_flight: int) -> bool:
-        """Expire the entry's overdue messages.
+        """Expire the entry's messages whose time to live has passed.
 
-        Return False if the scan must stop, because a message is still live or too many are waiting
-        for the dead-letter topic.
+        Return False if the scan must stop, because a message has not expired yet or too many are
+        waiting to be dead-lettered.
         """
         mask = full_mask(entry.count)
         mask &= ~self._host.cursor.mask(entry.first_ordinal, entry.count)

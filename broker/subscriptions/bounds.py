@@ -1,6 +1,7 @@
 """Detects which limits (bounds) a subscription has reached.
 
-Reaching a limit is logged, and the consumers are asked to send their acknowledgements at once.
+Reaching a limit is logged. The consumers are also asked to send any acknowledgements that they are
+batching, since those may let dispatch continue.
 """
 
 from __future__ import annotations
@@ -62,7 +63,7 @@ class BoundMonitor:
         self._clock = clock
         self._met: list[Block] = []
         self._notified_consumer_id = 0
-        """Consumers up to this id were already asked to acknowledge at once."""
+        """Consumers up to this id were already asked to flush their acknowledgements."""
         self._logged_s: dict[Block, float] = {}
 
     def check(self) -> None:

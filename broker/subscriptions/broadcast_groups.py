@@ -15,7 +15,9 @@ from magnetar.errors import ConsumerBusy
 def with_internal_name(request: OpenConsumer, existing: Subscriptions[Any]) -> OpenConsumer:
     """Return the request with the subscription name that the broker uses internally.
 
-    A group and a subscription cannot share a name. Raises InvalidArgument or ConsumerBusy.
+    Each member of a broadcast group has an internal subscription of its own. Raises InvalidArgument
+    for an invalid request, and ConsumerBusy if a broadcast group and an ordinary subscription would
+    have the same name.
     """
     if request.kind is SubscriptionKind.BROADCAST:
         own = member_name(request.subscription, request.consumer_name)

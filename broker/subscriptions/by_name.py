@@ -26,7 +26,7 @@ class Subscriptions(dict[str, T]):
         return sorted(self._groups.get(group, ()))
 
     def shown(self, name: str) -> bool:
-        """Return whether a subscription or a broadcast group has this name, as clients see it."""
+        """Return whether clients see a subscription or a broadcast group with this name."""
         return name in self._groups or (name in self and not member_of(name))
 
     def __setitem__(self, name: str, subscription: T) -> None:

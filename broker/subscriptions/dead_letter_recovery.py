@@ -1,6 +1,7 @@
-"""Finishes dead-lettering the messages that reached `max_deliveries` under an earlier owner.
+"""Finishes the dead-lettering that the topic's previous broker left incomplete.
 
-This runs when the topic is loaded, whether or not the subscription has consumers.
+It covers the messages that reached `max_deliveries`. It runs when the topic is loaded, whether or
+not the subscription has consumers.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Counts the consumers that may reconnect, so that their subscription's settings stay unchanged.
+"""Counts the disconnected consumers that may reconnect.
 
-A consumer is expected back for `consumer_return_ms` after its connection broke. The number of
-consumers is stored in the state ledger, so that the topic's next owner expects them too.
+A consumer is expected back for `consumer_return_ms` after its connection broke. During that time,
+new consumers cannot change the subscription's filter or options. The number of consumers is stored
+in the state ledger, so that the topic's next owner expects them too.
 """
 
 from __future__ import annotations

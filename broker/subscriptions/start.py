@@ -12,9 +12,9 @@ from magnetar.errors import MagnetarError, SubscriptionNotFound
 def start_of(request: OpenConsumer, topic_created_ms: int) -> InitialPosition:
     """Return the start position of a new subscription.
 
-    It is the requested one, except on a topic that was created after the consumer subscribed to a
-    pattern, or re-created while it was disconnected. Such a topic is consumed from its first
-    message.
+    Normally this is the requested position. It is the earliest message in two cases, so that the
+    consumer misses nothing: the topic was created after the consumer subscribed to a pattern, or
+    the topic was re-created while the consumer was disconnected.
     """
     re_created = request.joining is Joining.RECONNECTING and request.must_exist
     if re_created or is_later_topic(request, topic_created_ms):
@@ -28,7 +28,7 @@ def is_later_topic(request: OpenConsumer, topic_created_ms: int) -> bool:
 
 
 async def stored_messages(log: TopicLog) -> int:
-    """Return the number of stored messages, which a subscription that starts at the end skips."""
+    """Return the number of messages that the topic stores, or 0 if the log cannot be read."""
     with suppress(MagnetarError):  # unreadable old messages must not make subscribing fail
         return log.end_ordinal - (await log.locate(None, InitialPosition.EARLIEST, 0))[1]
     return 0
@@ -37,7 +37,8 @@ async def stored_messages(log: TopicLog) -> int:
 def missing_subscription(topic: str, name: str) -> SubscriptionNotFound:
     """Return the error for a reconnecting consumer whose subscription was deleted.
 
-    Creating it again would silently skip messages.
+    The subscription is not re-created, because a new cursor could skip messages without the
+    application noticing.
     """
     return SubscriptionNotFound(
         f"subscription {name!r} of {topic} was deleted while this consumer was disconnected;"

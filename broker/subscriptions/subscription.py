@@ -1,7 +1,7 @@
 """A subscription: its cursor, its consumers, and their common settings.
 
 `acknowledging` makes acknowledgements durable, and `broker.dispatch` delivers messages. The log is
-trimmed only up to the durable floor of the cursor.
+trimmed only up to the first message that is not durably acknowledged.
 """
 
 from __future__ import annotations
@@ -99,7 +99,7 @@ class SubscriptionHost(Protocol):
         """Append a record to the state ledger. A failure closes the topic."""
 
     def guarded_dispatch_blocked(self) -> Block | None:
-        """Return the reason why another broker may still be dispatching this topic, or None."""
+        """Return why dispatch must wait because another broker may be dispatching, or None."""
 
     async def delete_subscription(self, name: str) -> None: ...
 
@@ -107,7 +107,7 @@ class SubscriptionHost(Protocol):
         """Handle acknowledgements of this subscription that have become durable."""
 
     def seeking(self, subscription: Subscription, floor: int) -> None:
-        """Prepare for a seek that is about to move the subscription's cursor to `floor`."""
+        """Prepare for a seek that is about to move the cursor to the ordinal `floor`."""
 
     def rewound(self, subscription: Subscription, floor: int) -> None:
         """Handle a reset of the subscription's cursor that has become durable."""
@@ -153,9 +153,10 @@ class Subscription:
         self.created_ms = created_ms
         self.cursor = Cursor(floor)
         self.start = floor
-        """An ordinal at or after the subscription's start position.
+        """The ordinal at which the subscription started, or a later one if that is not known.
 
-        Acknowledged messages from here on were consumed rather than skipped at creation.
+        Acknowledged messages from here on were really consumed. Earlier ones may only have been
+        skipped when the subscription was created.
         """
         self.counts = RedeliveryCounts(recorded=durable)
         self.epoch = 0
@@ -186,16 +187,19 @@ class Subscription:
         self.is_new = False
         """Whether this broker created the subscription, and no consumer has joined yet."""
         self.last_seek = ""
-        """The id of the last seek across all partitions, so that a retry does not seek again."""
+        """The id of the last seek that covered all partitions, used to ignore retries of it."""
         self._start = asyncio.Lock()
         self._started = False
         self.deleted = False
-        """Whether deletion has begun. No snapshot may then include the subscription."""
+        """Whether deletion has begun. If so, state snapshots must omit the subscription."""
         self._closed = False
         self._recalled = False
         self.dead_lettered_messages = 0
         self.forward_plans: dict[str, ForwardPlanned] = {}
-        """The batches being forwarded whose outcome is still unknown, by target topic."""
+        """The batch of dead letters or redriven messages in flight, for each target topic.
+
+        It is not known yet whether these batches have arrived.
+        """
         self.created: asyncio.Future[None] | None = None
         """The write that creates a durable subscription. Await it before the first use."""
 
@@ -256,9 +260,9 @@ class Subscription:
 
     @property
     def dead_letter_roles(self) -> tuple[str, ...]:
-        """The roles of the client that chose the dead-letter topic, or ().
+        """The roles of the client that configured the dead-letter topic, or ().
 
-        Their permissions apply to dead-lettering.
+        These roles must be allowed to publish to the dead-letter topic.
         """
         return self.options.roles
 
@@ -279,9 +283,7 @@ class Subscription:
 
     @property
     def is_forwarding(self) -> bool:
-        """Whether messages are still being forwarded to another topic, such as the dead-letter
-        topic.
-        """
+        """Whether messages are still being dead-lettered or redriven to another topic."""
         return bool(
             self.forward_plans
             or self.dead_letter_recovery.running
@@ -309,10 +311,10 @@ class Subscription:
         return not self._recalled and self.dispatch_blocked() is None
 
     def recall(self) -> None:
-        """Stop dispatch permanently before the topic moves to another broker.
+        """Stop dispatch permanently, because the topic is about to move to another broker.
 
-        Consumers are asked to send their acknowledgements and to give back prefetched messages, as
-        when they are put on standby.
+        Consumers are asked to flush their acknowledgements and to release their prefetched
+        messages, as when a failover consumer is put on standby.
         """
         self._recalled = True
         for consumer in self.consumers:
@@ -323,7 +325,7 @@ class Subscription:
     def dispatch_blocked(self) -> Block | None:
         """Return the reason why all dispatch is paused, or None.
 
-        Either a limit is reached, or another broker may still be dispatching.
+        Either a limit is reached, or another broker may still be delivering this topic's messages.
         """
         limit = self.blocking_limit()
         if limit is None and self.name and self.dispatcher.mode.guarded:
@@ -409,9 +411,9 @@ class Subscription:
             return session
 
     async def change_settings(self, settings: SubscriptionSettings) -> None:
-        """Store the settings that apply to all partitions of the topic.
+        """Store settings that were chosen for all partitions of the topic.
 
-        Consumers that joined with conflicting settings meanwhile are disconnected, and get an error
+        If the connected consumers use conflicting settings, they are disconnected, and get an error
         when they reconnect.
         """
         async with self._start:
@@ -488,7 +490,7 @@ class Subscription:
             self._host.subscription_idle(self)
 
     def lost(self, session: ConsumerSession) -> None:
-        """Take back the messages of a consumer that did not reconnect in time."""
+        """Redeliver the messages of a consumer that did not reconnect in time."""
         if self.dispatcher.has_untracked:
             self._started = False
         self.dispatcher.remove_absent(session, self.dispatcher.outcomes.take_back_lost)
@@ -594,9 +596,10 @@ class Subscription:
         await self._acknowledging.flushed()
 
     def dropping(self, below: int) -> None:
-        """Report that unconsumed messages below this ordinal are about to be dropped to free space.
+        """Report that unconsumed messages below this ordinal are about to be discarded.
 
-        Other clusters must not treat them as acknowledged.
+        They are discarded by acknowledging them, but these acknowledgements must not be replicated
+        to other clusters.
         """
         if self.cursor.floor < below:
             self._host.dropping(self, below)
@@ -609,7 +612,7 @@ class Subscription:
     async def withdraw_below(self, ordinal: int) -> None:
         """Ask consumers to drop prefetched messages below this ordinal.
 
-        Call this after skipping them.
+        Call this after the cursor has skipped those messages.
         """
         if not self.consumers or ordinal < 1:
             return
@@ -625,7 +628,10 @@ class Subscription:
         self.expiry.forget_below(self.cursor.floor)
 
     def acknowledge_range(self, first: int, end: int) -> None:
-        """Acknowledge the ordinals first..end-1 without delivering them. None may be in flight."""
+        """Acknowledge the ordinals first..end-1 without delivering them.
+
+        None of these messages may be in flight.
+        """
         self._acknowledging.acknowledge_range(first, end)
 
     def acknowledge_skipped(self, entry: StoredEntry, mask: int) -> None:
@@ -634,10 +640,10 @@ class Subscription:
         self._acknowledging.acknowledge_mask(key, entry.first_ordinal, entry.count, mask)
 
     def acknowledge_ordinals(self, ranges: Iterable[tuple[int, int, int]]) -> None:
-        """Acknowledge messages that were consumed in another cluster, even if they are in flight
-        here.
+        """Acknowledge messages that were consumed in another cluster, even if in flight here.
 
-        Each range is (first, end, mask), and a mask of -1 selects the whole range.
+        Each item of `ranges` is (first, end, mask). Bit i of the mask selects the message with the
+        ordinal `first + i`. A mask of -1 selects all ordinals first..end-1.
         """
         self._acknowledging.acknowledge_ordinals(ranges)
 
@@ -737,8 +743,9 @@ class Subscription:
         reason: str = "",
         counted: bool = True,
     ) -> None:
-        """Redeliver a consumer's messages after `delay_ms`, and count a failure if `counted` is
-        true.
+        """Negatively acknowledge a consumer's messages, to redeliver them after `delay_ms`.
+
+        If `counted` is true, their redelivery count is incremented.
         """
         if not self.name:
             return
@@ -805,9 +812,10 @@ class Subscription:
         *,
         inclusive: bool = True,
     ) -> int:
-        """Seek to a message, a publish time or an end of the topic.
+        """Seek to a message, a publish time, or the start or end of the topic.
 
-        Return the new delivery epoch.
+        Return the new delivery epoch, which distinguishes later deliveries from those before the
+        seek.
         """
         async with self._start:
             after, floor = await self._log.locate(

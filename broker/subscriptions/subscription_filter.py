@@ -1,7 +1,7 @@
 """A subscription's filter, which is stored with its cursor.
 
-All consumers use the same filter (see `agreement`), since rejected messages are acknowledged for
-all of them. Messages skipped earlier stay acknowledged when it changes.
+Messages that the filter rejects are acknowledged for the whole subscription, so all consumers must
+use the same filter (see `agreement`). They stay acknowledged if the filter changes later.
 """
 
 from __future__ import annotations

@@ -54,7 +54,11 @@ def snapshot_of(subscription: Subscription) -> SubscriptionStats:
 
 
 def _waiting_keys(subscription: Subscription) -> tuple[int, int]:
-    """Count the keys that wait for a failed message, and those that wait for a former consumer."""
+    """Count the blocked keys, as a pair.
+
+    The first number is for keys behind a failed message. The second is for keys whose previous
+    consumer still has messages in flight.
+    """
     held = draining = 0
     order = subscription.dispatcher.order
     if order is not None:
@@ -110,7 +114,7 @@ def _blocked(subscription: Subscription, held: int, draining: int) -> Iterator[B
 
 
 def _capacity_reasons(subscription: Subscription) -> Iterator[Blocked]:
-    """Yield the reasons why consumers have no capacity, and the limits that are reached."""
+    """Yield the reasons why consumers cannot take messages, and the limits that are reached."""
     dispatcher = subscription.dispatcher
     sender = dispatcher.sender
     names: dict[Block, list[str]] = {}
