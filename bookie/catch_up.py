@@ -1,8 +1,8 @@
 """Repairs the index from the log while the bookie runs.
 
 After a failed write, the index is reopened and lacks the batches written since its last flush. The
-log still has them. Until they are indexed again, reads return UNKNOWN, because a missing entry
-would be mistaken for one that never existed (R16).
+log still has their records. Until those are indexed again, reads return UNKNOWN. Otherwise the
+bookie would report a stored entry as one that never existed (R16).
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _BATCH_RECORDS: Final = 512
 
 
 async def catch_up(index: Index, files: LogFiles, reached: LogPosition) -> None:
-    """Index the log from the index's position up to `reached`.
+    """Index the log records from the last indexed position up to the position `reached`.
 
     Raises StorageError, after which the call can be retried.
     """
@@ -53,14 +53,20 @@ async def catch_up(index: Index, files: LogFiles, reached: LogPosition) -> None:
 
 
 def _is_indexable(commit: FoundCommit) -> bool:
-    """Return whether all record headers are intact, and all bodies other than entries."""
+    """Return whether the commit is intact enough to be indexed.
+
+    All record headers must be intact. A damaged body is tolerated only in an entry.
+    """
     return commit.damaged_at is None and all(
         record.body_is_intact or record.header.kind == RecordKind.ADD for record in commit.records
     )
 
 
 def _add_commit(batch: IndexBatch, commit: FoundCommit) -> None:
-    """Add the commit's records to the batch. A later state replaces an earlier one."""
+    """Add the commit's records to the index batch.
+
+    If there are several state records for a ledger or for the bookie, the last one wins.
+    """
     for record in commit.records:
         header = record.header
         if header.kind == RecordKind.ADD:

@@ -1,15 +1,16 @@
-"""Reclaims the space of deleted ledgers by rewriting the log files that are mostly dead.
+"""Reclaims the space of deleted ledgers by rewriting the log files that are mostly garbage.
 
-The live entries of the chosen files, the victims, are copied into a run: a new file that is sorted
-by ledger. The steps are safe against a crash at any point:
+An entry is live if the index still points to it. Compaction copies the live entries of some old
+files (the victims) into one new file that is sorted by ledger (a run). A crash is safe after each
+step:
 
-1. Write the run. After a crash, the next start deletes it, because it is not listed.
-2. Write a FILES record that lists the run.
-3. Point the index at the run and flush it. After a crash, both copies exist.
+1. Write the run. After a crash, the next start deletes it, because no FILES record lists it.
+2. Write a FILES record (the list of the log's files) that includes the run.
+3. Point the index at the run and flush the index. After a crash, both copies exist.
 4. Write the newest states of the victims' ledgers, and a FILES record without the victims.
 5. Delete the victims. After a crash, the next start deletes them.
 
-The index decides for each entry whether it is live. The usage counters only choose the victims.
+The counters of live bytes only choose the victims. The index decides which entries are copied.
 
 A round continues until the files are small enough. Files without live entries go first, because
 deleting them needs no free space. The emptiest files follow, in batches that fit into one run. Each
@@ -64,9 +65,10 @@ _log = logging.getLogger(__name__)
 
 
 _LIVE: Final = struct.Struct(">QQQQI")
-"""The packed form of an entry to move.
+"""The binary layout of the ids and location of an entry that compaction will copy.
 
-It sorts by ledger and entry id, and is compact because there may be a million entries.
+The packed values sort by ledger id and entry id. Packing saves memory, because there may be a
+million entries.
 """
 
 
@@ -106,9 +108,10 @@ class Compactor:
     ) -> None:
         """Set the thresholds for compaction.
 
-        A file is rewritten if less than `live_ratio` of it is live. The emptiest files are also
-        rewritten while the total size exceeds `disk_ratio` times the live bytes plus one file. One
-        round rewrites at most `max_victims` files that contain live entries.
+        Live bytes are those of ledgers that are not deleted. A file is rewritten if less than
+        `live_ratio` of it is live. The emptiest files are also rewritten while the total size
+        exceeds `disk_ratio * live bytes + the size of one file`. One round rewrites at most
+        `max_victims` files that contain live bytes.
         """
         self._storage = storage
         self._random = random_
@@ -119,7 +122,7 @@ class Compactor:
         self._lock = asyncio.Lock()
 
     def _new_pace(self) -> Pace:
-        """Return a pace that gives writers priority, unless disk space is running out."""
+        """Return a throttle that pauses compaction while clients write, unless space is low."""
         storage = self._storage
         urgent = storage.space.is_short or self._usable_bytes() < storage.files.total_bytes() // 2
         return Pace(storage.clock, lambda: storage.log.commits, 0 if urgent else MAX_TOTAL_PAUSE_S)
@@ -151,7 +154,7 @@ class Compactor:
 
     @property
     def excess_bytes(self) -> int:
-        """The number of bytes by which the total size of the files exceeds its target."""
+        """The number of bytes by which the log files exceed compaction's target size."""
         files = self._storage.files
         allowed = self._disk_ratio * files.usage.total_bytes + self._storage.limits.file_bytes
         return files.total_bytes() - int(allowed)
@@ -167,10 +170,11 @@ class Compactor:
         return frozenset(place.file_id for place in self._storage.states.node_state.known_damage)
 
     async def rewrite(self, file_id: FileId) -> bool:
-        """Replace a damaged file, and return whether it is gone.
+        """Copy the entries of a damaged file to a new file, and return whether the old one is gone.
 
-        The file stays if one of its live entries is damaged, if the disk is too full, or if its
-        damage may be the reason for the current limbo. Raises StorageError.
+        The old file is kept if an entry that is still needed is damaged, or if the disk is too
+        full. It is also kept while the bookie is in limbo (has unrepaired data loss) that this file
+        may have caused. Raises StorageError.
         """
         storage = self._storage
         async with self._lock:
@@ -213,9 +217,10 @@ class Compactor:
         return done
 
     async def _roll_if_mostly_dead(self) -> None:
-        """Start a new log file if compacting the active one would free enough space.
+        """Start a new log file if the current one consists mostly of deleted data.
 
-        The active file is never compacted, and on a full disk it would stay active forever.
+        Compaction skips the file that is being written. On a full disk that file never reaches its
+        size limit, so its space would otherwise never be freed.
         """
         storage = self._storage
         file_id = storage.log.active_file_id
@@ -231,7 +236,10 @@ class Compactor:
             storage.indexer.write_all()
 
     def _next_batch(self, tried: set[FileId]) -> tuple[list[FileId], int]:
-        """Return the next files to rewrite, and the free bytes missing for one more file."""
+        """Return the next files to compact, and a shortfall of disk space in bytes.
+
+        The shortfall is the extra free space needed for the first file that did not fit, or 0.
+        """
         files = self._storage.files
         candidates = [one for one in self._candidates() if one not in tried]
         dead = [one for one in candidates if not files.live_bytes(one)]
@@ -258,7 +266,10 @@ class Compactor:
         return batch, short_of
 
     def _small_runs(self, candidates: list[FileId], usable_bytes: int) -> list[FileId]:
-        """Return the small runs to merge if there are many, since each uses a file descriptor."""
+        """Return the small files left by earlier compactions, if there are enough to merge them.
+
+        Merging them saves file descriptors, because every file stays open.
+        """
         files, limit = self._storage.files, self._storage.limits.file_bytes // _SMALL_RUN_DIVISOR
         small = [one for one in candidates if is_run(one) and files[one].size_bytes < limit]
         if len(small) < _MIN_SMALL_RUNS or sum(map(files.live_bytes, small)) > usable_bytes:
@@ -266,7 +277,7 @@ class Compactor:
         return small
 
     def _usable_bytes(self) -> int:
-        """Return the free bytes, less those that are reserved for fences and recovery."""
+        """Return the free disk space in bytes, minus the reserve for fences and ledger recovery."""
         disk = self._storage.disk
         return disk.free_bytes() - self._storage.limits.reserve_at(disk.total_bytes())
 
@@ -303,7 +314,7 @@ class Compactor:
     async def _live_entries(
         self, file_id: FileId, ledgers: set[LedgerId], pace: Pace
     ) -> list[bytes] | None:
-        """Return the file's live entries, or None if one of them is damaged.
+        """Return the file's entries that are still needed, or None if one of them is damaged.
 
         Also add to `ledgers` every ledger that may have a state record in the file.
         """
@@ -333,9 +344,10 @@ class Compactor:
         return live
 
     async def _index_is_faster(self, file_id: FileId) -> bool:
-        """Return whether index lookups find the file's live entries faster than a scan.
+        """Return whether the index finds the file's undeleted entries faster than a file scan.
 
-        A scan also reads the dead bytes. Lookups read the index of each whole ledger.
+        A scan wastes time on the deleted data in the file. The index wastes time on entries in
+        other files, because each ledger is looked up in full.
         """
         files, index = self._storage.files, self._storage.index
         ledgers = with_yields([*files.usage.in_file(file_id)])

@@ -31,7 +31,7 @@ class EntryReader:
         self._table, self._index, self._files = table, index, files
         self._limits, self._counters = limits, counters
         self.damage_accepted = False
-        """Whether recovery may close a ledger before a damaged entry.
+        """Whether recovery reads report a damaged entry as absent, so the ledger ends before it.
 
         An operator sets this, and it lasts until the next start.
         """

@@ -1,13 +1,15 @@
-"""Deletes the data of ledgers that no longer exist (R19), then compacts.
+"""Deletes the data of ledgers that no longer exist (R19), then compacts the log files.
 
-A ledger's data is deleted only after two reads, `absent_for_s` apart, found no metadata for it. A
-replica of the metadata store may lag without knowing it, but not for that long. An error, a lost
-connection or an empty listing proves nothing. Listings only select the ledgers to check. Tombstones
-are kept for a while, so that a late add does not bring back a deleted ledger.
+Ledger metadata is stored in folders of up to 4096 ledgers. Each round of garbage collection lists
+these folders to find ledgers that may be deleted. A ledger's data is deleted only after two direct
+reads, `absent_for_s` apart, found no metadata for it. Two reads are needed because a replica of the
+metadata store can return stale data, though not for that long. An error, a lost connection or an
+empty listing never counts as proof. A tombstone is kept for a while, so that a late add does not
+bring back a deleted ledger.
 
-A round is cheap enough to run every few seconds. One listing covers up to 4096 ledgers. If the
-bookie's ledgers span more listings than a round reads, each round reads those of the newest
-ledgers, because most deleted ledgers are new, and rotates through the others.
+A round is cheap enough to run every few seconds. If there are too many folders for one round, it
+lists those of the newest ledgers, because most deleted ledgers are new. The older folders take
+turns.
 """
 
 from __future__ import annotations
@@ -26,14 +28,17 @@ from magnetar.runtime.clock import Clock, yield_to_loop
 
 TOMBSTONE_AGE_MS: Final = 24 * 3600 * 1000
 FOLDER_BITS: Final = 12
-"""The number of low bits in which the ledger ids of one metadata listing may differ."""
+"""Ledgers share a folder in the metadata store if their ids differ only in this many low bits."""
 NEWEST_LISTS: Final = 256
 OTHER_LISTS: Final = 256
-"""The number of older listings that a round reads, in addition to the newest ones."""
-ROUNDS_PER_FULL_SCAN: Final = 240
-"""The number of rounds between two scans of the whole index.
+"""The number of metadata folders with older ledgers that one garbage collection round lists.
 
-A full scan also finds old tombstones, and ledgers that have a state but no entries.
+The folders with the newest ledgers are listed in every round.
+"""
+ROUNDS_PER_FULL_SCAN: Final = 240
+"""The number of garbage collection rounds between two scans of the whole index.
+
+Only a full scan finds old tombstones, and ledgers that have a state record but no entries.
 """
 DELETE_BATCH_SIZE: Final = 32
 ABSENT_FOR_S: Final = 12.0
@@ -47,7 +52,10 @@ LedgerExists = Callable[[LedgerId], Awaitable[bool]]
 """Returns whether the ledger has metadata. Raises MetadataError if that is uncertain."""
 
 ListedBeside = Callable[[LedgerId], Awaitable[frozenset[LedgerId]]]
-"""Returns the existing ledgers in the same listing as the given one. Raises MetadataError."""
+"""Returns the ids of all ledgers in the same metadata folder as the given ledger.
+
+Raises MetadataError.
+"""
 
 _log = logging.getLogger(__name__)
 
@@ -118,11 +126,14 @@ class GarbageCollector:
             return self.last
 
     def _stored(self) -> list[LedgerId]:
-        """Return the ledgers with indexed entries. Any others are too new to be garbage."""
+        """Return the ledgers that have entries in the index.
+
+        A ledger whose entries are not indexed yet is too new to be garbage.
+        """
         return sorted(self._storage.files.usage.ledgers())
 
     def _by_list(self, ledgers: list[LedgerId], full_scan: bool) -> list[list[LedgerId]]:
-        """Group the ledgers by metadata listing, and return the groups to check in this round."""
+        """Group the ledgers by their metadata folder, and return the groups to check this round."""
         lists: dict[int, list[LedgerId]] = {}
         for ledger_id in ledgers:
             lists.setdefault(ledger_id >> FOLDER_BITS, []).append(ledger_id)
@@ -162,7 +173,7 @@ class GarbageCollector:
         return deleted, True
 
     async def _absent(self, suspects: list[LedgerId]) -> list[LedgerId]:
-        """Return the suspects that are absent now and have been absent for `absent_for_s`."""
+        """Return those of `suspects` that have had no metadata for at least `absent_for_s`."""
         absent = []
         for ledger_id in suspects:
             since_s = self._absent_since_s.pop(ledger_id, None)

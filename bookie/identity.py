@@ -76,16 +76,16 @@ async def establish_identity(
     accept_loss: bool = False,
     newer_than_metadata: bool = False,
 ) -> Cookie | None:
-    """Validate the cookies, or create them for a new bookie.
-
-    Raises WrongIdentity.
+    """Check that the cookie on disk matches the metadata, or create one for a new bookie.
 
     `newer_than_metadata` means that the metadata was restored from a backup, which may be older
     than this bookie.
 
-    Return a new cookie if the loss of a disk was accepted, and None otherwise. The caller writes
-    that cookie with `adopt` once the limbo is durable, so that after an earlier crash the disk
-    still counts as lost.
+    Return None, unless the disk was lost and `accept_loss` is set. In that case, return a new
+    cookie. The caller must first record the data loss durably, and then write the cookie with
+    `adopt`. In this order, a crash cannot make the new disk look complete.
+
+    Raises WrongIdentity.
     """
     await repair_cookie(disk, bookies, bookie_id)
     local = _read_local(disk)
@@ -135,7 +135,7 @@ async def repair_cookie(disk: Disk, bookies: BookieRepository, bookie_id: Bookie
 
 
 async def adopt(disk: Disk, cookie: Cookie) -> None:
-    """Record durably that this disk belongs to the bookie."""
+    """Write the cookie to the disk, which marks the disk as belonging to this bookie."""
     await disk.replace(COOKIE_NAME, cookie.encode())
 
 

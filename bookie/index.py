@@ -1,8 +1,8 @@
-"""The interface of the index, which stores the location of each entry and the newest states.
+"""The interface of the index, which stores entry locations and the ledger and bookie states.
 
 The index has no write-ahead log, so a crash may lose the batches written since the last flush. Each
-batch records the log position up to which the index is complete, so that a start replays exactly
-the missing part.
+batch records the log position up to which the index is complete. At startup, the bookie replays the
+log from that position.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ class IndexBatch:
     locations: list[tuple[LedgerId, EntryId, Location]] = field(default_factory=list)
     states: dict[LedgerId, bytes] = field(default_factory=dict)
     forgotten: list[LedgerId] = field(default_factory=list)
-    """Ledgers whose entries are removed; their state stays as a tombstone."""
+    """Deleted ledgers whose entries are removed from the index. Their tombstones are kept."""
     pruned: list[LedgerId] = field(default_factory=list)
-    """Tombstones to remove."""
+    """Deleted ledgers whose tombstones are removed from the index."""
     usage: dict[tuple[FileId, LedgerId], int] = field(default_factory=dict)
-    """The new total of a ledger's bytes in a file. 0 removes the pair."""
+    """The new number of bytes that a ledger has in a log file. A value of 0 removes the counter."""
     node_state: bytes | None = None
     files: bytes | None = None
     position: LogPosition | None = None
@@ -60,13 +60,14 @@ class Index(Protocol):
         """Start a flush without waiting for it."""
 
     def reopen(self, reached: LogPosition | None) -> None:
-        """Accept writes again after an error.
+        """Reopen the index after an error, so that it accepts writes again.
+
+        `reached` is the log position that was indexed before the error. Reopening may lose the
+        batches written since the last flush. The caller must then write them again, with
+        `is_repeated` set. Until the index is back at `reached`, other writes and ledger lookups
+        raise CorruptRecord.
 
         Raises StorageError.
-
-        The batches since the last flush may be lost. In that case, until a batch reaches the
-        position `reached`, reads about ledgers raise CorruptRecord and only repeated batches are
-        accepted.
         """
 
     def close(self) -> None:

@@ -142,7 +142,7 @@ class Indexer:
         self._written(taken, batch)
 
     def _count(self, batch: IndexBatch) -> list[tuple[FileId, LedgerId, int]]:
-        """Add the new live bytes of each file and ledger to the batch, and return them."""
+        """Update the batch's counters of bytes per file and ledger, and return the new totals."""
         sums: dict[tuple[FileId, LedgerId], int] = {}
         for ledger_id, _, location in batch.locations:
             pair = (location.file_id, ledger_id)
@@ -201,7 +201,7 @@ class Indexer:
             self._index.flush_soon()
 
     def evict(self, trim_to_bytes: int) -> None:
-        """Shrink the cache of the newest entries to at most `keep_bytes`."""
+        """Shrink the cache of the newest entries to at most `trim_to_bytes`."""
         while self._cached and self.cached_bytes > trim_to_bytes:
             record = self._cached.popleft()
             self.cached_bytes -= len(record.body)

@@ -30,8 +30,9 @@ ALL_LEDGERS: Final = LedgerId(2**63 - 1)
 class LedgerState:
     """The stored state of one ledger on this bookie.
 
-    `version` counts the changes. `limbo_cleared` is the epoch of the last limbo in which this
-    ledger was verified or its loss was accepted.
+    `version` counts the changes. `limbo_cleared` is the number (`NodeState.limbo_epoch`) of the
+    bookie's last data loss that no longer affects this ledger, because the ledger was verified or
+    an operator accepted the loss.
     """
 
     fenced: bool = False
@@ -66,11 +67,11 @@ class LedgerState:
 
 @dataclass(frozen=True, slots=True)
 class NodeState:
-    """The stored state of the bookie itself, which records lost data.
+    """The stored state of the bookie itself, which records whether it has lost data.
 
-    After a loss the bookie is in limbo: for ledgers up to `limbo_ceiling`, it cannot be sure that a
-    missing entry never existed. A fence may have been lost too, so ledgers up to `fence_ceiling`
-    accept no more normal adds, even after the limbo has ended.
+    After a data loss the bookie is in limbo: it cannot tell a lost entry from one that it never
+    had. This affects the ledger ids up to `limbo_ceiling`. A fence may have been lost too. So the
+    ledger ids up to `fence_ceiling` count as fenced, even after the limbo has ended.
     """
 
     limbo_epoch: int = 0
@@ -78,9 +79,9 @@ class NodeState:
     fence_ceiling: LedgerId = NO_LEDGERS
     version: int = 0
     known_damage: tuple[LogPosition, ...] = ()
-    """The damaged log positions that already caused a limbo.
+    """The damaged log positions that were already handled as a data loss.
 
-    Rebuilding the index does not start another limbo for them.
+    If an index rebuild finds them again, they do not count as a new loss.
     """
 
     @property
@@ -93,12 +94,12 @@ class NodeState:
         return self if self.version >= other.version else other
 
     def entered_limbo(self, damage: tuple[LogPosition, ...] = ()) -> NodeState:
-        """Return the state after a loss of unknown extent."""
+        """Return a copy that records a new data loss, which may affect any ledger."""
         known = tuple(sorted({*self.known_damage, *damage}))
         return NodeState(self.limbo_epoch + 1, ALL_LEDGERS, ALL_LEDGERS, self.version + 1, known)
 
     def bounded(self, highest: LedgerId) -> NodeState:
-        """Return the state with the loss limited to ledger ids up to `highest`."""
+        """Return a copy in which the data loss affects only ledger ids up to `highest`."""
         return replace(
             self,
             limbo_ceiling=min(self.limbo_ceiling, highest),
@@ -107,7 +108,7 @@ class NodeState:
         )
 
     def accepted(self) -> NodeState:
-        """Return the state after the loss was repaired, or accepted by the operator."""
+        """Return a copy in which the data loss is resolved, by repair or by an operator."""
         return replace(self, limbo_ceiling=NO_LEDGERS, version=self.version + 1)
 
     def encode(self) -> bytes:

@@ -45,7 +45,7 @@ class Ledger:
         """
         self.deleted = self.state.deleted
         self.known = state is not None
-        """Whether the bookie has ever had an entry or a state of this ledger."""
+        """Whether the bookie has ever stored an entry or a state record for this ledger."""
         self.recent: dict[EntryId, LogRecord] = {}
         self.highest = NO_ENTRY_ID
         """The highest entry id ever accepted. An add with a higher id cannot be a duplicate."""
@@ -87,7 +87,7 @@ class LedgerTable:
         )
 
     def set_node_state(self, state: NodeState) -> None:
-        """Set the bookie's state, and fence the ledgers up to its fence ceiling."""
+        """Set the bookie's state, and fence the ledgers with ids up to `state.fence_ceiling`."""
         self.node_state = state
         for ledger in self._ledgers.values():
             ledger.fenced = (
@@ -95,7 +95,7 @@ class LedgerTable:
             )
 
     def pin(self, ledger_id: LedgerId) -> None:
-        """Keep the ledger in memory until a new state of it has reached the index."""
+        """Keep the ledger in memory until `unpin`, because the index lacks its newest state."""
         self._pins[ledger_id] = self._pins.get(ledger_id, 0) + 1
 
     def unpin(self, ledger_id: LedgerId) -> None:
@@ -123,9 +123,9 @@ class LedgerTable:
         return ledger
 
     def _stored_confirmed(self, ledger_id: LedgerId, last: EntryId) -> EntryId:
-        """Return the LAC that is stored with the last entry, or -1 if it is unreadable.
+        """Return the last add confirmed (LAC) stored with entry `last`, or -1 if unreadable.
 
-        The LAC is only a hint, so a value below the highest one ever seen is safe.
+        Returning -1 is safe, because a bookie's LAC is only a lower bound for the real one.
         """
         try:
             for header, _ in self._files.read(self._index.locate(ledger_id, last, 1, 0)):

@@ -120,24 +120,25 @@ class BookieLimits:
     )
 
     def read_only_at(self, total_bytes: int) -> int:
-        """Return the free bytes below which the bookie refuses messages."""
+        """Return the free disk space, in bytes, below which the bookie becomes read-only."""
         return min(self.read_only_below_bytes, total_bytes // 10)
 
     def reserve_at(self, total_bytes: int) -> int:
-        """Return the free bytes below which the bookie refuses recovery adds."""
+        """Return the free disk space, in bytes, below which even recovery adds are refused."""
         return min(self.reserve_bytes, total_bytes // 50)
 
     def state_reserve_at(self, total_bytes: int) -> int:
-        """Return the free bytes below which the bookie refuses even the state of topics.
+        """Return the free disk space, in bytes, below which adds of topic state are refused.
 
-        This space is reserved for fences and deletions.
+        Topic state includes consumers' acknowledgements. The remaining space is reserved for fences
+        and deletions.
         """
         return self.reserve_at(total_bytes) // 2
 
     def fitted(self, total_bytes: int) -> BookieLimits:
-        """Return these limits with the file size reduced to suit a small disk.
+        """Return these limits with the log file size reduced to suit a small disk.
 
-        Space can only be freed in whole files.
+        Space is freed only in whole files, so one file must be a small part of the disk.
         """
         longest = max(total_bytes // _MIN_FILES_PER_DISK, _MIN_FILE_BYTES)
         return replace(self, file_bytes=min(self.file_bytes, longest))

@@ -1,8 +1,11 @@
-"""The append-only log, with group commit and no commit delay.
+"""The bookie's append-only log, with group commit and no commit delay.
 
 While one commit is being synced, the next one collects records. So groups grow with the latency of
-the disk, and a record never waits on an idle disk. Only one commit is in progress at a time, so the
-durable mark in each commit is the end of the previous one.
+the disk, and a record never waits on an idle disk.
+
+Each commit header stores the durable mark: the position up to which the log was already synced.
+Only one commit is in progress at a time, so that is the end of the previous commit. When the log
+becomes idle, an empty commit records that the last real one was synced.
 
     idle --append--> writing --synced, queue empty--> waiting --idle_mark_s--> empty commit
                      ^    |                                                          |
@@ -81,10 +84,10 @@ class LogRecord:
         self.body = body
         self.stage = PENDING
         self.is_message = False
-        """Whether the record holds messages.
+        """Whether the record holds producers' messages.
 
-        On a full disk these are dropped first, because other bookies may store them, or they can be
-        sent again later.
+        On a full disk such records are dropped first, because other bookies may store them, or the
+        broker can send them again later.
         """
         self.on_done: Callable[[Status], None] | None = None
         """The callback for the outcome.
@@ -185,10 +188,13 @@ class Log:
         return self._mark
 
     async def begin(self, carried: Sequence[LogRecord]) -> None:
-        """Start a new file with the records that replay found after the durable mark.
+        """Start a new log file, and copy into it the `carried` records from the old log's tail.
 
-        Until `unpin` is called, commits repeat the old mark. After a crash in between, the old tail
-        must still count as a torn tail and not as corruption. Raises DiskFull or DiskFailure.
+        The tail is the part after the last position known to be synced, so a crash may have left it
+        half written. Until `unpin` is called, new commit headers keep reporting that old position.
+        Otherwise a replay after another crash would take the half-written tail for corruption.
+
+        Raises DiskFull or DiskFailure.
         """
         await self._roll()
         rest = list(carried)
@@ -199,9 +205,9 @@ class Log:
                 return
 
     async def unpin(self) -> None:
-        """Let the durable mark advance, and start the task that commits records.
+        """Finish startup: let commits advance the log's synced position, and start committing.
 
-        Call this once the old tail has been removed from the disk.
+        Call this after `begin`, once the old log's half-written tail is removed from the disk.
         """
         self._mark_pinned = False
         await self._write([])
@@ -246,7 +252,10 @@ class Log:
             self._owner.log_failed(error)
 
     async def _mark_when_idle(self) -> None:
-        """Wait briefly for new records. If none arrive, mark the last commit as durable."""
+        """Wait briefly for new records, and write an empty commit if none arrive.
+
+        The header of the empty commit records that the previous commit was synced.
+        """
         self._wake.clear()
         # A plain timer, since this runs between any two commits: asyncio.timeout costs far more.
         idle = asyncio.get_running_loop().call_later(self._limits.idle_mark_s, self._wake.set)
@@ -278,7 +287,7 @@ class Log:
         self._owner.committed(written, self._mark)
 
     def roll_soon(self) -> None:
-        """Start a new file with the next commit, so that this one can be compacted."""
+        """Start a new file with the next commit, so that the current file can be compacted."""
         self._roll_wanted = True
 
     async def _roll_if_due(self) -> None:
@@ -292,7 +301,8 @@ class Log:
     async def _write_what_fits(self, batch: list[LogRecord]) -> list[LogRecord]:
         """Write the batch and return the written records.
 
-        On a full disk, drop the messages. The other records are small and help to free space.
+        If the disk is full, drop the records that hold messages and retry with the rest. The rest
+        are small, and include the deletions that free space.
         """
         try:
             return await self._write(batch)

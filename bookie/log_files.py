@@ -25,7 +25,7 @@ class DamagedRecord(CorruptRecord):
 
 
 def file_id_of(number: int, run: bool = False) -> FileId:
-    """Return the id of the log file, or of the compacted run, with this number."""
+    """Return the id of the file with this number. Set `run` for a file written by compaction."""
     return FileId(2 * number + run)
 
 
@@ -40,7 +40,7 @@ def file_name(file_id: FileId) -> str:
 
 
 def parse_file_name(name: str) -> FileId | None:
-    """Return the id for a file name, or None if it is not the name of a log file or run."""
+    """Return the file id for a file name, or None if the file is not part of the log."""
     head, digits = name[:4], name[4:]
     if head not in (_LOG, _RUN) or not digits.isdigit():
         return None
@@ -55,9 +55,9 @@ class LogFiles:
         self._open: dict[FileId, AppendFile] = {}
         self.usage = Usage()
         self.ledgers_with_state: dict[FileId, set[LedgerId]] = {}
-        """The ledgers that have state records in each file that this process created."""
+        """For each file that this process created, the ledgers that have a state record in it."""
         self.listed: set[FileId] = set()
-        """The files that belong to the log. A run is listed only once it is complete."""
+        """The files that belong to the log. A file written by compaction is added once complete."""
         self._next_number = 1
         self.replayed_bytes = 0
         """The number of bytes that the replay at startup has read so far."""
@@ -71,7 +71,7 @@ class LogFiles:
                 self.reserve(file_id)
 
     def reserve(self, file_id: FileId) -> None:
-        """Make sure that new files get higher numbers than this one, so ids are never reused."""
+        """Make sure that new files get higher ids than `file_id`, so that no id is reused."""
         self._next_number = max(self._next_number, file_id // 2 + 1)
 
     async def create(self, run: bool = False) -> tuple[FileId, AppendFile]:
@@ -142,7 +142,10 @@ class LogFiles:
             at = after
 
     def is_damaged(self, location: Location) -> bool:
-        """Return whether the record is damaged. Raises CorruptRecord if that is unknown now."""
+        """Return whether the record is damaged.
+
+        Raises CorruptRecord if a temporary read error prevents the check.
+        """
         try:
             next(self.read([location]))
         except DamagedRecord:

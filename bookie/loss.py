@@ -18,10 +18,10 @@ def handle_loss(
 ) -> tuple[NodeState, LogRecord]:
     """Return the bookie's new state after a data loss, and the log record to write.
 
-    The bookie normally enters limbo, in which recovery waits for other copies. If it has the only
-    copy, recovery would wait forever. So it stays out of limbo if its disk was merely restored from
-    a snapshot: only the newest entries are missing then, and reporting them as absent cuts off no
-    stored data.
+    The bookie normally enters limbo: it stops reporting entries as absent, so ledger recovery must
+    rely on other bookies. With `only_copy` there are no other bookies, and recovery would wait
+    forever. Such a bookie therefore skips limbo if its disk was merely restored from a snapshot.
+    Only the newest entries are missing then, so closing a ledger before them discards nothing else.
     """
     if outcome.rolled_back:
         _log_rollback(outcome, only_copy=only_copy)

@@ -1,7 +1,12 @@
 """A complete bookie: identity, storage, server, registration, garbage collection and repair.
 
-A start checks the cookie, replays the log, compares the disk with the metadata, bounds any limbo,
-opens the port and registers the bookie, in that order.
+Startup takes these steps in order:
+
+1. Check the cookie.
+2. Replay the log.
+3. Check whether the disk or the metadata was restored from a backup.
+4. If data was lost, record the highest ledger id that may be affected.
+5. Open the port and register the bookie.
 """
 
 from __future__ import annotations
@@ -73,8 +78,9 @@ class BookieNode:
     ) -> None:
         """Create the node without starting it.
 
-        `on_fatal` must end the process, because the contents of the disk are then unknown. The node
-        may replace a damaged `index`, so the caller must close `storage.index` after stopping it.
+        `on_fatal` is called after a disk failure and must end the process, because the contents of
+        the disk are then unknown. The node may replace a damaged `index` with a new one. So after
+        `stop`, the caller must close `storage.index` rather than the index it passed in.
         """
         self.settings = settings
         self.keys = ClusterKeys()
@@ -191,9 +197,9 @@ class BookieNode:
             self._on_fatal(error)
 
     async def _rebuild_index(self) -> None:
-        """Restart the bookie within this process, with an empty index.
+        """Rebuild the index by restarting the bookie within this process, with an empty index.
 
-        Only the replay at startup can decide whether the whole log is complete (R17).
+        A restart is needed because only the replay at startup checks the log for lost data (R17).
         """
         _log.error("the index is damaged; restarting this bookie to rebuild it from the log")
         assert self.server is not None
@@ -328,16 +334,17 @@ class BookieNode:
             await admin.stop()
 
     async def _bound_limbo(self) -> None:
-        """Limit the limbo to existing ledgers, since later ones cannot have lost entries."""
+        """Record that the data loss affects only the ledgers that exist now, not future ones."""
         if self.storage.states.node_state.limbo_ceiling == ALL_LEDGERS:
             highest: LedgerId = await self._ledgers.allocate()
             await self.storage.states.bound_limbo(highest)
 
     async def _ledger_exists(self, ledger_id: LedgerId) -> bool:
-        """Return whether the ledger's data must be kept (R19).
+        """Return whether garbage collection must keep the ledger's data (R19).
 
-        A ledger counts as absent only if the metadata has this disk's cookie. Otherwise new,
-        restored or replaced metadata would cause all data to be deleted.
+        Missing ledger metadata counts as a deletion only if the metadata store has this disk's
+        cookie. Without that check, an empty or wrong metadata store would cause all data to be
+        deleted.
         """
         if await self._ledgers.exists(ledger_id):
             return True

@@ -35,7 +35,7 @@ class PendingRecords:
         """The number of bytes that are accepted but not durable yet."""
         self.log: Log | None = None
         self.accepting = False
-        """Whether records are accepted, which holds from the end of replay to a stop or failure."""
+        """Whether records are accepted: true after replay, until the bookie stops or fails."""
 
     def append(self, record: LogRecord) -> None:
         """Write the record with the next commit."""
@@ -126,8 +126,8 @@ class PendingRecords:
 
 
 def _counted_bytes(record: LogRecord) -> int:
-    """Return the record's share of `size_bytes`.
+    """Return the number of bytes that the record adds to `PendingRecords.size_bytes`.
 
-    A FILES record counts as 0, because the log replaces its body.
+    A FILES record counts as 0, because its body is rebuilt when it is written and may change size.
     """
     return 0 if record.kind == RecordKind.FILES else len(record.body)

@@ -44,7 +44,7 @@ from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.network import Buffer
 
 FileId = NewType("FileId", int)
-"""Twice the number of a file, plus one for a compacted run. Ids are never reused."""
+"""The id of a log file: twice its number, plus one if compaction wrote it. Ids are never reused."""
 
 FORMAT_VERSION: Final = 1
 
@@ -70,7 +70,11 @@ class RecordKind(IntEnum):
     NODE_STATE = 3
     """The whole state of the bookie (`bookie.ledger_state.NodeState`)."""
     FILES = 4
-    """The list of the log's files. An unlisted file is a leftover, and a missing one is lost."""
+    """The list of the log's files.
+
+    At startup, a file that is not in the list is deleted. A listed file that is missing counts as
+    data loss.
+    """
     AUDIT = 5
     """A note for the operator that explains a change of state."""
 

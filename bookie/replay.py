@@ -1,17 +1,17 @@
 """Replays the log at startup, and classifies any damage that it finds.
 
-The highest durable mark M divides the log. Marks come from valid commit headers and from the
-index's position, which are both written only after the log was synced up to the mark.
+A durable mark is a position up to which the log is known to have been synced. Each commit header
+stores one, and so does the index. The highest of them, M, divides the log:
 
     before M   The data was synced once, so anything unreadable is corruption. If a record's
-               header is intact, only that entry is unavailable. A region whose records cannot
-               be identified puts the bookie in limbo.
+               header is intact, only that entry is unavailable. If records cannot be
+               identified, the bookie enters limbo: it stops reporting entries as absent.
     after M    A crash may have torn the data. Unreadable records were never acknowledged and
-               are dropped. Readable ones may have been acknowledged, so they are carried into a
+               are dropped. Readable ones may have been acknowledged, so they are copied into a
                new file and synced before the port opens.
 
-A log that ends before the mark in the metadata was restored from an older snapshot, or has lost its
-end. The log itself cannot show that. The bookie then enters limbo too (R17).
+The bookie also reports its durable mark to the metadata store. A log that ends before that mark was
+restored from an older snapshot, or was truncated. The bookie then enters limbo too (R17).
 """
 
 from __future__ import annotations
@@ -56,29 +56,29 @@ class ReplayOutcome:
     next_sequence: int = 0
     node_state: NodeState = field(default_factory=NodeState)
     carried: list[LogRecord] = field(default_factory=list)
-    """The intact records after the mark, which must be written again."""
+    """The intact records after the last position known to be synced. They go into a new file."""
     torn: list[Damage] = field(default_factory=list)
     corrupt: list[Damage] = field(default_factory=list)
     corrupt_entries: list[tuple[LedgerId, EntryId]] = field(default_factory=list)
     lost_files: list[FileId] = field(default_factory=list)
     leftovers: list[FileId] = field(default_factory=list)
-    """The files to delete once the carried records are durable."""
+    """The obsolete files, to delete once the `carried` records are durable in a new file."""
     index_rebuilt: bool = False
 
     @property
     def rolled_back(self) -> bool:
-        """Whether the log ends before the reported mark, as after restoring a snapshot."""
+        """Whether the log is shorter than the bookie once reported, as after a disk restore."""
         return self.end < self.reported_mark
 
     @property
     def damaged(self) -> bool:
-        """Whether a file is lost, or a region is corrupt that has not caused a limbo before."""
+        """Whether a log file is missing, or a corrupt region was found that is not yet known."""
         known = self.node_state.known_damage
         return bool(self.lost_files or any(d.start not in known for d in self.corrupt))
 
     @property
     def limbo(self) -> bool:
-        """Whether an unknown amount of data is missing."""
+        """Whether an unknown amount of data is lost, so a missing entry may once have existed."""
         return self.rolled_back or self.damaged
 
 
@@ -100,7 +100,10 @@ class Replay:
         self._marks: dict[FileId, int] = {}
 
     async def run(self) -> ReplayOutcome:
-        """Index the log up to the durable mark. The files must be open and are not modified."""
+        """Index the log up to the last position known to be synced, and return the findings.
+
+        The files must be open. They are not modified.
+        """
         outcome = self._outcome
         self._begin()
         start = outcome.mark
@@ -172,7 +175,10 @@ class Replay:
             self._apply(self._tail.pop(0))
 
     def _end_of_logs(self, logs: list[FileId]) -> None:
-        """Classify the damage and the records after the mark, which is now final."""
+        """Finish the scan: classify each damaged region as corruption or as a torn write.
+
+        Also collect the intact records after the last position known to be synced.
+        """
         outcome = self._outcome
         for file_id, offset in sorted(self._marks.items()):
             if file_id in self._files and self._files[file_id].size_bytes < offset:
@@ -284,7 +290,11 @@ class Replay:
             self._batch.forgotten.append(ledger_id)
 
     async def _index_run(self, file_id: FileId) -> None:
-        """Index a compacted run. A listed run is complete, so any unreadable part is corruption."""
+        """Index a file that compaction wrote.
+
+        Such a file joins the log only once it is complete, so an unreadable part is corruption and
+        not a torn write.
+        """
         self._write()
         for found in scan_file(self._files[file_id], file_id):
             if isinstance(found, Damage):

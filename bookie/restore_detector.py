@@ -1,15 +1,16 @@
-"""Detects that a bookie's disk or the metadata was restored from a backup.
+"""Detects that a bookie's disk or the metadata store was restored from a backup.
 
-Each of them looks consistent on its own. So the bookie reports its mark, the position up to which
-its log is synced, to the metadata store every second (R17). It also saves the last reported mark on
-its disk (R1, R19). Acknowledgements do not wait for a report, so a loss of entries after the last
-mark goes unnoticed.
+A restore shows only when the two are compared. So every second the bookie writes a mark to the
+metadata store: the position up to which its log is synced (R17). It also saves the last reported
+mark on its disk (R1, R19). Adds are acknowledged without waiting for this, so the loss of entries
+newer than the last mark goes unnoticed.
 
-If the log ends before the mark in the metadata, the disk was rolled back and the bookie enters
-limbo.
+If the log ends before the mark in the metadata store, the disk was restored. The bookie then enters
+limbo: it stops reporting entries as absent.
 
-If the mark in the metadata is older than the reported one, or the next ledger id was already used,
-the metadata was rolled back. Ledger ids then jump ahead, and ledgers without metadata are kept.
+If the metadata store has an older mark than the bookie reported, or its next ledger id is already
+in use, the metadata was restored. New ledger ids then skip ahead, and garbage collection keeps the
+ledgers that have no metadata.
 """
 
 from __future__ import annotations
@@ -32,7 +33,10 @@ from metadata.store import MetadataStore
 
 REPORTED_MARK_NAME: Final = "told.json"
 SAVE_EVERY: Final = 10
-"""On a busy log, only every n-th mark is saved to disk, because each save takes two syncs."""
+"""While the log is busy, the reported log position is saved to disk only once in this many reports.
+
+Each save takes two syncs.
+"""
 _FINAL_REPORT_TIMEOUT_S: Final = 1.0
 """The longest time that a stopping bookie waits for the metadata store."""
 _MAX_READS: Final = 4
@@ -64,7 +68,11 @@ class RestoreDetector:
         self._reports_since_save = 0
 
     async def load_mark(self) -> LogPosition:
-        """Return the newer of the marks on disk and in the metadata. Call this before replay."""
+        """Return the log position that this bookie last reported as synced. Call it before replay.
+
+        The position is stored both on disk and in the metadata store, and the higher one is
+        returned.
+        """
         self._reported = self._saved = _read(self._disk)
         recorded = await self._marks.read() or _NO_MARK
         newest = max(recorded, self._reported)
@@ -78,18 +86,19 @@ class RestoreDetector:
         return 0 < seen < (await self._restorations.read()).end
 
     async def check_stored_ledgers(self) -> None:
-        """Run `check` with the highest ledger id on the disk.
+        """Detect a metadata restore by comparing the next ledger id with the ids on this disk.
 
-        Call this after replay and before serving. It also works on a disk from a release that wrote
-        no marks.
+        Call this after replay and before serving. It also works on a disk from an older release,
+        which did not save its log position.
         """
         held = max(self._storage.files.usage.ledgers(), default=-1)
         await self.check(held + 1)
 
     async def check(self, seen: int = 0) -> LedgerId:
-        """Detect and record a rollback of the metadata, and return the next ledger id.
+        """Detect and record a restore of the metadata, and return the next ledger id.
 
-        The caller knows that ids below `seen` were already allocated. Raises MetadataError.
+        All ledger ids below `seen` are known to be allocated, so a lower next id indicates a
+        restore. Raises MetadataError.
         """
         reported = self._reported  # read first: another task may report a newer mark meanwhile
         seen = max(seen, reported.next_ledger)
@@ -118,7 +127,7 @@ class RestoreDetector:
         return noted.end
 
     async def run(self) -> None:
-        """Check the metadata and report the mark periodically, until cancelled."""
+        """Periodically check for a metadata restore and call `report`, until cancelled."""
         while True:
             await self._clock.sleep(self._interval_s)
             try:
@@ -135,7 +144,10 @@ class RestoreDetector:
                 _log.exception("recording how far the log is synced failed")
 
     async def report(self) -> bool:
-        """Report the current mark, and return False if it is unchanged. Raises MetadataError."""
+        """Write the log's synced position and the next ledger id to the metadata store.
+
+        Return False, without writing, if both are unchanged. Raises MetadataError.
+        """
         next_ledger = await self.check()
         if (*self._storage.log.durable, next_ledger) == _values(self._reported):
             return False
@@ -143,7 +155,7 @@ class RestoreDetector:
         return True
 
     async def report_final(self) -> None:
-        """Report the final mark after the log was closed."""
+        """Write the log's final position to the metadata store, after the log was closed."""
         try:
             async with asyncio.timeout(_FINAL_REPORT_TIMEOUT_S):
                 await self.report()
@@ -152,7 +164,7 @@ class RestoreDetector:
             _log.info("cannot record in the metadata where the log ends: %r", error)
 
     def check_file(self) -> None:
-        """Verify the file with the saved mark, and schedule a rewrite if it is wrong."""
+        """Verify the file with the last reported log position. If wrong, schedule a rewrite."""
         if _read(self._disk) != self._saved:
             self._saved = _NO_MARK
 
@@ -162,7 +174,10 @@ class RestoreDetector:
         self._reported = mark
 
     async def _save(self) -> None:
-        """Save the last reported mark, so the disk never has a mark that the metadata lacks."""
+        """Save to disk the log position that was last reported to the metadata store.
+
+        A newer position must not be saved, because the metadata would then look like an old backup.
+        """
         reported = self._reported
         if _values(reported) == _values(self._saved):
             return

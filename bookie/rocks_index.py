@@ -32,7 +32,7 @@ _SIZE = struct.Struct(">Q")
 _HIGHEST: Final = 2**64 - 1
 _WRITE_BUFFER_BYTES: Final = 16 << 20
 _UNREADABLE: Final = ".unreadable"
-"""The suffix of a marker file beside the folder, created when part of the index is unreadable."""
+"""The suffix of the marker file that flags a damaged index. It is next to the index folder."""
 
 _log = logging.getLogger(__name__)
 

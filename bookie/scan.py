@@ -37,7 +37,7 @@ class FoundRecord:
 
 @dataclass(frozen=True, slots=True)
 class FoundCommit:
-    """A commit with an intact header, and its identifiable records."""
+    """A commit with an intact header, and those of its records whose headers are intact."""
 
     file_id: FileId
     header: CommitHeader
@@ -70,7 +70,7 @@ class Damage:
 def scan_file(file: AppendFile, file_id: FileId, start: int = 0) -> Iterator[FoundCommit | Damage]:
     """Yield the file's commits from `start` on, and a `Damage` for each unreadable region.
 
-    `start` must be 0 or the end of a commit. Raises HostShort.
+    `start` must be 0 or the end of a commit. Raises OutOfResources.
     """
     size = file.size_bytes
     nonce = _nonce(file, file_id)
@@ -92,7 +92,8 @@ def scan_file(file: AppendFile, file_id: FileId, start: int = 0) -> Iterator[Fou
 def _read(file: AppendFile, offset: int, length: int) -> bytes:
     """Read a range of the file, or return b"" on a disk error.
 
-    HostShort is raised, because it does not mean that the disk is damaged.
+    Raises OutOfResources, because a lack of memory or file descriptors does not mean that the data
+    is damaged.
     """
     try:
         return file.read_at(offset, length)
@@ -111,7 +112,10 @@ def _nonce(file: AppendFile, file_id: FileId) -> int | None:
 
 
 def _commit_at(file: AppendFile, offset: int, nonce: int | None) -> CommitHeader | None:
-    """Return the commit header at `offset`, or None if it is invalid or belongs elsewhere."""
+    """Return the commit header at `offset`, or None if there is no valid one.
+
+    A header is invalid if it is damaged, or was written for another file or offset.
+    """
     try:
         header = parse_commit_header(_read(file, offset, COMMIT_HEADER_BYTES))
     except InvalidFrame:

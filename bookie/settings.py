@@ -29,9 +29,10 @@ class BookieSettings:
     accept_loss: bool = False
     """Whether to start even though data was lost. The operator sets this for one start."""
     only_copy: bool = False
-    """Whether this bookie has the only copy of its data.
+    """Whether this bookie has the only copy of its data, as in a standalone server.
 
-    If so, it does not enter limbo when its disk was restored from a snapshot.
+    If so, and its disk is restored from a snapshot, the bookie accepts the loss of the newest
+    entries. Otherwise it would wait to copy them back from other bookies.
     """
     runs_repair: bool = False
     """Whether this bookie takes part in re-replication, which needs other bookies."""

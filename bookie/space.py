@@ -13,9 +13,9 @@ from magnetar.runtime.disk import Disk
 _TRY_AGAIN_CHECKS: Final = 30
 _NO_BOUND: Final = 1 << 62
 _ANNOUNCED_CHANGE: Final = 0.2
-"""The relative change in free space at which the bookie updates its registration.
+"""The relative change in free disk space at which the bookie updates its registration.
 
-Every process reads each update, so smaller changes are not published.
+Smaller changes are not published, because each update makes every process reread the registration.
 """
 
 _log = logging.getLogger(__name__)
@@ -26,7 +26,8 @@ class WriteStatus:
     """The kinds of writes that a bookie accepts, as published in its registration.
 
     `reason` says why the bookie refuses messages, and is empty while it accepts them. `takes_state`
-    says whether it accepts the state of topics, which it may do even while read-only.
+    says whether it accepts topic state, such as consumers' acknowledgements. That may be true even
+    while the bookie is read-only.
     """
 
     reason: str = ""
@@ -41,10 +42,11 @@ class WriteStatus:
 class SpaceGuard:
     """Decides which adds to refuse as the disk fills up.
 
-    Messages are refused first, then recovery adds, then the state of topics. Fences, deletions and
-    other control records may use the remaining space.
+    Messages are refused first, then recovery adds, and last topic state, such as consumers'
+    acknowledgements. Fences and deletions may use the remaining space.
 
-    Space is reserved for the state of topics because consuming needs it, and consuming frees space.
+    Topic state is refused last because acknowledgements let brokers delete ledgers, which frees
+    space.
     """
 
     def __init__(
@@ -90,7 +92,10 @@ class SpaceGuard:
         return self.read_only and not (self._forced or self.leaving or self._index_fails)
 
     def disk_was_full(self) -> None:
-        """Record that a write failed on a full disk, even if the disk reports free space."""
+        """Record that a write failed with "disk full".
+
+        The disk then counts as full for a while, even if it reports free space.
+        """
         if self._full_at_bytes is None:
             self._full_at_bytes = self._disk.free_bytes()
             self._checks_since_full = 0
@@ -177,10 +182,10 @@ class SpaceGuard:
         self._on_change(write_status.read_only)
 
     def _still_full(self, free: int) -> bool:
-        """Return whether the disk still counts as full after a failed write.
+        """Return whether the disk still counts as full after a write failed for lack of space.
 
-        The free bytes do not reflect every limit, such as a quota, so writing is retried after some
-        checks.
+        It counts as full until its free space grows, or until a fixed number of checks have passed.
+        The second rule is needed because raising a quota does not change the reported free space.
         """
         if self._full_at_bytes is None:
             return False

@@ -1,4 +1,4 @@
-"""Durable states: fenced and deleted ledgers, and the limbo of a bookie that has lost data."""
+"""Stores durably which ledgers are fenced or deleted, and whether the bookie has lost data."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class StoredStates:
         self._table, self._index, self._pending = table, index, pending
         self._clock, self._counters = clock, counters
         self.on_node_state: Callable[[], None] = lambda: None
-        """Called when a change of the bookie's limbo state is durable."""
+        """Called once a change to the bookie's own state, which records data loss, is durable."""
 
     async def fence(self, ledger: Ledger) -> bool:
         """Fence the ledger. Once the fence is durable, every earlier add has its final outcome."""
@@ -93,15 +93,18 @@ class StoredStates:
 
     @property
     def node_state(self) -> NodeState:
-        """The bookie's limbo state."""
+        """The bookie's own state, which records whether it has lost data."""
         return self._table.node_state
 
     async def bound_limbo(self, highest: LedgerId) -> bool:
-        """Exclude the ledgers above `highest` from the limbo, as they are newer than the loss."""
+        """Record that the data loss affects only ledger ids up to `highest`."""
         return await self._change_node(self.node_state.bounded(highest))
 
     async def enter_limbo(self, reason: str) -> bool:
-        """Enter limbo on an operator's command, and record the reason in the log."""
+        """Record, on an operator's command, that this bookie may have lost data.
+
+        The bookie then stops reporting entries as absent. `reason` is written to the log.
+        """
         return await self._change_node(self.node_state.entered_limbo(), f"limbo: {reason}")
 
     async def accept_loss(self, reason: str, ledger_id: LedgerId | None = None) -> bool:
@@ -118,15 +121,18 @@ class StoredStates:
         return await self.clear_limbo(ledger_id)
 
     def is_loss_accepted(self, ledger_id: LedgerId) -> bool:
-        """Return whether the operator has accepted the loss of this ledger in the current limbo."""
+        """Return whether an operator has accepted the bookie's latest data loss for this ledger."""
         return self._table.get(ledger_id).state.limbo_cleared >= self.node_state.limbo_epoch
 
     async def end_limbo(self) -> bool:
-        """End the limbo after repair has restored all lost entries."""
+        """Record that all lost entries are restored, so entries may be reported as absent again."""
         return await self._change_node(self.node_state.accepted(), "limbo ended: repaired")
 
     async def clear_limbo(self, ledger_id: LedgerId) -> bool:
-        """End the limbo for one ledger."""
+        """Record that the bookie's data loss no longer affects this ledger.
+
+        The bookie may then report the ledger's missing entries as absent again.
+        """
         ledger = self._table.get(ledger_id)
         cleared = replace(ledger.latest_state, limbo_cleared=self.node_state.limbo_epoch)
         return await self._change(ledger, cleared)
@@ -142,7 +148,10 @@ class StoredStates:
         return True
 
     async def carry_states(self, ledger_ids: list[LedgerId]) -> bool:
-        """Write the newest states again, so that files with older ones can be deleted."""
+        """Append the current states of the bookie and of these ledgers to the log again.
+
+        Compaction can then delete the old files that held those states.
+        """
         records = [LogRecord.control(RecordKind.NODE_STATE, self.node_state.encode())]
         for ledger_id in ledger_ids:
             ledger = self._table.loaded(ledger_id)

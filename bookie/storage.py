@@ -1,6 +1,6 @@
 """The storage engine of a bookie.
 
-It uses only the seams, never sockets, threads or real time.
+It uses only the injected disk, index and clock, never sockets, threads or real time.
 
     add ──> refuse? ──> log (commit) ──> acknowledge ──> index
              |  fenced, repeated, full, overloaded        |
@@ -13,7 +13,7 @@ the response waits for its commit. Commits are ordered, so by then every add tha
 before the fence has its final outcome.
 
 R16: NO_ENTRY is returned only if the entry is certainly absent. It is not returned for a damaged
-record, in limbo, or for an entry whose commit is in progress.
+record, after an unrepaired data loss, or for an entry whose commit is in progress.
 """
 
 from __future__ import annotations
@@ -70,7 +70,8 @@ class BookieStorage:
     ) -> None:
         """Create the storage without starting it.
 
-        `on_fatal` must end the process, because the contents of the disk are then unknown.
+        `on_fatal` is called after a disk failure. It must end the process, because the contents of
+        the disk are then unknown.
         """
         self._disk = disk
         self.index = index
@@ -95,7 +96,11 @@ class BookieStorage:
     async def start(
         self, reported_mark: LogPosition = LOG_START, *, only_copy: bool = False
     ) -> None:
-        """Replay the log, which was once synced up to `reported_mark`, and start a new file."""
+        """Replay the log and start a new log file.
+
+        `reported_mark` is the position that this bookie last reported as synced. A log that ends
+        before it has lost data.
+        """
         await self.files.open_present()
         self.files.reserve(reported_mark.file_id)
         outcome = await Replay(self.files, self.index, reported_mark).run()
@@ -153,7 +158,10 @@ class BookieStorage:
             self.pending.log.kill()
 
     async def _cut_tail(self, outcome: ReplayOutcome) -> None:
-        """Remove the old tail of the log, once its records are durable in the new file."""
+        """Remove the end of the old log, which a crash may have left half written.
+
+        Its intact records must already be durable in the new log file.
+        """
         mark_file, offset = outcome.mark
         if mark_file in self.files and self.files[mark_file].size_bytes > offset:
             await self.files[mark_file].truncate_and_sync(offset)
@@ -305,7 +313,7 @@ class BookieStorage:
 
     @property
     def serving(self) -> bool:
-        """Whether requests are served, which holds from the end of replay to a stop or failure."""
+        """Whether requests are served: true after replay, until the bookie stops or fails."""
         return self.pending.accepting
 
     @property
@@ -346,7 +354,7 @@ class BookieStorage:
     async def indexed_in(
         self, file_id: FileId
     ) -> AsyncIterator[tuple[LedgerId, EntryId, Location]]:
-        """Yield the entries that the index locates in a file, even those in damaged regions."""
+        """Yield every entry that the index places in this file, even if its record is damaged."""
         for ledger_id in list(self.files.usage.in_file(file_id)):
             first, last = 0, self.index.last_entry(ledger_id)
             while first <= last:

@@ -1,4 +1,4 @@
-"""Counts in memory how many live bytes each ledger has in each log file."""
+"""Counts in memory how many bytes each undeleted ledger has in each log file."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _NOTHING: Mapping[LedgerId, int] = {}
 
 
 class Usage:
-    """The live bytes by file and ledger, with running totals that are cheap to read."""
+    """The bytes of undeleted ledgers by file and ledger, with totals that are cheap to read."""
 
     def __init__(self) -> None:
         self._files: dict[FileId, dict[LedgerId, int]] = {}
@@ -39,7 +39,7 @@ class Usage:
         return self._files.get(file_id, _NOTHING)
 
     def file_bytes(self, file_id: FileId) -> int:
-        """Return the live bytes in the file."""
+        """Return the number of bytes in the file that belong to undeleted ledgers."""
         return self._file_bytes.get(file_id, 0)
 
     def ledgers(self) -> KeysView[LedgerId]:

@@ -4,10 +4,12 @@
                               their ack quorum on bookies of the current ensemble
     LAP, last add pushed      the highest entry id assigned; LAP - LAC entries are in flight
 
-A confirmed entry may still lack acknowledgements from part of its write set. These are tracked too:
-`behind_bytes` counts the confirmed bytes that each slot has not acknowledged, which reveals a slow
-bookie. For a failed slot only that sum is kept, so a bookie that is down for hours costs no memory.
-While the tracker is frozen, it counts acknowledgements but confirms nothing (R6).
+A confirmed entry may still lack acknowledgements from part of its write set. To reveal a slow
+bookie, `behind_bytes` counts the confirmed bytes that each bookie has not acknowledged. For a
+failed bookie only that sum is kept, so one that is down for hours costs no memory.
+
+During an ensemble change or a close, the writer sets `frozen`. Acknowledgements are then counted,
+but the LAC does not advance (R6).
 """
 
 from __future__ import annotations
@@ -115,10 +117,10 @@ class AckTracker:
             slot += 1
 
     def replace_slot(self, slot: int) -> None:
-        """Record that the slot has a new bookie from LAC + 1 on.
+        """Record that the bookie at ensemble index `slot` is replaced from entry LAC + 1 on.
 
-        The old bookie's acknowledgements above the LAC no longer count (R6). Re-replication copies
-        the earlier entries that it lacks.
+        The old bookie's acknowledgements above the LAC no longer count (R6). Any earlier entries
+        that it never stored are left to re-replication.
         """
         invariant(self.frozen, "R6", "an ensemble changes only while completions are frozen")
         keep = ~(1 << slot)
@@ -129,9 +131,9 @@ class AckTracker:
         self.behind_bytes[slot] = 0
 
     def fail_slot(self, slot: int) -> None:
-        """Stop waiting for acknowledgements from the slot, because its bookie has failed.
+        """Stop waiting for acknowledgements from the failed bookie at ensemble index `slot`.
 
-        Its `behind_bytes` keep growing until the slot is replaced.
+        Its count of unacknowledged bytes, `behind_bytes`, keeps growing until it is replaced.
         """
         keep = ~(1 << slot)
         self._tracked &= keep
@@ -142,5 +144,8 @@ class AckTracker:
                 del self._late[entry_id], self._sizes[entry_id]
 
     def reachable(self, failed_mask: int) -> bool:
-        """Return whether every write set can still reach its ack quorum without these slots."""
+        """Return whether every write set can reach its ack quorum without the failed bookies.
+
+        `failed_mask` has one bit for each index of the ensemble.
+        """
         return all((mask & ~failed_mask).bit_count() >= self.ack_quorum for mask in self._masks)

@@ -103,9 +103,9 @@ class BookieLink:
         self._retry_at_s = 0.0
         self._last_received_s = 0.0
         self._probe_started_s: float | None = None
-        """The time of the first request after an idle period.
+        """The time of the first request after an idle period, until the bookie sends any frame.
 
-        It is None unless the connection is waiting for a frame that shows that it is still alive.
+        It is None at all other times. It is used to detect a connection that died while idle.
         """
         self._handshake: ClientHandshake | None = None
         self._takes_state = False

@@ -5,11 +5,14 @@
       └───────────────── record written ◀── ENDING ◀─────────┘
     any state ── another owner, or the session's end ──▶ FENCED            IDLE ──▶ CLOSED
 
-Appended entries wait in one ordered queue until they are stored. A ledger is closed at its LAC by
-compare-and-set (CAS). Entries that are in flight then are certainly not part of it, and go to the
-next ledger in order. If another process closed the ledger, their outcome is unknown and the chain
-is permanently fenced (M3). A ledger receives entries only after the topic record lists it, and its
-predecessor is closed by then. So a new owner has to recover only the last ledger.
+Appended entries wait in one ordered queue until they are stored. The chain closes a ledger at its
+last add confirmed (LAC), by compare-and-set. Entries that are still in flight are then certainly
+not part of that ledger, and go to the next one in order. If another process closed the ledger,
+their outcome is unknown and the chain is permanently fenced (M3).
+
+The topic record, which is the topic's metadata, lists the ledgers. A ledger receives entries only
+after it is listed and its predecessor is closed. So a new owner has to recover only the last
+ledger.
 
 While the metadata store is unavailable, the open ledger grows past its limits, because a rollover
 would block all appends until the store returns (M8).
@@ -44,7 +47,7 @@ from magnetar.errors import (
 from magnetar.ids import EntryId, LedgerId
 
 OnAppended = Callable[[Position | LedgerError], None]
-"""The callback of an append, which is called once and in order.
+"""The callback of an append. Each is called once, in the order of the appends.
 
 It receives the entry's position, LedgerFenced (outcome unknown) or LedgerClosed (certainly not
 stored).
@@ -106,9 +109,10 @@ class _Pending(NamedTuple):
 
 @dataclass(slots=True)
 class _Snapshot:
-    """A snapshot that is waiting to be written.
+    """A snapshot of a topic's state that is waiting to be written.
 
-    `covers` is the number of appends at the head of the queue that the snapshot already includes.
+    `covers` is the number of queued appends, counted from the oldest, that the snapshot already
+    includes.
     """
 
     records: Sequence[bytes]
@@ -117,7 +121,7 @@ class _Snapshot:
 
 
 class LedgerChain:
-    """The writing side of a managed log or a state log."""
+    """Appends entries to a sequence of ledgers, rolling over from one ledger to the next."""
 
     def __init__(
         self,
@@ -269,7 +273,7 @@ class LedgerChain:
         await self._finish()
 
     async def _finish(self) -> None:
-        """Wait until the task has nothing left to do."""
+        """Wait until the chain's background task has no work left."""
         self._kick()
         while self._task is not None:
             await asyncio.shield(self._task)
@@ -393,10 +397,10 @@ class LedgerChain:
         self._move(ChainState.IDLE)
 
     async def _drained(self, writer: LedgerWriterHandle) -> None:
-        """Wait until the entries in flight are stored, unless the writer is blocked.
+        """Wait until the entries in flight are stored, unless the writer cannot store them now.
 
-        The entries of a blocked writer go to the next ledger. Closing this one may free the space
-        that they need.
+        In that case they go to the next ledger. Waiting could take forever if the bookies are full,
+        because the current ledger must be closed before its space can be freed.
         """
         loop, retry_s = asyncio.get_running_loop(), self._ledgers.limits.bookies_retry_s
         while self._sent and not self._stuck and self.state is ChainState.ENDING:
@@ -429,10 +433,10 @@ class LedgerChain:
     async def _adopt(
         self, writer: LedgerWriterHandle, recorded: Coroutine[None, None, None]
     ) -> None:
-        """Wait until the new ledger is in the topic record, or clean up if that fails.
+        """Await `recorded`, the write that adds the writer's new ledger to the topic record.
 
-        A failed write may still have been applied. So the record is read again, and the ledger is
-        deleted only if it is not listed.
+        If the write fails, stop the writer and raise the error. A failed write may still have been
+        applied, so the ledger is deleted only if a new read of the record does not list it.
         """
         try:
             await recorded
@@ -468,7 +472,7 @@ class LedgerChain:
             self.fence(error)
 
     def _writer_stuck(self) -> None:
-        """Close the open ledger without waiting. Its pending entries go to the next ledger."""
+        """Roll over at once, because the writer needs a new ledger. Pending entries move there."""
         self._stuck = True
         self._wake.set()
         self._kick()

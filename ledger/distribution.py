@@ -10,7 +10,7 @@ from magnetar.ids import EntryId
 
 @lru_cache(maxsize=1024)
 def write_sets(ensemble_size: int, write_quorum: int) -> tuple[tuple[int, ...], ...]:
-    """Return the slots of each write set, indexed by `entry_id % ensemble_size`."""
+    """Return each write set as ensemble indexes. An entry uses set `entry_id % ensemble_size`."""
     return tuple(
         tuple((first + offset) % ensemble_size for offset in range(write_quorum))
         for first in range(ensemble_size)
@@ -19,22 +19,22 @@ def write_sets(ensemble_size: int, write_quorum: int) -> tuple[tuple[int, ...], 
 
 @lru_cache(maxsize=1024)
 def write_masks(ensemble_size: int, write_quorum: int) -> tuple[int, ...]:
-    """Return `write_sets` as bit masks of slots."""
+    """Return each write set as a bit mask, with one bit for each index of the ensemble."""
     return tuple(
         sum(1 << slot for slot in slots) for slots in write_sets(ensemble_size, write_quorum)
     )
 
 
 def write_set(entry_id: EntryId, ensemble_size: int, write_quorum: int) -> tuple[int, ...]:
-    """Return the `write_quorum` slots that store the entry (R3)."""
+    """Return the ensemble indexes of the `write_quorum` bookies that store the entry (R3)."""
     return write_sets(ensemble_size, write_quorum)[entry_id % ensemble_size]
 
 
 class QuorumCoverage:
     """Tracks whether enough bookies have responded to a fence request (R8).
 
-    The ensemble is covered once every write set lacks fewer responses than the ack quorum. No entry
-    can then reach its ack quorum on the bookies that have not responded.
+    That is the case once, in every write set, fewer than `ack_quorum` bookies have not responded.
+    The old writer can then no longer get any entry confirmed.
     """
 
     def __init__(self, quorums: Quorums) -> None:
@@ -43,7 +43,7 @@ class QuorumCoverage:
         self._responded = 0
 
     def add_response(self, slot: int) -> None:
-        """Count a definite response from the bookie in this slot."""
+        """Record that the bookie at ensemble index `slot` has responded without an error."""
         self._responded |= 1 << slot
 
     @property

@@ -227,11 +227,14 @@ class LedgerStore:
         )
 
     async def adopt(self, ledger_id: LedgerId, quorums: Quorums) -> ReadHandle:
-        """Recreate the metadata of a ledger that a metadata restore lost, and recover the ledger.
+        """Recreate a ledger's metadata, and recover the ledger.
 
-        Recovery searches all bookies for its entries. The call can be repeated after an
-        interruption. Raises NotEnoughBookies, RecoveryAborted, or AlreadyExists if the ledger has
-        metadata that `adopt` did not create.
+        Use this when the metadata store was restored from a backup that is older than the ledger.
+        Recovery searches all bookies for the entries. The call can be repeated after an
+        interruption.
+
+        Raises NotEnoughBookies or RecoveryAborted. Raises AlreadyExists if the ledger has metadata
+        that this method did not create.
         """
         planned = await self._planned(quorums, ADOPTED_PROPERTIES, ledger_id)
         try:
@@ -281,10 +284,10 @@ class LedgerStore:
         return ReadHandle(self._records, self.range_reader, metadata, version, last_entry)
 
     async def _confirmed(self, metadata: LedgerMetadata) -> EntryId:
-        """Return the highest LAC among the bookies of the last ensemble.
+        """Return the highest LAC that the bookies of the last ensemble report.
 
-        The responses must cover every write set, so that a bookie that never had the ledger cannot
-        make it look empty.
+        Enough bookies of every write set must respond. Otherwise a bookie that never received the
+        ledger could make it look empty.
         """
         fragment = metadata.fragments[-1]
         request = ReadLacRequest(metadata.ledger_id)
@@ -332,10 +335,10 @@ class LedgerStore:
         raise RecoveryAborted(f"cannot recover ledger {ledger_id}: recovery_attempts is 0")
 
     async def _bookies_to_search(self, metadata: LedgerMetadata) -> tuple[BookieId, ...]:
-        """Return all bookies that may have the ledger if it predates a metadata restore.
+        """Return the bookies that recovery must search in addition to the ledger's ensemble.
 
-        The restored metadata may lack the ledger's later ensembles. For any other ledger, return an
-        empty tuple.
+        The result is normally empty. If the metadata was restored from a backup, it may lack the
+        ledger's later ensembles. The result is then every bookie that may have the ledger.
         """
         if metadata.ledger_id >= (await self._restorations.read()).end:
             return ()

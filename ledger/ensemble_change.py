@@ -49,10 +49,10 @@ def with_replacements(
 def without_replacements(
     metadata: LedgerMetadata, first_entry: EntryId, replaced: Mapping[BookieId, BookieId]
 ) -> LedgerMetadata:
-    """Return the metadata with replacements undone in the fragments from `first_entry` on.
+    """Return the metadata with ensemble changes undone in the fragments from `first_entry` on.
 
-    `replaced` maps each replacement to the original bookie. The changed fragments are marked as
-    under-replicated.
+    `replaced` maps each new bookie to the original bookie, which is put back. The changed fragments
+    are marked as under-replicated.
     """
     return replace(
         metadata,

@@ -91,8 +91,8 @@ class FramedBookieClient:
     def check_links(self) -> set[BookieId]:
         """Return the registered bookies to which the last connection attempt failed.
 
-        This also reconnects lost connections, so that a later call is up to date even without
-        requests.
+        This also starts to reconnect to them, so that the next call notices a bookie that is back
+        even if no request was sent to it.
         """
         links = {one: link for one, link in self._links.items() if self._resolve(one) is not None}
         for link in links.values():
@@ -144,9 +144,10 @@ def _settle(future: asyncio.Future[T], result: T) -> None:
 
 
 def _verified(request: ReadRequest, reply: ReadReply) -> ReadReply:
-    """Cut the reply off before the first entry that was not requested or has a wrong digest.
+    """Return the reply with only the entries before the first invalid one.
 
-    If that is its first entry, return UNKNOWN.
+    An entry is invalid if it was not requested or has a wrong digest. If the very first entry is
+    invalid, return a reply with the status UNKNOWN.
     """
     entries = reply.entries[: request.max_entries]
     for number, entry in enumerate(entries):

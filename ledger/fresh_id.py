@@ -1,8 +1,9 @@
 """Allocates ids for new ledgers, and makes sure that no bookie already has them (R1).
 
-Metadata that was restored from a backup would hand out ids again. A bookie notices a restore before
-it starts serving, or within a second while it runs. So after each connection to the metadata store,
-the first id is used only once bookies have confirmed that they do not have it.
+A metadata store that was restored from a backup would hand out used ids again. Bookies detect a
+restore and make the ids skip ahead, but a running bookie may need a second to do so. To close that
+gap, the first id after each connection to the metadata store is used only once bookies confirm that
+they have no such ledger.
 """
 
 from __future__ import annotations
@@ -26,8 +27,8 @@ _MAX_ATTEMPTS: Final = 10
 class ReservedId(NamedTuple):
     """A ledger id that was allocated in advance.
 
-    It expires when the connection to the metadata store changes, because the metadata may have been
-    restored in between.
+    It becomes invalid if the connection to the metadata store is interrupted. The metadata may have
+    been restored from a backup meanwhile, and could then hand out the same id again.
     """
 
     ledger_id: LedgerId

@@ -35,7 +35,10 @@ _PROOF = struct.Struct(f">BQ{_MAC_BYTES}s")
 _ERROR = struct.Struct(">BQB")
 
 STATE_ADDS: Final = 1
-"""The feature bit for adds that are marked as topic state, for which a bookie reserves space."""
+"""The feature bit that lets an add be flagged as topic state, such as acknowledgements.
+
+A bookie reserves disk space for such adds.
+"""
 FEATURES: Final = STATE_ADDS
 """The optional features of this version, as bits. A connection uses those that both sides have."""
 

@@ -60,9 +60,10 @@ class BookieHealth:
         return [*self._suspects]
 
     def writable(self, *, state: bool = False) -> list[Candidate]:
-        """Return the writable bookies, with the quarantined ones last.
+        """Return the writable bookies, with those that failed recently (quarantined) last.
 
-        If `state` is set, return those that accept the state of topics.
+        If `state` is set, return the bookies that accept topic state, such as acknowledgements. A
+        nearly full bookie accepts that even though it refuses messages.
         """
         good, failed = self._split(state)
         return good + failed

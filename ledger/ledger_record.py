@@ -13,7 +13,11 @@ from metadata.ledgers import LedgerMetadata, LedgerRepository
 
 @dataclass(frozen=True, slots=True)
 class Conflict:
-    """The current metadata after a write that was not applied, or that another write followed."""
+    """The result of a ledger metadata write that conflicted with another write.
+
+    It holds the metadata as it is now. The caller's write was either rejected or already
+    overwritten.
+    """
 
     metadata: LedgerMetadata
     version: int

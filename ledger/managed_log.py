@@ -191,7 +191,10 @@ class ManagedLog(LogPositions):
         return info.size_bytes or self._learned_bytes.get(info.ledger_id, 0)
 
     def note_first_ordinal(self, ledger_id: LedgerId, ordinal: int) -> None:
-        """Remember the ledger's first ordinal, to be recorded once the ledger is closed."""
+        """Remember the ordinal (like Kafka's offset) of the ledger's first message.
+
+        It is written to the topic record once the ledger is closed.
+        """
         self._first_ordinals[ledger_id] = ordinal
 
     def set_ledger_size(self, ledger_id: LedgerId, size_bytes: int) -> None:
@@ -204,9 +207,9 @@ class ManagedLog(LogPositions):
         return replace(record, ledgers=tuple(map(self._learned, record.ledgers)))
 
     def _learned(self, info: LedgerInfo) -> LedgerInfo:
-        """Return `info` with the size and first ordinal that are known but not recorded yet.
+        """Return `info` with the values from `set_ledger_size` and `note_first_ordinal` filled in.
 
-        The open ledger is returned unchanged.
+        The `info` of the open ledger is returned unchanged.
         """
         if info.entries == UNKNOWN_ENTRIES:
             return info
@@ -279,9 +282,10 @@ class ManagedLog(LogPositions):
     async def trim(self, keep_from: Position) -> int:
         """Delete the closed ledgers that end before `keep_from`, and return their number.
 
-        The list is updated first, because a leaked ledger is harmless and a missing one is data
-        loss (M6). Ledgers are removed in batches, because the topic record holds their ids until
-        they are deleted.
+        A ledger is removed from the topic's list before it is deleted. A crash in between can only
+        leak it, whereas a listed ledger that is missing would be data loss (M6). The work is done
+        in batches to keep the topic record small, because the record holds the id of each ledger
+        that awaits deletion.
         """
         count = 0
         while True:
@@ -347,7 +351,7 @@ class ManagedLog(LogPositions):
             raise
 
     def _fence(self, error: LedgerError) -> None:
-        """Stop all writes to the log, its state and its schedule permanently (M2)."""
+        """Permanently stop all writes of the topic's messages, state and delayed messages (M2)."""
         if self._fenced:
             return
         self._fenced = True
@@ -360,9 +364,10 @@ class ManagedLog(LogPositions):
     # -- ChainRecorder -------------------------------------------------------------------------
 
     async def record_chain(self, ended: Sequence[EndedLedger], opened: LedgerId | None) -> None:
-        """Record the closed ledgers and the newly opened one.
+        """Write the closed ledgers and the newly opened one to the topic record.
 
-        During a hand-off, the last ledger is recorded later, in the same write as the successor.
+        While the topic is being handed over to another broker, the last closed ledger is held back.
+        `close` records it in the same write as the new owner.
         """
         self._unrecorded += ended
         if opened is not None or not self._handing_over:

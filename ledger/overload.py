@@ -1,8 +1,9 @@
 """Retries adds that a bookie refused because it was overloaded.
 
-If these refusals counted as failures, all bookies would fail at once when many ledgers write to
-slow disks, and each ensemble change would send everything again. A bookie does count as failed once
-it has refused an add for `overload_timeout_s`, or lags `slow_bookie_bytes` behind the others.
+Such a refusal does not count as a bookie failure. Otherwise heavy load would fail all bookies at
+once, and the resulting ensemble changes would add load by resending entries. A bookie does count as
+failed once it has refused an add for `overload_timeout_s`, or lags `slow_bookie_bytes` behind the
+others.
 """
 
 from __future__ import annotations
@@ -20,9 +21,9 @@ NEVER_REFUSED: Final = -1.0
 
 
 class HeldAdd(NamedTuple):
-    """A refused add that waits for its retry.
+    """An add that an overloaded bookie refused, and that waits for its retry.
 
-    `deadline_s` is the monotonic time at which the bookie counts as failed.
+    If the bookie still refuses it at the monotonic time `deadline_s`, the bookie counts as failed.
     """
 
     target: Target
@@ -31,7 +32,7 @@ class HeldAdd(NamedTuple):
 
 
 class Overload:
-    """Holds the refused adds of one writer, and passes them to `resend` after a backoff."""
+    """Queues one writer's adds that overloaded bookies refused, to resend after a backoff."""
 
     def __init__(
         self, clock: Clock, limits: LedgerLimits, resend: Callable[[HeldAdd], None]

@@ -38,7 +38,10 @@ class Candidate:
 
 
 class Placement:
-    """A rack-aware placement policy. The ledgers of a process share one, and its rotation."""
+    """A rack-aware placement policy.
+
+    All ledgers of a process share one instance, so that its round-robin order spreads them evenly.
+    """
 
     def __init__(self, random_: random.Random) -> None:
         self._rotation = random_.randrange(1 << 16)
@@ -85,8 +88,9 @@ class Placement:
 def _crowding(candidate: Candidate, ensemble: Sequence[Candidate]) -> tuple[int, ...]:
     """Return a sort key that is lowest for the candidate that best spreads the ensemble.
 
-    It compares how often the candidate's region and rack are already used, and then how recently,
-    because adjacent slots share write sets.
+    It first counts the ensemble's bookies in the candidate's region and rack. Ties go to the region
+    and rack that were chosen longest ago, because neighbours in an ensemble store copies of the
+    same entries.
     """
     if not candidate.rack:
         return 0, 0, -1, -1

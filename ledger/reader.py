@@ -1,8 +1,9 @@
 """Reads a range of entries, as a state machine without I/O.
 
 An entry is requested from the bookies of its write set, one after the other, until one returns it.
-If the ensemble is larger than the write quorum Qw, each bookie holds runs of Qw consecutive
-entries. The range is then split into such runs, which are read in parallel.
+If the ensemble is larger than the write quorum Qw, entries are striped, and one bookie has at most
+Qw consecutive entries. The range is then split into sub-ranges of that length, called runs, which
+are read in parallel.
 
 The result is EntryNotFound only if the whole write set reports the entry as absent, and otherwise
 EntryUnknown (R16). The caller must limit the range to confirmed entries (R15).
@@ -25,7 +26,10 @@ MAX_PARALLEL_RUNS: Final = 16
 
 
 class RunRead(NamedTuple):
-    """A read request for one bookie. Pass its reply to `on_reply`, together with `run`."""
+    """A request to one bookie for a sub-range of the entries to read.
+
+    `run` is the index of the sub-range. Pass it to `RangeRead.on_reply` with the reply.
+    """
 
     run: int
     bookie: BookieId
@@ -89,15 +93,16 @@ class RangeRead:
         return runs
 
     def begin(self) -> list[RunRead]:
-        """Return the first request for each run."""
+        """Return the first read requests, one for each sub-range that is read in parallel."""
         return [
             run_read for number in range(len(self._runs)) if (run_read := self._next_read(number))
         ]
 
     def _preferred(self, run: _Run) -> list[BookieId]:
-        """Return the bookies of the run's write set, in the order in which to try them.
+        """Return the bookies to ask for the sub-range `run`, in the order in which to try them.
 
-        The bookie that has the whole run comes first, unless it is a suspect.
+        The bookie that has the whole sub-range comes first. Bookies that recently failed a read
+        come last.
         """
         metadata = self._metadata
         slots = write_set(EntryId(run.first), metadata.ensemble_size, metadata.write_quorum)
@@ -120,7 +125,7 @@ class RangeRead:
         return None
 
     def on_reply(self, number: int, reply: ReadReply) -> list[RunRead]:
-        """Process a bookie's reply for a run, and return the next requests to send."""
+        """Process a bookie's reply for sub-range `number`, and return the next requests to send."""
         run = self._runs[number]
         if reply.entries and reply.entries[0].entry_id == run.first:
             wanted = run.last - run.first + 1
@@ -138,8 +143,8 @@ class RangeRead:
     def finished(self) -> bool:
         """Whether `result` is ready.
 
-        That is the case once all runs have completed, up to the first one that failed or ended
-        early.
+        Sub-ranges are read in parallel, but the result must have no gaps. So sub-ranges after a
+        failed or incomplete one are not waited for.
         """
         for run in self._runs:
             if not run.settled:

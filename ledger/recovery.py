@@ -6,14 +6,15 @@
                                      too few replies ──▶ ABORTED ◀── another recovery took over
 
 READING sends fencing reads to the ensemble as it was when recovery started (R11). One copy proves
-that an entry exists, and Qw - Qa + 1 "no such entry" responses prove the end of the ledger. Fewer
-prove nothing. Each entry found is written again, in order, to an ack quorum before the ledger is
-closed (R12). Ensemble changes stay in memory until that final metadata write (R13).
+that an entry exists. The end of the ledger is proved only by `write quorum - ack quorum + 1` "no
+such entry" responses. Each entry found is written again, in order, to an ack quorum before the
+ledger is closed (R12). Ensemble changes stay in memory until the metadata write that closes the
+ledger (R13).
 
-Restored metadata may lack the ledger's later ensembles. In that case recovery reads from all
-bookies, as if they were one write set, starting at the last known fragment. It writes the entries
-that it finds to that fragment's ensemble. If the bookies have already deleted the ledger, it is
-closed just before that fragment.
+Metadata that was restored from a backup may lack the ledger's later ensembles. In that case
+recovery reads from all bookies, as if they were one write set, starting at the last known fragment.
+It writes the entries that it finds to that fragment's ensemble. If the bookies have already deleted
+the ledger, it is closed just before that fragment.
 """
 
 from __future__ import annotations
@@ -132,7 +133,11 @@ class LedgerRecovery:
         candidates: Sequence[Candidate],
         all_bookies: tuple[BookieId, ...] = (),
     ) -> None:
-        """Create the attempt. Pass `all_bookies` only if the metadata may lack ensembles."""
+        """Create the recovery attempt.
+
+        Pass `all_bookies` only if the metadata was restored from a backup and may lack the ledger's
+        later ensembles. Recovery then reads from all those bookies.
+        """
         self.metadata = metadata
         self.version = version
         self.state = RecoveryState.BEGUN
@@ -164,13 +169,13 @@ class LedgerRecovery:
         self._failed = 0
         self._excluded: set[BookieId] = set()
         self._unconfirmed: dict[BookieId, BookieId] = {}
-        """A map from each replacement that has stored no entry yet to the bookie it replaced."""
+        """Maps each replacement bookie that has stored no entry yet to the original one."""
         self._known_length_bytes = 0
         self._length_known = False
 
     @property
     def searches_all_bookies(self) -> bool:
-        """Whether recovery reads from all bookies, because the metadata may lack ensembles."""
+        """Whether recovery reads from all bookies, because restored metadata may lack ensembles."""
         return bool(self._all_bookies)
 
     # -- R8: mark, then fence ------------------------------------------------------------------
@@ -243,7 +248,7 @@ class LedgerRecovery:
         return self._continue_reading()
 
     def _continue_reading(self) -> Effects:
-        """Write again the entries that were already read ahead, then request the next one."""
+        """Write back to the bookies the entries that were already read, then read the next ones."""
         effects: list[Effect] = []
         while (body := self._found.pop(self._next_read, None)) is not None:
             effects.extend(self._add_again(body))
@@ -327,10 +332,10 @@ class LedgerRecovery:
         return NOTHING
 
     def _end_deleted(self) -> Effects:
-        """Close the ledger before its last fragment, because bookies have already deleted it.
+        """Close the ledger before its last fragment, because the bookies have deleted its data.
 
-        They do that only after the ledger was deleted from the metadata, so its entries are not
-        needed.
+        This happens if a metadata restore brings back a ledger that had been deleted. Its entries
+        are therefore not needed.
         """
         end = EntryId(self.metadata.fragments[-1].first_entry - 1)
         self._unstored.clear()
@@ -404,10 +409,10 @@ class LedgerRecovery:
         return (WriteMetadata(ended, self.version),)
 
     def _marked_if_behind(self) -> LedgerMetadata:
-        """Return the metadata, marked as under-replicated if a bookie may be behind the LAC.
+        """Return the metadata, marked as under-replicated if a bookie may lack confirmed entries.
 
-        Recovery does not rewrite the entries up to the LAC. So repair must copy them to any bookie
-        that has not shown that it has them (R18).
+        Recovery rewrites only the entries after the LAC. Re-replication must copy the earlier ones
+        to any bookie that has not shown that it has them (R18).
         """
         lac, metadata = self._start_lac, self.metadata
         if self._all_bookies or lac < 0:

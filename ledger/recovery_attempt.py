@@ -34,8 +34,9 @@ class RecoveryAttempt:
     ) -> None:
         """Create the attempt.
 
-        `bookies_to_search` returns all bookies that may have a ledger if restored metadata may lack
-        some of its ensembles, and otherwise an empty tuple.
+        `bookies_to_search` normally returns an empty tuple. If the metadata was restored from a
+        backup and may lack some of the ledger's ensembles, it returns all bookies that may have the
+        ledger.
         """
         self._client = client
         self._records = records

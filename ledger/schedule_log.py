@@ -1,8 +1,7 @@
-"""The log of a topic's incoming delayed messages, which is trimmed from its oldest end.
+"""The log in which a topic stores its delayed messages, in order of arrival.
 
-The topic record lists these ledgers under the same compare-and-set as the message log, so a new
-owner fences both. The first append creates the chain, so a topic without delayed messages has no
-schedule ledgers.
+Its ledgers are listed in the same topic record as those of the message log, so a new owner fences
+both logs. The first append creates the first ledger, so a topic without delayed messages has none.
 """
 
 from __future__ import annotations
@@ -145,8 +144,8 @@ class ScheduleLog:
     async def trim(self, last_unneeded: Position) -> int:
         """Delete the closed ledgers with no entries after `last_unneeded`, and return how many.
 
-        The list is updated first, because a leaked ledger is harmless and a missing one is data
-        loss (M6).
+        A ledger is removed from the topic's list before it is deleted. A crash in between can only
+        leak it, whereas a listed ledger that is missing would be data loss (M6).
         """
         gone = [
             ledger_id

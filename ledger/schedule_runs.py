@@ -1,8 +1,8 @@
-"""Stores sorted runs of a topic's delayed messages, each in its own closed ledger.
+"""Stores a topic's delayed messages in runs: closed ledgers that are sorted by due time.
 
-A run is added to the topic record as unfinished before its first entry is written, so after a crash
-the next owner deletes it. It takes effect once the record marks it as finished. The same
-compare-and-set removes the runs that it replaces.
+The topic record lists a run as unfinished before its first entry is written, so that after a crash
+the next owner finds and deletes it. A run takes effect once the record marks it as finished. If it
+was merged from older runs, the same compare-and-set removes those.
 """
 
 from __future__ import annotations
@@ -25,15 +25,15 @@ from metadata.topics import ScheduleRun, TopicRecord
 
 UNFINISHED: Final = -1
 PENDING_BYTES: Final = 2 << 20
-"""The maximum number of bytes that may be in flight while a run is written."""
+"""The maximum number of unconfirmed bytes while a sorted run of delayed messages is written."""
 MAX_OPEN_READERS: Final = 128
 
 
 class Covered(NamedTuple):
-    """The point in the schedule log up to which messages have been moved into runs.
+    """How far the log of delayed messages has been copied into sorted runs (ledgers by due time).
 
-    The runs contain all messages up to the position `record`, and all with a sequence number below
-    `sequence`.
+    The runs contain all messages up to the log position `record`, and all with a sequence number
+    below `sequence`.
     """
 
     record: Position
@@ -41,7 +41,10 @@ class Covered(NamedTuple):
 
 
 class RunWriter:
-    """Writes one run. Create it with `ScheduleRuns.begin`."""
+    """Writes one run, a ledger of delayed messages sorted by due time.
+
+    Create it with `ScheduleRuns.begin`.
+    """
 
     def __init__(self, runs: ScheduleRuns, writer: LedgerWriterHandle) -> None:
         self._runs = runs
@@ -62,7 +65,7 @@ class RunWriter:
     async def write(self, body: bytes) -> None:
         """Append an entry, and wait while too many bytes are in flight.
 
-        Raises LedgerClosed or LedgerFenced, after which the caller must start a new run.
+        Raises LedgerClosed or LedgerFenced. The caller must then start over with a new `RunWriter`.
         """
         self._check()
         self._writer.add_nowait(body, self._added)
@@ -72,9 +75,11 @@ class RunWriter:
             await self._wait()
 
     async def complete(self, replaced: Sequence[LedgerId], covered: Covered | None) -> ScheduleRun:
-        """Wait until all entries are stored, close the ledger, and record the run as finished.
+        """Finish this sorted run: wait for its entries, close its ledger, and record it as
+        finished.
 
-        The same write removes the `replaced` runs. Raises the same errors as `write`.
+        The same metadata write removes the older runs in `replaced`. Raises the same errors as
+        `write`.
         """
         while self._writer.last_add_confirmed + 1 < self.entries:
             await self._wait()
@@ -84,7 +89,7 @@ class RunWriter:
         return run
 
     def abandon(self, reason: str) -> None:
-        """Stop writing, and leave the run unfinished."""
+        """Stop writing, and leave the unfinished ledger for `drop_unfinished` to delete."""
         self._writer.abandon(reason)
 
     async def _wait(self) -> None:
@@ -111,7 +116,7 @@ class RunWriter:
 
 
 class ScheduleRuns:
-    """Creates, reads and deletes the runs that a topic record lists."""
+    """Creates, reads and deletes a topic's runs: ledgers of delayed messages sorted by due time."""
 
     def __init__(
         self,
@@ -132,7 +137,7 @@ class ScheduleRuns:
 
     @property
     def covered(self) -> Covered:
-        """The point up to which the runs contain the messages of the schedule log."""
+        """The point up to which the log of delayed messages has been copied into sorted runs."""
         record = self._owned.record
         ledger_id, entry_id = record.schedule_covered
         return Covered(
@@ -140,9 +145,10 @@ class ScheduleRuns:
         )
 
     async def begin(self) -> RunWriter:
-        """Create a ledger, record it as an unfinished run, and return its writer.
+        """Create a ledger for a new sorted run of delayed messages, and return its writer.
 
-        Raises NotEnoughBookies, ConnectionLoss or LedgerFenced.
+        The topic record lists the run as unfinished. Raises NotEnoughBookies, ConnectionLoss or
+        LedgerFenced.
         """
         writer = RunWriter(self, await self._ledgers.create(self._quorums()))
         try:
@@ -162,7 +168,10 @@ class ScheduleRuns:
     async def completed(
         self, run: ScheduleRun, replaced: Sequence[LedgerId], covered: Covered | None
     ) -> None:
-        """Record the run as finished, and delete the runs that it replaces. Raises LedgerFenced."""
+        """Record a sorted run of delayed messages as finished, and delete the `replaced` runs.
+
+        Raises LedgerFenced.
+        """
 
         def changed(record: TopicRecord) -> TopicRecord:
             kept = tuple(
@@ -182,13 +191,16 @@ class ScheduleRuns:
         await self._deleted(replaced)
 
     async def drop(self, ledger_ids: Sequence[LedgerId]) -> None:
-        """Remove these runs from the topic record and delete them. Raises LedgerFenced."""
+        """Remove these ledgers of sorted delayed messages from the topic record, and delete them.
+
+        Raises LedgerFenced.
+        """
         if ledger_ids:
             await self._update(lambda record: _without(record, ledger_ids))
             await self._deleted(ledger_ids)
 
     async def drop_unfinished(self) -> None:
-        """Delete unfinished runs of an earlier owner or a failed attempt."""
+        """Delete the sorted runs that an earlier owner or a failed attempt left half written."""
         unfinished = _unfinished(self._owned.record)
         if unfinished:
             # Check the record again: a write whose caller was cancelled may have completed a run.
@@ -202,10 +214,10 @@ class ScheduleRuns:
     async def read(
         self, ledger_id: LedgerId, first: int, max_entries: int, max_bytes: int
     ) -> list[bytes]:
-        """Return entries of a finished run from `first` on, within the limits but at least one.
+        """Return entries from `first` on, from a finished ledger of sorted delayed messages.
 
-        Raises EntryUnknown if the read should be retried later, and EntryNotFound or LedgerNotFound
-        if data is lost.
+        The result stays within the limits, but has at least one entry. Raises EntryUnknown if the
+        read should be retried later, and EntryNotFound or LedgerNotFound if data is lost.
         """
         reader = self._readers.get(ledger_id)
         if reader is None:

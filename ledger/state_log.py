@@ -26,7 +26,10 @@ REPLAY_ENTRIES: Final = 4096
 REPLAY_BYTES: Final = 4 << 20
 
 ReadAhead = dict[LedgerId, list[bytes]]
-"""The records read so far from each state ledger. Confirmed entries never change or go stale."""
+"""The records of each state ledger that were read before this broker took over the topic.
+
+They stay valid, because confirmed entries never change.
+"""
 
 
 class StateLog:

@@ -39,7 +39,7 @@ async def allow_any_owner(_owner: Owner | None) -> bool:
 
 @dataclass(slots=True)
 class Grant:
-    """An expected hand-off of a topic to this broker.
+    """A notice that the current owner is about to hand a topic over to this broker.
 
     `epoch` is the ownership epoch that this broker will get. `record` and `version` are the topic
     record as it was last read.
@@ -49,7 +49,7 @@ class Grant:
     record: TopicRecord
     version: TopicVersion
     changes: int = 0
-    """The number of change notifications for the record. The caller's watch increments it."""
+    """How often the topic record has changed, as counted by the caller's metadata watch."""
     _changes_read: int = 0
 
     @property
@@ -83,12 +83,14 @@ class OwnedTopic:
         self._lock = asyncio.Lock()
         self._fenced: LedgerFenced | None = None
         self._unconfirmed: TopicRecord | None = None
-        """A record that may have been written, because its caller was cancelled during the write.
-        """
+        """The topic record of a write that was cancelled midway and may or may not be applied."""
         self.record = record
         self.owner = owner
         self.deleted: set[LedgerId] = set()
-        """The ledgers that are deleted but still in `doomed_ledgers`, until the next write."""
+        """The ledgers that are already deleted, but that the record still lists for deletion.
+
+        The next write of the record removes them from `doomed_ledgers`.
+        """
 
     @classmethod
     async def claim(
@@ -104,7 +106,8 @@ class OwnedTopic:
     ) -> OwnedTopic:
         """Become the topic's owner, with a higher epoch than all earlier owners.
 
-        No write is needed if a hand-off has already recorded this broker as `grant` expects.
+        `grant` describes a planned hand-off. If the previous owner has already recorded this broker
+        with the epoch in `grant`, nothing is written.
 
         Raises NotFound if the topic does not exist, and LedgerFenced if `may_take` refuses or
         another broker takes the topic first. Also raises ConnectionLoss and SessionExpired.
@@ -205,7 +208,7 @@ class OwnedTopic:
             return wanted
 
     async def _resolve_unconfirmed(self, unconfirmed: TopicRecord) -> None:
-        """Find out whether a cancelled write was applied, and adopt its result if it was.
+        """Find out whether a cancelled write was applied, and if so, update the cached record.
 
         If another broker has changed the record instead, the next write detects that.
         """
@@ -241,10 +244,10 @@ class OwnedTopic:
             pause_s = min(pause_s * 2, self._limits.metadata_retry_max_s)
 
     async def _settled(self, wanted: TopicRecord) -> TopicVersion | None:
-        """Return the version created by our own write, whose response was lost.
+        """Check whether a write of `wanted` succeeded although its response was lost.
 
-        Return None if the record cannot be read now. Raises BadVersion if another process changed
-        it.
+        Return the record's new version if it did, or None if the record cannot be read now. Raises
+        BadVersion if another process changed the record.
         """
         try:
             record, version = await self._topics.get(wanted.name)

@@ -18,7 +18,7 @@ from metadata.topics import TopicRecord
 
 @dataclass(slots=True)
 class WarmStart:
-    """Data that was fetched ahead of a hand-off.
+    """Data that a topic's next owner fetches in advance, so that it can open the log sooner.
 
     Pass it to only one `ManagedLog.open`, because an epoch or a ledger id must not be used twice.
     """

@@ -70,7 +70,7 @@ class Status(IntEnum):
 
 
 NEGATIVES: Final = frozenset((Status.NO_ENTRY, Status.NO_LEDGER))
-"""The statuses that prove an entry is absent. After any other failure, that is unknown."""
+"""The statuses that prove an entry is absent. After any other error, the entry may still exist."""
 
 _HEADER = struct.Struct(">BQ")
 _ADD = struct.Struct(">BQQqqBI")
@@ -101,9 +101,12 @@ def entry_digest(
 class AddRequest:
     """A request to store one entry.
 
-    A fenced ledger accepts `recovery` adds but not normal ones (R9). `state` marks the state of a
-    topic, which a full bookie still accepts, because consuming needs it. The class is not frozen,
-    because one object is made for every entry, and frozen ones cost three times as much.
+    A fenced ledger accepts `recovery` adds but not normal ones (R9). `state` marks topic state,
+    such as consumers' acknowledgements. A nearly full bookie still accepts those adds, so that
+    consumers can drain the backlog.
+
+    The dataclass is not frozen, because one is created for every entry and frozen ones take three
+    times as long to create.
     """
 
     ledger_id: LedgerId

@@ -5,11 +5,15 @@
       ├── close ──▶ CLOSING ── CAS ──▶ CLOSED      (what was in flight is certainly not stored)
       └──────────────┴──── fenced, or closed by a recovery ───▶ STOPPED  (in flight: unknown)
 
-In CHANGING and CLOSING no entry is confirmed, because both write LAC + 1 or the LAC into the
-metadata (R6, R14). A failed bookie without an available replacement stays in its slot. The fragment
-is then marked as under-replicated, and entries reach their ack quorum on the other bookies. The
-slot is filled as soon as a bookie is available, which may be the same one. Replies carry the
-generation of their slot, so that replies from a replaced bookie do not count.
+In CHANGING and CLOSING, the last add confirmed (LAC) must not advance, because the metadata being
+written depends on it: a new fragment starts at LAC + 1, and a closed ledger ends at the LAC (R6,
+R14).
+
+A slot is an index into the ensemble. A failed bookie stays in its slot if there is no replacement.
+The fragment is then marked as under-replicated, and entries reach their ack quorum on the other
+bookies. The slot is filled as soon as a bookie is available, which may be the same one. Each
+replacement increments the slot's generation number, so that late replies to earlier adds are
+ignored.
 
 The caller does all metadata I/O, one operation at a time. It reads the metadata, calls `repair` or
 `begin_close`, executes the returned `WriteMetadata`, and reports the outcome.
@@ -69,7 +73,11 @@ TRANSITIONS: Final = {
 
 
 class Target(NamedTuple):
-    """The destination of an add. Pass `slot` and `generation` to `add_reply` with the reply."""
+    """The bookie to which an add is sent.
+
+    `slot` is its index in the ensemble, and `generation` counts the replacements at that index.
+    Pass both to `add_reply` with the reply.
+    """
 
     slot: int
     generation: int
@@ -178,7 +186,7 @@ class LedgerWriter:
 
     @property
     def failed_slots(self) -> tuple[int, ...]:
-        """The slots of failed bookies that are not replaced yet."""
+        """The ensemble indexes of the failed bookies that are not replaced yet."""
         return tuple(
             slot for slot in range(self.metadata.ensemble_size) if self._failed >> slot & 1
         )
@@ -190,7 +198,7 @@ class LedgerWriter:
 
     @property
     def banned(self) -> frozenset[BookieId]:
-        """The bookies that reported a conflicting entry, and may never serve this ledger again."""
+        """The bookies that had a different body for an entry. This ledger never reuses them."""
         return frozenset(self._banned)
 
     # -- entries -------------------------------------------------------------------------------
@@ -227,7 +235,7 @@ class LedgerWriter:
         return self._fail_slot(slot, status)
 
     def expects(self, target: Target) -> bool:
-        """Return whether a reply from this target still counts."""
+        """Return whether the writer is running and the target is neither failed nor replaced."""
         return (
             target.generation == self._generations[target.slot]
             and not self._failed >> target.slot & 1
@@ -268,7 +276,7 @@ class LedgerWriter:
         return (SlotFailed(slot, bookie, status),)
 
     def can_be_repaired(self, candidates: Sequence[Candidate]) -> bool:
-        """Return whether `repair` would write a change."""
+        """Return whether `repair` would replace a bookie or mark a fragment as under-replicated."""
         if self.state is not WriterState.OPEN or not self._failed:
             return False
         return bool(self._replacements(candidates)) or not (
@@ -278,10 +286,11 @@ class LedgerWriter:
     def repair(
         self, metadata: LedgerMetadata, version: int, candidates: Sequence[Candidate]
     ) -> Effects:
-        """Replace failed bookies with candidates, given the metadata as just read.
+        """Start an ensemble change that replaces failed bookies with `candidates`.
 
-        If there is no replacement, mark the fragment as under-replicated, once. Confirmations are
-        frozen only during an ensemble change.
+        `metadata` and `version` must be freshly read. No entry is confirmed until the change is
+        written. If there is no replacement, mark the fragment as under-replicated instead, and keep
+        confirming entries.
         """
         if self.state is not WriterState.OPEN:
             return NOTHING
@@ -313,9 +322,9 @@ class LedgerWriter:
     def _assign(
         self, failed: tuple[int, ...], chosen: list[BookieId]
     ) -> tuple[tuple[int, BookieId], ...]:
-        """Assign the chosen bookies to the failed slots.
+        """Pair the ensemble indexes in `failed` with the bookies in `chosen`.
 
-        A bookie that has come back gets its old slot again.
+        A failed bookie that is chosen again keeps its old index.
         """
         ensemble = self.ensemble
         own = [(slot, ensemble[slot]) for slot in failed if ensemble[slot] in chosen]
@@ -344,10 +353,10 @@ class LedgerWriter:
     # -- metadata ------------------------------------------------------------------------------
 
     def metadata_seen(self, metadata: LedgerMetadata, version: int) -> Effects:
-        """Process metadata that another process may have changed.
+        """Process ledger metadata that another process may have changed.
 
-        Adopt the changes that re-replication made to older fragments. Stop if the ledger is being
-        recovered, is closed, or has a different last ensemble.
+        Accept the changes that re-replication made to older fragments. Stop the writer if the
+        ledger is being recovered, is closed, or has a different last ensemble.
         """
         if self.state is not WriterState.OPEN or version < self.version:
             return NOTHING

@@ -40,7 +40,7 @@ from metadata.bookies import BookieDirectory
 from metadata.ledgers import LedgerMetadata
 
 OnAdded = Callable[[EntryId | LedgerError], None]
-"""The callback of an add, which is called once and in order.
+"""The callback of an add. Each is called once, in the order of the adds.
 
 It receives the entry's id, LedgerClosed (certainly not stored) or LedgerFenced (outcome unknown).
 """
@@ -81,10 +81,10 @@ class LedgerWriterHandle:
         self.on_stopped: Callable[[LedgerError], None] | None = None
         """Called once when the writer stops, after the callbacks of all pending entries."""
         self.on_stuck: Callable[[], None] | None = None
-        """Called when a new ledger should replace this one.
+        """Called when the owner should roll over to a new ledger.
 
-        That is the case if its failed bookies cannot be replaced, it has too many fragments, or
-        repair requests it.
+        That is the case if this ledger's failed bookies cannot be replaced, if it has too many
+        fragments, or if re-replication needs it closed.
         """
         self._cancels = [
             directory.on_change(self._bookies_changed),
@@ -136,7 +136,11 @@ class LedgerWriterHandle:
 
     @property
     def beyond_repair(self) -> bool:
-        """Whether this ledger is permanently stuck, although a new one would find bookies."""
+        """Whether this ledger cannot reach its ack quorum, although a new ledger could.
+
+        This happens if too many of the available bookies are banned from this ledger because they
+        reported a conflicting entry.
+        """
         core = self._core
         if core.reaches_quorum or core.state is not WriterState.OPEN:
             return False
@@ -281,7 +285,10 @@ class LedgerWriterHandle:
             self._kick()
 
     def _kick(self) -> None:
-        """Start the maintenance task, unless it is running or the writer has stopped."""
+        """Start the task that writes ensemble changes and closes the ledger, if it is not running.
+
+        A stopped writer starts no task.
+        """
         if self._stopped is None and self._task is None:
             self._task = asyncio.create_task(
                 self._maintain(), name=f"ledger {self.ledger_id} maintenance"
@@ -341,7 +348,10 @@ class LedgerWriterHandle:
             write = self._execute(effects)
 
     def _schedule_retry(self) -> None:
-        """Schedule maintenance for the end of the next quarantine, which no event reports."""
+        """Set a timer to retry replacing failed bookies when the next bookie leaves quarantine.
+
+        A timer is needed because the end of a quarantine triggers no event.
+        """
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

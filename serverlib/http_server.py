@@ -30,7 +30,7 @@ MAX_HEADER_BYTES: Final = MAX_TOKEN_CHARACTERS + 8_192
 class PortGuard:
     """The TLS settings and middlewares that protect an HTTP port.
 
-    `/readyz` shows `warning` if the port is exposed without access control.
+    `warning` is the text that `/readyz` shows if the port is exposed without access control.
     """
 
     tls: Tls | None = None
@@ -42,9 +42,10 @@ UNGUARDED: Final = PortGuard()
 
 
 class _OneLine(logging.Filter):
-    """Replaces aiohttp's traceback for a malformed request with one throttled line.
+    """A log filter that shortens aiohttp's traceback for a malformed request to one line.
 
-    Such requests come from gRPC clients that use the wrong port, for example.
+    The line is rate-limited. Such requests come from gRPC clients that use the wrong port, for
+    example.
     """
 
     def __init__(self) -> None:

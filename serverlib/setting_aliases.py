@@ -1,4 +1,7 @@
-"""The keys that renamed settings had in 0.2. They and their environment variables stay valid."""
+"""The names that renamed settings had in release 0.2.
+
+The old keys and their environment variables are still accepted.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +11,7 @@ from typing import Final, TypeVar
 Value = TypeVar("Value")
 
 BOOKIE_IN_STANDALONE: Final = "bookie."
-"""The prefix of a bookie's keys in a standalone server. Its broker's keys have none."""
+"""The prefix of bookie settings in a standalone server. Broker settings have no prefix there."""
 
 ALIASES: Final = {
     "balance.cooldown_s": "balance.rest_s",

@@ -1,7 +1,8 @@
 """Finds under-replicated ledgers and repairs them.
 
-A hash over the running bookies elects the auditor of each ledger, so the work is spread over the
-cluster and needs neither locks nor a queue. If two bookies disagree, a ledger is repaired twice.
+Each ledger is assigned to one running bookie by rendezvous hashing. This spreads the work over the
+cluster and needs neither locks nor a queue. If two bookies both consider a ledger theirs, it is
+repaired twice, which is harmless.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ def auditor_of(ledger_id: LedgerId, roster: Roster) -> BookieId | None:
 
 
 class Auditor:
-    """Audits the ledgers assigned to this bookie, periodically and when the roster changes."""
+    """Audits the ledgers assigned to this bookie, periodically and when bookies come or go."""
 
     def __init__(self, bookie_id: BookieId, parts: RepairParts, status: RepairStatus) -> None:
         self._bookie_id = bookie_id
@@ -40,9 +41,9 @@ class Auditor:
         self._audited: Roster | None = None
         self._due_s = 0.0
         self._checked: dict[LedgerId, int] = {}
-        """For each audited ledger, the last entry id of the fragments whose ends were checked."""
+        """For each audited ledger, the entry id up to which `_check_ends` has checked it."""
         self._short_of_bookies = 0
-        """The number of under-replicated ledgers that must wait for a change of the roster."""
+        """The number of ledgers that stay under-replicated until more bookies are available."""
 
     async def run_once(self) -> None:
         """Start an audit if one is due, and repair the remaining ledgers. Raises MetadataError."""
@@ -69,10 +70,10 @@ class Auditor:
         self._short_of_bookies += lacks_copies(metadata, self._roster())
 
     async def _check_ends(self, metadata: LedgerMetadata) -> None:
-        """Check once that each bookie has the last entries of each sealed fragment.
+        """Check once that each bookie has its last entry of each finished fragment, and repair it.
 
-        A fragment is sealed without waiting for its slowest bookie, whose last adds may then fail
-        without the fragment being marked as under-replicated.
+        A writer ends a fragment without waiting for the slowest bookie. If that bookie's last adds
+        then fail, nothing marks the fragment as under-replicated.
         """
         checked, roster = self._checked[metadata.ledger_id], self._roster()
         new = [copy for copy in copies_of(metadata, metadata.last_entry) if copy.last > checked]

@@ -42,7 +42,10 @@ class DiskCheck:
         status: RepairStatus,
         small_files: Callable[[], Awaitable[None]],
     ) -> None:
-        """Create the check. `small_files` verifies and repairs the node's files beside the log."""
+        """Create the check.
+
+        `small_files` verifies and repairs the bookie's other files, such as its cookie.
+        """
         self._bookie_id = bookie_id
         self._storage = storage
         self._compactor = compactor

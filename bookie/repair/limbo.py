@@ -1,8 +1,9 @@
-"""Refills a bookie that has lost data, and ends its limbo (R17).
+"""Copies lost entries back to a bookie from other bookies, and then ends its limbo (R17).
 
-The bookie may report entries as missing again once no recovery can request an entry that it lost.
-That is the case when every ledger that was being written to it is closed, and it has all entries
-that the ledger metadata assigns to it.
+A bookie that has lost data is in limbo: it does not report entries as absent, because that could
+make ledger recovery truncate a ledger. The limbo ends once two conditions hold. Every ledger that
+was being written to the bookie is closed, and the bookie has all entries that the ledger metadata
+assigns to it.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ _log = logging.getLogger(__name__)
 
 
 class LimboRepair:
-    """Restores the entries of a bookie in limbo from the other bookies."""
+    """Restores the entries of a bookie that has lost data, by copying them from other bookies."""
 
     def __init__(self, bookie_id: BookieId, states: StoredStates, parts: RepairParts) -> None:
         self._bookie_id = bookie_id
@@ -38,9 +39,10 @@ class LimboRepair:
         self._restored_below = LedgerId(0)
 
     async def run_once(self) -> None:
-        """Refill the remaining ledgers, and end the limbo once all are complete.
+        """Copy this bookie's lost entries from other bookies, for each ledger not restored yet.
 
-        Raises MetadataError or RepairIncomplete.
+        Once all ledgers are restored, record that the data loss is repaired. Raises MetadataError
+        or RepairIncomplete.
         """
         state = self._states.node_state
         if not state.in_limbo:
@@ -50,8 +52,8 @@ class LimboRepair:
         if (state.limbo_epoch, restored_below) != (self._epoch, self._restored_below):
             if await self._records.next_id() <= state.limbo_ceiling:
                 raise RepairIncomplete(
-                    "the metadata server is out of date: its data is older than this bookie's"
-                    " data loss"
+                    "the metadata server is out of date: it does not know all ledger ids that"
+                    " were in use when this bookie lost data"
                 )
             self._worklist.replace(
                 [one async for one in self._records.list() if one <= state.limbo_ceiling]

@@ -12,7 +12,10 @@ from metadata.unclaimed_ledgers import UnclaimedLedgers
 
 
 class Rejoining:
-    """Fetches missed entries and reports unclaimed ledgers. Its methods raise MetadataError."""
+    """Fetches the entries that this bookie missed, and reports its ledgers that lack metadata.
+
+    Its methods raise MetadataError.
+    """
 
     def __init__(self, bookie_id: BookieId, storage: BookieStorage, parts: RepairParts) -> None:
         self._bookie_id = bookie_id
@@ -22,9 +25,10 @@ class Rejoining:
         self._session_id: int | None = None
 
     async def catch_up(self) -> None:
-        """Fetch the last entries of ledgers that were closed while this bookie was away.
+        """Fetch the last entries of ledgers that were closed while this bookie was down.
 
-        A writer that had not noticed the absence did not mark its ledger as under-replicated.
+        A writer may close a ledger before it notices that the bookie is down. The ledger is then
+        not marked as under-replicated, so re-replication would skip it.
         """
         session_id = self._parts.store.session_id
         if session_id != self._session_id and not self._storage.states.node_state.in_limbo:

@@ -46,7 +46,7 @@ class RepairService:
         }
 
     async def follow_roster(self) -> None:
-        """Refresh the roster, and become read-only if this bookie is being decommissioned.
+        """Reload the list of bookies, and become read-only if this one is being decommissioned.
 
         Call this once before `run`. Raises MetadataError.
         """

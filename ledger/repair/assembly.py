@@ -17,11 +17,10 @@ from metadata.store import MetadataStore
 
 
 class RepairParts:
-    """The components of repair.
+    """The components that re-replicate ledgers. They start no background tasks.
 
-    They start no tasks.
-
-    The caller owns the directory and the client, and refreshes the roster.
+    The caller owns the bookie directory and the bookie client, and must call `roster.refresh`
+    periodically.
     """
 
     def __init__(

@@ -65,7 +65,7 @@ class Copier:
         self._clock = clock
         self._throttle = Throttle(clock, bytes_per_second)
         self.failing: set[BookieId] = set()
-        """The bookies that refused the last entries sent to them."""
+        """The bookies that failed to store the entries most recently copied to them."""
 
     async def first_gap(self, ledger_id: LedgerId, copy: Copy, start: int = 0) -> Gap | None:
         """Return the first entry from `start` on that the bookie lacks or cannot read, or None."""
@@ -97,7 +97,7 @@ class Copier:
             raise problem
 
     async def fill_ends(self, source: LedgerMetadata, copies: Iterable[Copy]) -> None:
-        """Fill only the copies that lack their last entry, and assume the others are complete."""
+        """Repair the copies that lack their last entry, and assume the others are complete."""
         await self.fill(
             source,
             [copy for copy in copies if await self.first_gap(source.ledger_id, copy, copy.tail)],

@@ -38,7 +38,11 @@ class Copy:
 
     @property
     def tail(self) -> int:
-        """A lower bound for the id of the last entry in this copy."""
+        """The entry id from which to search for the last entry of this copy.
+
+        With striping, the bookie may not store the fragment's very last entries, so this can be
+        below `last`.
+        """
         return self.last - (self.ensemble_size - self.write_quorum)
 
     def includes(self, entry_id: int) -> bool:
@@ -52,7 +56,7 @@ class Copy:
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """A planned change: `metadata` may be written once all `copies` are complete."""
+    """A planned repair: write the new `metadata` once the bookies have stored all `copies`."""
 
     metadata: LedgerMetadata
     copies: tuple[Copy, ...]
@@ -87,7 +91,7 @@ def must_close(metadata: LedgerMetadata, roster: Roster) -> bool:
 
 
 def lacks_copies(metadata: LedgerMetadata, roster: Roster) -> bool:
-    """Return whether the metadata shows fewer readable copies than the policy requires."""
+    """Return whether the ledger is under-replicated, judged by its metadata and running bookies."""
     return (
         metadata.write_quorum < metadata.wanted_write_quorum
         or any(fragment.under_replicated for fragment in metadata.fragments)
@@ -98,7 +102,8 @@ def lacks_copies(metadata: LedgerMetadata, roster: Roster) -> bool:
 def can_fence(metadata: LedgerMetadata, roster: Roster) -> bool:
     """Return whether enough bookies are available to fence the ledger (R8).
 
-    With fewer, a recovery would fail, and only stop a writer that could still replace them.
+    Without enough bookies, recovery should not be started. It would fail, but would still stop the
+    ledger's writer, which might otherwise have replaced the failed bookies.
     """
     coverage = QuorumCoverage(
         Quorums(metadata.ensemble_size, metadata.write_quorum, metadata.ack_quorum)
@@ -112,9 +117,9 @@ def can_fence(metadata: LedgerMetadata, roster: Roster) -> bool:
 def copies_of(
     metadata: LedgerMetadata, last_entry: int, bookie: BookieId | None = None
 ) -> list[Copy]:
-    """Return the copies that the metadata assigns to `bookie`, or to all bookies for None.
+    """Return the entry ranges that `bookie` must store, one for each of its fragments.
 
-    The last fragment ends at `last_entry`.
+    If `bookie` is None, return those of all bookies. `last_entry` is the end of the last fragment.
     """
     return [
         copy
@@ -125,7 +130,7 @@ def copies_of(
 
 
 def _replace_bookies(index: int, metadata: LedgerMetadata, roster: Roster) -> Change | None:
-    """Plan to replace the lost and leaving bookies of a fragment."""
+    """Plan to replace the bookies of a fragment that are lost or being decommissioned."""
     fragment = metadata.fragments[index]
     replacements = _replacements(metadata, fragment, roster)
     if not replacements:
@@ -137,9 +142,9 @@ def _replace_bookies(index: int, metadata: LedgerMetadata, roster: Roster) -> Ch
 
 
 def _clear_mark(index: int, metadata: LedgerMetadata, roster: Roster) -> Change | None:
-    """Plan to complete a fragment that is marked as under-replicated.
+    """Plan to repair a fragment that is flagged as under-replicated, and to clear the flag.
 
-    The mark does not say which bookie failed, so all copies are checked.
+    The flag does not say which bookie lacks entries, so all of them are checked.
     """
     fragment = metadata.fragments[index]
     if not fragment.under_replicated or not all(one in roster.running for one in fragment.ensemble):
@@ -149,10 +154,10 @@ def _clear_mark(index: int, metadata: LedgerMetadata, roster: Roster) -> Change 
 
 
 def _widen(metadata: LedgerMetadata, roster: Roster) -> Change | None:
-    """Plan to add copies to a ledger that was created while there were too few bookies.
+    """Plan to raise the write quorum of a ledger that was created with too few bookies.
 
-    Such a ledger is not striped and stays so, which lets readers with the old metadata still find
-    every entry.
+    Every bookie of such a ledger stores every entry, and so do the added bookies. Readers that have
+    the old metadata therefore still find every entry.
     """
     size = metadata.ensemble_size
     wanted = metadata.wanted_write_quorum - size
@@ -176,9 +181,10 @@ def _widen(metadata: LedgerMetadata, roster: Roster) -> Change | None:
 def _replacements(
     metadata: LedgerMetadata, fragment: Fragment, roster: Roster
 ) -> dict[BookieId, BookieId]:
-    """Map the fragment's lost and leaving bookies to their replacements.
+    """Choose replacements for the fragment's bookies that are lost or being decommissioned.
 
-    If there are too few spares, lost bookies come first, because a leaving one still has its copy.
+    The result maps each old bookie to its replacement. If there are too few replacements, lost
+    bookies get them first, because the others still have their data.
     """
     going = sorted(
         filter(roster.needs_replacement, fragment.ensemble), key=lambda one: one in roster.running
@@ -192,10 +198,10 @@ def _replacements(
 def _spares(
     metadata: LedgerMetadata, staying: Sequence[BookieId], roster: Roster, count: int
 ) -> list[BookieId]:
-    """Choose up to `count` bookies to add to `staying`.
+    """Choose up to `count` bookies to join the bookies in `staying` in an ensemble.
 
-    The choice depends only on the ledger and the roster, so any process that resumes an interrupted
-    repair usually picks the same bookies.
+    The choice depends only on the ledger and the available bookies. So a process that resumes an
+    interrupted repair usually picks the same bookies.
     """
     kept = list(map(roster.candidate, staying))
     writable = list(map(roster.candidate, roster.writable))

@@ -78,11 +78,11 @@ class Repairer:
                 raise RepairIncomplete(f"bookie {copy.bookie} restarted during the repair")
 
     async def close(self, metadata: LedgerMetadata, version: int) -> None:
-        """Ask the ledger's writer to roll over, and recover the ledger after a timeout.
+        """Get the ledger closed: ask its writer to roll over, and recover it if that times out.
 
-        Raises RepairIncomplete until `close_timeout_s` has passed. A writer or a recovery that has
-        not closed the ledger by then is presumed dead. Recovering is safe even if it is still
-        alive.
+        Call this repeatedly. It raises RepairIncomplete until `close_timeout_s` has passed since
+        the first call. After that, the writer (or an earlier recovery) is presumed dead. Recovery
+        fences the ledger, so it is safe even if the writer is still alive.
         """
         ledger_id, waiting = metadata.ledger_id, self._waiting_since_s
         if metadata.state is LedgerState.OPEN and not metadata.close_requested:

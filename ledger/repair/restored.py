@@ -1,8 +1,10 @@
 """Checks that every stored ledger is accounted for after a restore of the metadata (R8, R19).
 
-Restored metadata may lack ledgers that bookies store. Until those are adopted or dropped, no bookie
-may leave limbo or be removed from the cluster. Recovery and adoption query every bookie, and rely
-on a bookie that lost entries not to report them as absent.
+Metadata that was restored from a backup may lack ledgers that bookies store. An operator must
+either attach each such ledger to a topic (adopt it) or delete it (drop it). Adopting a ledger asks
+every bookie for its entries, and trusts each answer of "no such entry". So until all these ledgers
+are handled, a bookie that has lost data must not resume giving that answer, and no bookie may be
+removed from the cluster.
 """
 
 from __future__ import annotations
@@ -14,7 +16,11 @@ from metadata.unclaimed_ledgers import UnclaimedLedgers
 
 
 async def require_all_claimed(parts: RepairParts) -> None:
-    """Raise RepairIncomplete unless every ledger on every disk has metadata or was dropped."""
+    """Raise RepairIncomplete if a metadata restore may have left ledgers without metadata.
+
+    The check passes once every bookie has reported such ledgers, and an operator has attached each
+    to a topic or deleted it.
+    """
     end = (await Restorations(parts.store).read()).end
     if not end:
         return
@@ -28,6 +34,7 @@ async def require_all_claimed(parts: RepairParts) -> None:
             )
     if await unclaimed.list():
         raise RepairIncomplete(
-            "the metadata was restored; first adopt or drop the ledgers that"
-            " `magnetar admin ledgers unclaimed` lists"
+            "some ledgers have no metadata, because it was restored from an older backup; list"
+            " them with `magnetar admin ledgers unclaimed`, then keep each with"
+            " `magnetar admin ledgers adopt` or delete it with `magnetar admin ledgers drop`"
         )

@@ -15,19 +15,19 @@ from metadata.bookies import BookieDirectory, BookieRegistration, BookieReposito
 class Roster:
     """A snapshot of the cluster's bookies.
 
-    A bookie that is neither running nor expected is lost.
+    A bookie that is down is in `expected` during a grace period. After that, it counts as lost.
     """
 
     running: Mapping[BookieId, BookieRegistration]
     expected: frozenset[BookieId] = frozenset()
-    """The bookies that have been down for less than the grace period."""
+    """The bookies that are down but expected back, because their grace period has not expired."""
     leaving: frozenset[BookieId] = frozenset()
     """The bookies that are being decommissioned."""
     failing: frozenset[BookieId] = frozenset()
-    """The bookies that refused the last entries from repair. They are chosen as spares last."""
+    """The bookies that recently failed to store copied entries. They are the last choice."""
 
     def needs_replacement(self, bookie: BookieId) -> bool:
-        """Return whether the bookie is lost or leaving, so that its copies must be moved."""
+        """Return whether the bookie is lost or being decommissioned, so its data must be moved."""
         return bookie in self.leaving or not (bookie in self.running or bookie in self.expected)
 
     def is_writable(self, bookie: BookieId) -> bool:
@@ -50,9 +50,10 @@ class Roster:
 
 
 class RosterView:
-    """Maintains the roster for one process.
+    """Tracks, for one process, which bookies are running, down or being decommissioned.
 
-    A bookie's grace period starts when this process notices that the bookie is down.
+    A bookie that is down counts as lost after a grace period, which starts when this process
+    notices.
     """
 
     def __init__(
@@ -70,9 +71,9 @@ class RosterView:
         self._expected = self._leaving = frozenset[BookieId]()
 
     async def refresh(self) -> None:
-        """Reload the known and leaving bookies from the metadata store.
+        """Reload from the metadata store which bookies exist and which are being decommissioned.
 
-        Call this before the first `now`, and then periodically. Raises MetadataError.
+        Call this before the first call of `now`, and then periodically. Raises MetadataError.
         """
         known, leaving = await self._bookies.known(), await self._bookies.leaving()
         now_s = self._clock.monotonic_s()
@@ -89,6 +90,6 @@ class RosterView:
         self._leaving = frozenset(leaving)
 
     def now(self) -> Roster:
-        """Return the roster with the current registrations."""
+        """Return a snapshot of the cluster's bookies, based on their current registrations."""
         running = {bookie.bookie_id: bookie for bookie in self._directory.all()}
         return Roster(running, self._expected.difference(running), self._leaving)

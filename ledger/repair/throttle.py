@@ -7,7 +7,7 @@ from typing import Final
 from magnetar.runtime.clock import Clock
 
 _BURST_S: Final = 0.05
-"""The time by which work may run ahead of its rate, so that not every small step sleeps."""
+"""The shortest delay that the throttle sleeps for. Shorter delays add up until they exceed it."""
 
 
 class Throttle:

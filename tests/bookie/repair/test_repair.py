@@ -77,7 +77,7 @@ async def test_after_restored_metadata_limbo_waits_for_every_report(world, parts
         with pytest.raises(RepairIncomplete, match=f"bookie {name} has not reported"):
             await repair.run_once()
         await Rejoining(name, bookie.storage, parts).report_unclaimed()
-    with pytest.raises(RepairIncomplete, match="adopt or drop"):
+    with pytest.raises(RepairIncomplete, match="ledgers have no metadata"):
         await repair.run_once()
     await UnclaimedLedgers(world.session).drop(7)
     await repair.run_once()

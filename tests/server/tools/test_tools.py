@@ -111,7 +111,7 @@ async def test_after_restored_metadata_a_bookie_stays_until_all_ledgers_are_sett
     for name in "ab":
         await unclaimed.finish_reporting(name, end)
 
-    with pytest.raises(RepairIncomplete, match="adopt or drop"):
+    with pytest.raises(RepairIncomplete, match="ledgers have no metadata"):
         await decommission(parts, "c", print)
     await unclaimed.drop(7)
 
