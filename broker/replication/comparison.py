@@ -1,6 +1,7 @@
-"""Compares a topic with a peer's copy, and rewinds the peer's cursor to resend what it lacks (G9).
+"""Finds the messages that a peer cluster lacks, and rewinds its replication cursor (G9).
 
-The peer discards duplicates, so such a refill only needs to start early enough.
+The messages are then sent again. Rewinding too far is harmless, because the peer discards
+duplicates.
 """
 
 from __future__ import annotations
@@ -22,10 +23,11 @@ _log = logging.getLogger(__name__)
 
 
 class Comparison:
-    """Compares the local topic with the holdings that a peer reports when a link opens.
+    """Compares the local topic with the summary of stored messages that a peer sends on a new link.
 
-    Create it before opening the link, because messages stored later may be newer than the peer's
-    reply. `senders` are the clusters that have a link to this topic.
+    Create this object before opening the link. It notes where the topic ends, so that messages
+    stored later are not mistaken for ones that the peer lost. `senders` are the clusters that
+    currently replicate to this topic.
     """
 
     def __init__(self, replica: Replica, route: Route, senders: Collection[str]) -> None:
@@ -35,7 +37,10 @@ class Comparison:
         self._end = replica.end
 
     def cursor_after(self, reply: pb.ReplicateReply, first_kept: int) -> PeerCursor:
-        """Return the cursor from which the link must send."""
+        """Return the peer's replication cursor, rewound if its reply shows that it lacks messages.
+
+        `first_kept` is the ordinal of the oldest retained message.
+        """
         before = self._replica.state.cursors[self._route.peer]
         cursor = replace(before, topic_created_ms=reply.topic_created_ms)
         is_recreated = before.topic_created_ms not in (0, reply.topic_created_ms)
@@ -72,9 +77,10 @@ class Comparison:
         return self._refilled(cursor, check, held, first_kept, is_first=before.check is None)
 
     def ids_went_back(self, reply: pb.ReplicateReply) -> bool:
-        """Return whether the peer's watermarks could make new messages look like duplicates.
+        """Return whether the peer has seen higher ledger ids from this topic than those now in use.
 
-        This happens after a restore that has also set the clock back (G8).
+        The peer could then mistake new messages for duplicates. This happens if this cluster was
+        restored from a backup and its clock also moved backwards (G8).
         """
         state, record = self._replica.state, self._replica.log.managed.record
         if not (state.verifies and reply.HasField("holdings")):
@@ -95,8 +101,12 @@ class Comparison:
         return self._replica.topic.policies.replication_start is ReplicationStart.EARLIEST
 
     def _must_relay(self, origin: str, ended_ms: int) -> bool:
-        """Return whether only this cluster can supply the peer with an origin's messages, although
-        the route does not carry that origin."""
+        """Return whether to send the peer messages from an origin that is normally not sent to it.
+
+        This is needed if the peer cannot get them from the topic where they were published, for
+        example because that cluster no longer replicates. `ended_ms` is the creation time of the
+        newest topic that the peer deleted on purpose.
+        """
         cluster, replica = cluster_of(origin), self._replica
         if self._route.carries(origin):
             return False
@@ -190,7 +200,9 @@ class Comparison:
         )
 
     def _once_held(self, run: Run, check: PeerCheck) -> int:
-        """Return how many of these messages the peer has published or confirmed."""
+        """Return how many of these messages the peer once had, because it published or confirmed
+        them.
+        """
         if run.length <= 0:
             return 0
         if cluster_of(run.ledger.origin) == self._route.peer:

@@ -1,7 +1,8 @@
 """Finds the changes of replicated subscriptions that a peer has not received yet.
 
-Nothing is queued. Instead, a subscription's cursor is compared with a copy of what was sent. A new
-link starts with an empty copy, since acknowledging twice does no harm.
+Changes are not queued. They are found by comparing a subscription's cursor with the
+acknowledgements already sent. After a reconnect all acknowledgements are sent again, which is
+harmless.
 """
 
 from __future__ import annotations
@@ -22,9 +23,9 @@ from magnetar.admin.topic_values import SubscriptionLag
 from magnetar.wire import broker_pb2 as pb
 
 MAX_SAMPLES: Final = 256
-"""The maximum number of samples for the lag's age.
+"""The maximum number of timestamps kept to measure the age of unconfirmed acknowledgements.
 
-Further acknowledgements count as being as old as the newest sample.
+At this limit, new acknowledgements share the newest timestamp.
 """
 
 OnConfirmed = Callable[[], None]
@@ -32,7 +33,7 @@ OnConfirmed = Callable[[], None]
 
 @dataclass(slots=True)
 class _PeerView:
-    """The state of one generation of a subscription, as sent to and confirmed by a peer."""
+    """What a peer was sent and has confirmed about one subscription since its last seek."""
 
     generation: int
     sent: Cursor | None = None
@@ -42,12 +43,13 @@ class _PeerView:
     failures: set[tuple[int, int, int]] = field(default_factory=set)
     failures_version: int = -1
     samples: deque[tuple[int, float]] = field(default_factory=deque)
-    """The unconfirmed counts of acknowledged messages, each with the time it was first seen."""
+    """Pairs of (total acknowledged messages, time first seen) that the peer has not confirmed."""
 
     def age_s(self, size: int, now_s: float) -> float:
-        """Return the age of the oldest unconfirmed acknowledgement.
+        """Return the age of the oldest acknowledgement that the peer has not confirmed.
 
-        Each call takes a sample, so more frequent calls give a more precise result.
+        `size` is the current number of acknowledged messages. Acknowledgements are timestamped by
+        the first call that sees them, so frequent calls give a more precise result.
         """
         if len(self.samples) == MAX_SAMPLES:
             self.samples[-1] = size, self.samples[-1][1]
@@ -121,7 +123,8 @@ class CursorChanges:
     def lags(self) -> tuple[SubscriptionLag, ...]:
         """Return the replication lag of each subscription.
 
-        An unconfirmed creation or seek counts as one acknowledgement.
+        The lag is at least one acknowledgement until the peer has confirmed the subscription's
+        creation or latest seek.
         """
         return tuple(self._lag(one, view) for _, one, view in self._all() if one is not None)
 
@@ -179,10 +182,11 @@ class CursorChanges:
     def _add(
         self, update: pb.SubscriptionUpdate, skipped: Watermarks, run: Run, mask: int = 0
     ) -> None:
-        """Add the messages of a run to an update: those in `mask`, or all if it is 0.
+        """Add the acknowledged messages of a range to an update: those in `mask`, or all if it is
+        0.
 
-        Skipped messages are reported as skipped, and messages that this cluster dropped are left
-        out (G6).
+        Messages from before the subscription's start are listed separately, in `before_start`.
+        Messages that this cluster dropped from the backlog are left out (G6).
         """
         count = skipped.passed(run.ledger, run.number, run.length)
         if count:
@@ -203,8 +207,8 @@ class CursorChanges:
     def _failures(self, subscription: Subscription, view: _PeerView, below: int) -> list[pb.Failed]:
         """Return the redelivery counts that changed since they were last sent.
 
-        Counts are capped below the delivery limit, so that the peer does not create a second dead
-        letter.
+        Counts are capped at `max_deliveries - 1`. Otherwise the peer would also send the message to
+        the dead-letter topic.
         """
         counts, limit = subscription.counts, subscription.max_deliveries
         if counts.version == view.failures_version:

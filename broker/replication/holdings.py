@@ -1,4 +1,7 @@
-"""The summary of a topic's messages that a receiver sends on each new link (G9)."""
+"""The summary of stored messages that a receiving cluster sends on each new link (G9).
+
+The sending cluster uses the summary to find out which messages to resend.
+"""
 
 from __future__ import annotations
 
@@ -11,16 +14,17 @@ from broker.state.replication_state import Watermarks
 from magnetar.wire import broker_pb2 as pb
 
 MAX_LEDGERS: Final = 10_000
-"""The maximum number of ledgers listed for the log, and for the schedule.
+"""The maximum number of ledgers that a summary lists, for the log and the schedule each.
 
-Older ledgers are reported as forgotten.
+For older ledgers, the summary only gives the highest message id from each origin.
 """
 
 
 def describe(replica: Replica, deleted_created_ms: int) -> pb.Holdings:
-    """Summarize which messages the topic has or had.
+    """Summarize which messages the topic has or once had.
 
-    Copies from one origin ledger arrive in order, so the end of each ledger is enough.
+    Messages from one origin ledger are replicated in order, so the summary only needs to say where
+    each ledger's messages end.
     """
     state = replica.state
     forgotten, ends = Watermarks(state.forgotten), dict[OriginLedger, int]()
@@ -47,7 +51,10 @@ class Holdings:
         )
 
     def lacking(self, run: Run) -> Run:
-        """Return the part of a run that the peer lacks, with length <= 0 if it lacks nothing."""
+        """Return the part of a range of messages that the peer lacks.
+
+        The result's length is zero or negative if the peer has them all.
+        """
         held = max(
             self._ends.get(run.ledger, 0) - run.number,
             self._forgotten.passed(run.ledger, run.number, run.length),
@@ -58,8 +65,11 @@ class Holdings:
         return self.lacking(Run(0, 1, ledger, end - 1)).length <= 0
 
     def is_ahead_of(self, own: Collection[OriginLedger]) -> bool:
-        """Return whether the peer's watermark is in a ledger that the sender does not have, and is
-        above one of the sender's `own` ledgers."""
+        """Return whether the peer has seen ledger ids that the sender has not reached.
+
+        `own` are the sender's ledgers. The result is true if the peer's newest ledger from the
+        sender's log or schedule is not among them, and has a higher id than one of them.
+        """
         return any(
             ledger not in own
             and any(
@@ -74,7 +84,10 @@ class Holdings:
         return Watermarks([*self._ends.items(), *self._forgotten])
 
     def newest(self, like: OriginLedger) -> list[tuple[OriginLedger, int]]:
-        """Return the peer's watermark for this ledger's origin, if it has one."""
+        """Return the peer's newest ledger from the same origin log or schedule as `like`.
+
+        The result is one (ledger, number after its last message) pair, or an empty list.
+        """
         return [
             (ledger, end)
             for ledger, end in self.watermarks

@@ -10,7 +10,10 @@ from magnetar.wire import broker_pb2 as pb
 
 
 class Link(Protocol):
-    """One end of an ordered stream of frames. Both methods raise ConnectionFailed once it ends."""
+    """One end of a replication stream between two clusters, which carries frames in order.
+
+    Both methods raise ConnectionFailed once the stream has ended.
+    """
 
     async def read(self) -> bytes: ...
 

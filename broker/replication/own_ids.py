@@ -1,7 +1,9 @@
-"""Keeps the origin ids of a topic's own messages unique, also after a restore from a backup (G8).
+"""Keeps the cross-cluster ids of locally published messages unique after a restore (G8).
 
-A restored cluster uses ledger ids and ordinals again, and cannot know that before it has reached a
-peer. So each owner adds an offset from its clock to the ids of the ledgers that it writes.
+These *origin ids* consist of a ledger id and a message number. A cluster that was restored from a
+backup reuses both, and cannot detect this until it reaches a peer. So the broker that loads a topic
+derives a large number from its clock, the *offset*, and adds it to the ledger id in each new origin
+id.
 """
 
 from __future__ import annotations
@@ -16,9 +18,9 @@ from magnetar.ids import EntryId
 from metadata.levels import VERIFIED_REPLICATION
 
 LEDGERS_PER_MS: Final = 1 << 16
-"""The number of ledger ids reserved for each millisecond.
+"""The number of ledger ids reserved for each millisecond of wall-clock time.
 
-A cluster cannot create that many, so a later offset is above all ids of an earlier one.
+No cluster creates ledgers that fast, so ids derived from a later time are always higher.
 """
 
 
@@ -28,9 +30,11 @@ def next_offset(replica: Replica) -> int:
 
 
 async def begin_offset(replica: Replica) -> None:
-    """Record a new offset for the ids of the ledgers that this owner writes.
+    """Choose and store the number to add to new ledger ids when they are reported to peers.
 
-    Call it when a replicated topic is loaded, before anything is appended.
+    The number comes from the clock, so message ids stay unique even if a restore from a backup
+    causes ledger ids to be reused. Call this when a replicated topic is loaded, before anything is
+    appended.
     """
     enable_verification(replica)
     if replica.state.verifies:
@@ -63,7 +67,10 @@ async def _remove_lost_runs(replica: Replica) -> None:
 
 
 def enable_verification(replica: Replica) -> None:
-    """Upgrade replication state from an earlier release, once all brokers can read the result."""
+    """Switch a topic's replication state to the format that allows comparing it with peers.
+
+    Nothing happens if it already has that format, or if some broker cannot read the format yet.
+    """
     if replica.state.verifies or replica.site.level() < VERIFIED_REPLICATION:
         return
     log, last = replica.log, replica.end.record

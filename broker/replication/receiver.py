@@ -1,8 +1,8 @@
 """Stores the frames that peers send to a topic, and confirms each once it is durable (G1, G3).
 
-Copies bypass producer admission, rate limits and the backlog quota. Their origin has already
-accepted them, and the acknowledgements that would shrink a backlog arrive after them on the same
-link.
+Replicated messages bypass producer admission, rate limits and the backlog quota, because their
+origin cluster has already accepted them. Blocking them could also deadlock: the acknowledgements
+that would shrink the backlog arrive behind them on the same link.
 """
 
 from __future__ import annotations
@@ -41,10 +41,10 @@ MAX_ORIGIN_BYTES: Final = 255
 
 
 class _ReceivedFrame(NamedTuple):
-    """A frame that awaits confirmation.
+    """A received frame that has not been confirmed to the sender yet.
 
-    Its copies are durable once `entries` appends to the log and `records` appends to the schedule
-    have completed.
+    Its messages are durable once the receiver has completed a total of `entries` log appends and
+    `records` schedule appends.
     """
 
     frame: pb.ReplicateRequest
@@ -53,10 +53,10 @@ class _ReceivedFrame(NamedTuple):
 
 
 class _Appended(NamedTuple):
-    """The end of the copies appended so far from one origin ledger.
+    """How far the messages from one origin ledger were submitted for writing.
 
-    The origin maps include them once `entries` appends to the log and `records` appends to the
-    schedule have completed.
+    `end` is the number after the last such message. Duplicate detection sees these messages only
+    once the receiver has completed a total of `entries` log appends and `records` schedule appends.
     """
 
     end: int
@@ -85,9 +85,9 @@ class Receiver:
         self.links: dict[str, _Inbound] = {}
 
     async def serve(self, sender: str, link: Link) -> None:
-        """Serve a link until it fails, the peer opens another, or the topic closes.
+        """Receive frames until the link fails, the peer opens another link, or the topic closes.
 
-        This always ends by raising the cause.
+        This never returns normally. It raises the error that ended the link.
         """
         replica = self._replica
         deleted = await replica.site.deletion_mark(self._topic.name)
@@ -113,7 +113,7 @@ class Receiver:
                 del self.links[sender]
 
     def follow(self) -> None:
-        """End the links of clusters that were added to the policy or removed from it."""
+        """Close the links of peers that were added to or removed from `replication_clusters`."""
         for sender, inbound in self.links.items():
             if inbound.is_listed != self._replica.lists(sender):
                 inbound.ended.set()
@@ -123,7 +123,7 @@ class Receiver:
         return TrafficCounter(self._replica.clock.monotonic_s())
 
     def wake(self) -> None:
-        """Resume reading if there is now capacity for more copies."""
+        """Resume reading from the links if there is now capacity for more messages."""
         self._changed.wake()
 
     def close(self) -> None:
@@ -133,7 +133,7 @@ class Receiver:
     async def _end(self, ended: asyncio.Event) -> None:
         await ended.wait()
         self._topic.refuse_if_closing()
-        raise ConnectionFailed("the link was replaced, or replication_clusters changed")
+        raise ConnectionFailed("the peer opened a newer link, or replication_clusters changed")
 
     async def _until(self, condition: Callable[[], bool]) -> None:
         while not condition():
@@ -177,10 +177,10 @@ class Receiver:
         self._subscriptions.arriving.update((one.origin, one.ledger_id) for one in copies)
 
     def _copied(self, copy: pb.Copy, skipped: int = 0, *, delayed: bool) -> Copied:
-        """Validate and return the origin id of a copy.
+        """Validate and return the origin id (cross-cluster id) of a replicated batch.
 
-        The topic's own messages are accepted only in a refill, which never contains delayed
-        batches.
+        `skipped` is the number of leading messages to leave out. A batch that was first published
+        in this cluster is valid, because peers resend lost messages, but it must not be delayed.
         """
         cluster, replica = cluster_of(copy.origin), self._replica
         is_refill = cluster == replica.site.peers.own_name or copy.entry_id == DUE
@@ -256,8 +256,10 @@ class Receiver:
                 await self._topic.schedule.move(place, copy.deliver_at_ms, copied)
 
     async def _places(self, spans: Iterable[pb.Span]) -> list[SchedulePlace]:
-        """Return the local schedule positions of delayed messages, after waiting for earlier
-        batches to be stored."""
+        """Translate the cross-cluster ids of delayed messages to their ids in the local schedule.
+
+        Batches that are still being written to the schedule are waited for first.
+        """
         await self._until_stored(0, self._records)
         replica = self._replica
         return [

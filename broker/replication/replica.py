@@ -52,8 +52,8 @@ class Site:
     discarded: Counter[tuple[str, str]] = field(default_factory=Counter)
     """The number of messages discarded without being replicated, by namespace label and peer.
 
-    The counts outlive their topics, so that a drop just before an unload or a move is still
-    scraped.
+    The counts are kept here rather than in the topic, so that the metrics still show them after the
+    topic is unloaded.
     """
 
     def count_discarded(self, namespace: str, peer: str, messages: int) -> None:
@@ -119,9 +119,9 @@ class Replica:
 
     @property
     def origin(self) -> str:
-        """The origin name under which peers know this topic's own messages.
+        """The name by which peers identify this topic as the origin of a message.
 
-        Locally it is `HERE`.
+        Local state uses the constant `HERE` instead.
         """
         return f"{self.site.peers.own_name}/{self.log.managed.record.created_ms}"
 
@@ -159,7 +159,7 @@ class Replica:
         await done(partial(self.record, record))
 
     def span_of(self, run: Run, mask: int = 0) -> pb.Span:
-        """Convert a run to its wire form. A nonzero `mask` selects only some of its messages."""
+        """Convert a range of messages to protobuf. A nonzero `mask` selects only some of them."""
         origin, ledger_id, scheduled = run.ledger
         return pb.Span(
             origin=origin or self.origin,

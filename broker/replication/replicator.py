@@ -58,8 +58,10 @@ class Replicator:
         """A lower bound for the append times in the backlog, or 0 if unknown."""
         self._dated: Progress | None = None
         self._scanned: ScheduleMark | None = NOTHING
-        """The mark up to which the peer is known to have all delayed messages, or None if it has
-        all."""
+        """The sort key of the last delayed message that `check_missed` found the peer to have.
+
+        It is None once the whole schedule has been checked.
+        """
         self._has_missed = False
         self._task = asyncio.get_running_loop().create_task(
             self._run(), name=f"replication to {route.peer}"
@@ -122,8 +124,8 @@ class Replicator:
     async def _open(self) -> tuple[OutboundLink, pb.ReplicateReply]:
         """Open a link, creating the topic at the peer if necessary.
 
-        A topic that the peer deleted is recreated only when there are new messages. A topic that
-        the peer lost is recreated at once.
+        If the peer deleted its topic on purpose, the topic is recreated only when there are new
+        messages to send. If the peer lost it, for example in a restore, it is recreated at once.
         """
         site, name = self._replica.site, self._replica.topic.name
         opening = pb.OpenReplication(
@@ -213,9 +215,10 @@ class Replicator:
         return sum(end - first for first, end in self._backlog(self._replica.log.end_ordinal))
 
     def _delayed_messages(self) -> int:
-        """Return the number of unconfirmed delayed messages.
+        """Return the number of delayed messages that the peer has not confirmed.
 
-        A backlog of only cancellations counts as one.
+        The result is 1 if only cancellations are unconfirmed, so that the backlog does not look
+        empty.
         """
         confirmed, end = self.cursor.confirmed, self._replica.end
         return max(end.sequence - confirmed.sequence, 1) if confirmed.record < end.record else 0
@@ -230,7 +233,7 @@ class Replicator:
             self.sender.wake()
 
     async def _inspect_backlog(self) -> None:
-        """Skip the leading messages that are not for the peer, and read the age of the backlog."""
+        """Move the cursor past messages that are not for this peer, and find the backlog's age."""
         log = self._replica.log
         wanted = next((first for first, _ in self._backlog(log.end_ordinal)), log.end_ordinal)
         self._advance(Progress(wanted))

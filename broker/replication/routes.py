@@ -1,4 +1,7 @@
-"""Decides which messages go to which peer. Each origin reaches a cluster by one route only (G2)."""
+"""Decides to which peers a cluster sends, and whether it passes on other clusters' messages.
+
+Messages from one cluster reach another by exactly one path (G2).
+"""
 
 from __future__ import annotations
 

@@ -39,7 +39,7 @@ class SdkDialer:
             except (ResourceNotFound, TopicNotFound) as error:
                 raise TopicNotFound(
                     "the namespace does not exist at the peer yet; if this lasts, check that"
-                    " `magnetar admin clusters list` shows both names at both sites"
+                    " `magnetar admin clusters list` shows both clusters at both sites"
                 ) from error
             found = await topics.get(shape.name)
         if bool(found.partitions) != bool(shape.partitions):

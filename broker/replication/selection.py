@@ -1,8 +1,8 @@
-"""Turns entries of the log and records of the schedule into the copies for one peer.
+"""Turns log entries and schedule records into the batches to replicate to one peer.
 
 A batch is sent whole unless some of its messages are not for the peer. In that case each range of
-consecutive wanted messages becomes its own copy, so that one starting number gives the origin ids
-of all its messages.
+consecutive wanted messages is sent as a separate batch, because a replicated batch carries only the
+id of its first message.
 """
 
 from __future__ import annotations
@@ -45,9 +45,9 @@ _log = logging.getLogger(__name__)
 
 
 class Selection:
-    """Chooses the messages for one peer.
+    """Chooses the messages to replicate to one peer.
 
-    Each `add_*` method appends copies to a frame and returns the number of messages added.
+    Each `add_*` method adds messages to a frame and returns how many it added.
     """
 
     def __init__(self, replica: Replica, route: Route) -> None:
@@ -56,12 +56,15 @@ class Selection:
         self._route = route
         self._sent = Watermarks()
         self.peer_verifies = False
-        """Whether the peer accepts a delayed message that is now due under its id in the schedule.
+        """Whether the peer supports comparing topics (G9).
+
+        Such a peer also accepts a delayed message that is sent only after it became due, and
+        recognises it by the id that it had while delayed.
         """
         self.ids_went_back = False
 
     def take_sent(self) -> tuple[tuple[OriginLedger, int], ...]:
-        """Return the watermarks of the copies added since the last call."""
+        """Return the id after the last message added from each origin, and reset the tracking."""
         sent, self._sent = self._sent, Watermarks()
         return tuple(sent)
 
@@ -78,7 +81,10 @@ class Selection:
         return self._route.carries(origin) or (check is not None and origin in check.origins)
 
     def may_want(self, run: Run) -> bool:
-        """Return False if the origin ids alone show that a run of the log is not for this peer."""
+        """Return whether a range of the log may contain messages for this peer.
+
+        Only the origin of the range is checked. The messages are not read.
+        """
         origin = run.ledger.origin
         if self._is_refilled(run.first):
             return self._may_send(origin)
@@ -159,8 +165,8 @@ class Selection:
         """Return a delayed batch with its current delivery times, and a mask of the messages to
         send.
 
-        Moves and cancellations are applied here because, after an outage, the peer could otherwise
-        deliver the messages before it receives the later records.
+        Later cancellations and changes of delivery time are already applied. Otherwise a peer that
+        is catching up could deliver a message before it learns of the change.
         """
         history, batch = self._replica.topic.schedule.core.history, record.batch
         times_ms = list(EntryView(batch, verify=False).delivery_times_ms())
@@ -221,7 +227,10 @@ class Selection:
 
 
 def _withheld(batch: Buffer, header: EntryHeader, peer: str) -> int:
-    """Return a mask of the batch's dead letters and of its messages for other clusters only."""
+    """Return a mask of the messages in a batch that must not be sent to `peer`.
+
+    These are dead letters, and messages that are restricted to other clusters.
+    """
     if not header.properties_bytes:
         return 0
     start = header.columns_start + header.columns_bytes

@@ -28,30 +28,29 @@ from magnetar.wire.errors import to_exception
 FRAME_ENTRIES: Final = 512
 FRAMES_IN_FLIGHT: Final = 256
 MAX_PENDING_CLAIMS: Final = 256
-"""The maximum number of unsent claims.
+"""The maximum number of queued "complete up to time T" notices for the peer.
 
-At this limit a new claim replaces the newest one, so the peer's completeness time advances in
-larger steps.
+At this limit a new notice replaces the newest one, so T advances in larger steps.
 """
 BUSY_HEARTBEAT_FACTOR: Final = 8
 """The factor by which heartbeats are more frequent while messages flow."""
 SLOW_S: Final = 3.0
-"""The time after which a missing confirmation is reported as the reason for waiting."""
+"""How long a frame may stay unconfirmed before the replication status reports the delay."""
 
 
 def until_tick_s(now_s: float, step_s: float) -> float:
-    """Return the time until the multiple of `step_s` that is nearest to one step from now.
+    """Return how long to sleep, about `step_s`, to wake at a multiple of `step_s`.
 
-    Topics that wake together share their commits at the bookies and their writes to sockets.
+    All topics then wake together, so their bookie commits and socket writes can be batched.
     """
     return 1.5 * step_s - (now_s + step_s / 2) % step_s
 
 
 class _Claim(NamedTuple):
-    """A promise to the peer about completeness.
+    """A notice that tells the peer up to what time it has received all messages.
 
-    Once the peer has everything up to `end`, it has all messages of each origin cluster up to the
-    time in `complete_until_ms`.
+    `complete_until_ms` has that time for each origin cluster. The notice is sent only after
+    everything up to `end` has been sent.
     """
 
     end: Progress
@@ -69,7 +68,7 @@ class PendingFrame:
     size_bytes: int = 0
     on_confirmed: list[OnConfirmed] = field(default_factory=list)
     sent: tuple[tuple[OriginLedger, int], ...] = ()
-    """The watermarks of the frame's copies."""
+    """For each origin, the id after its last message in the frame."""
 
 
 class Sender:
@@ -148,7 +147,10 @@ class Sender:
             self.wake()
 
     async def _send_heartbeats(self) -> None:
-        """Periodically store the cursor, and queue a completeness claim for the peer."""
+        """Periodically store the replication cursor, and queue a heartbeat for the peer.
+
+        The heartbeat tells the peer up to what time it has received all messages.
+        """
         replica, state = self._replica, self._replica.state
         while True:
             times = {**state.complete_until_ms, HERE: self._clock.wall_ms() - 1}

@@ -30,7 +30,7 @@ class SharedSubscriptions:
         self._subscriptions = replica.ledger.subscriptions
         self._applying = asyncio.Lock()
         self.arriving: set[tuple[str, int]] = set()
-        """The origins and ledger ids of the copies that the receiver is storing."""
+        """The (origin, ledger id) pairs of the replicated batches that are being written."""
 
     def __contains__(self, name: str) -> bool:
         return name in self._state.shared and not self._state.shared[name].deleted
@@ -38,7 +38,10 @@ class SharedSubscriptions:
     # --- changes at this cluster
 
     def share(self, subscription: Subscription) -> None:
-        """Replicate a subscription from now on, if all brokers support replication."""
+        """Mark a subscription as replicated.
+
+        Nothing happens while some broker of this cluster runs a version without replication.
+        """
         name = subscription.name
         if name in self or subscription.deleted or not subscription.durable:
             return
@@ -58,9 +61,10 @@ class SharedSubscriptions:
             )
 
     def _own_scope(self) -> tuple[tuple[OriginLedger, int], ...]:
-        """Return the watermarks of all messages that the log has or had, as the scope of a seek.
+        """Return the id after the newest message from each origin that the log has or once had.
 
-        An empty log still gets one watermark, because an empty scope would not limit the seek.
+        A seek applies only to the messages before these ids. An empty result would mean all
+        messages, so even an empty log yields one id.
         """
         if not self._state.verifies:
             return ()
@@ -75,15 +79,19 @@ class SharedSubscriptions:
             self._replica.record(BacklogDropped(name, below))
 
     def rewound(self, name: str, floor: int) -> None:
-        """Record that a subscription was rewound to `floor`. Call it once the reset is durable."""
+        """Record that a subscription was rewound to the ordinal `floor`.
+
+        Messages from there on no longer count as dropped from its backlog. Call this once the
+        cursor reset is durable.
+        """
         if floor < self._state.dropped_below.get(name, 0):
             self._replica.record(BacklogDropped(name, floor))
 
     def deleting(self, name: str) -> None:
         """Record that a subscription is being deleted.
 
-        In a cluster that the policy does not list, the deletion gets generation 0, which is never
-        sent to peers.
+        The deletion is not sent to peers if this cluster is not in `replication_clusters`.
+        Generation 0 in the record indicates this.
         """
         if name in self and self._replica.is_listed:
             self._replica.record(replace(self._next_generation(name), deleted=True))
@@ -91,15 +99,19 @@ class SharedSubscriptions:
             self._replica.record(SubscriptionShared(name, deleted=True))
 
     def keep_local(self) -> None:
-        """Prevent all acknowledgements so far from being sent, even if this cluster is listed
-        again."""
+        """Exclude all existing acknowledgements from replication.
+
+        They stay excluded even if this cluster is later added to `replication_clusters` again.
+        """
         for name, subscription in self._subscriptions.items():
             self.dropping(name, subscription.cursor.highest)
 
     def _next_generation(self, name: str) -> SubscriptionShared:
-        """Return a subscription's record with a new generation.
+        """Return a subscription's record with a higher version (`generation`), for a seek or
+        deletion.
 
-        Generations follow the clock, so that the later of two concurrent changes wins.
+        The version is at least the wall-clock time, so the later of two concurrent changes in
+        different clusters wins.
         """
         shared = self._state.shared[name]
         generation = max(shared.generation + 1, self._replica.clock.wall_ms())
@@ -108,7 +120,10 @@ class SharedSubscriptions:
     # --- changes from peers
 
     async def apply(self, update: pb.SubscriptionUpdate) -> None:
-        """Apply a peer's update, except for its delivery counts, without waiting for durability."""
+        """Apply a subscription update from a peer, without waiting until it is durable.
+
+        Redelivery counts are applied later, by `complete`.
+        """
         async with self._applying:
             oldest = 0 if update.name in self else await self._replica.first_ordinal()
             found = self._subscriptions.get(update.name)
@@ -135,10 +150,10 @@ class SharedSubscriptions:
                 self._acknowledge(subscription, [*self._skipped(update), *update.acknowledged])
 
     def _skipped(self, update: pb.SubscriptionUpdate) -> Sequence[pb.Span]:
-        """Record and return the messages that precede the start of the peer's subscription.
+        """Record and return the messages from before the start of the peer's subscription.
 
-        They count only for a subscription that was adopted from a peer, not for one created here
-        (G6).
+        The caller acknowledges them. The result is empty unless the local subscription was created
+        by replication, because one that a local client created has its own start (G6).
         """
         shared = self._state.shared[update.name]
         if not shared.adopted:
@@ -160,18 +175,20 @@ class SharedSubscriptions:
         return update.before_start
 
     def _is_outdated(self, update: pb.SubscriptionUpdate) -> bool:
-        """Return whether an update belongs to an older generation than the local one.
+        """Return whether a peer's update predates the latest seek or deletion known here.
 
-        This is never so in a cluster that sends to no peer, because its peers would never learn of
-        the newer generation.
+        The result is always false if this cluster only receives. Its peers never learn of its
+        seeks, so all their updates would be ignored forever.
         """
         shared = self._state.shared.get(update.name)
         sends = any(cursor.active for cursor in self._state.cursors.values())
         return sends and shared is not None and update.generation < shared.generation
 
     def _acknowledge_beyond_seek(self, update: pb.SubscriptionUpdate) -> None:
-        """Apply the acknowledgements of an outdated update that lie outside the last seek's scope
-        (G6)."""
+        """Apply those acknowledgements of an outdated update that the last seek did not undo.
+
+        A seek affects only the messages that its cluster had at the time (G6).
+        """
         shared, subscription = self._state.shared[update.name], self._subscriptions.get(update.name)
         if subscription is None or not shared.seek_scope:
             return
@@ -200,9 +217,9 @@ class SharedSubscriptions:
             await self._replica.topic.delete_subscription(name)
 
     def _is_successor(self, subscription: Subscription, deletion: pb.SubscriptionUpdate) -> bool:
-        """Return whether the subscription was created here after the peer's deletion.
+        """Return whether a local client created the subscription after the peer deleted its own.
 
-        The generation of a deletion is its timestamp.
+        `deletion.generation` is the time of the deletion in milliseconds.
         """
         adopted = self._state.shared[deletion.name].adopted
         return not adopted and subscription.created_ms > deletion.generation
@@ -246,9 +263,11 @@ class SharedSubscriptions:
     def _consumed_beyond(
         self, subscription: Subscription, scope: Watermarks
     ) -> Iterator[tuple[int, int, int]]:
-        """Yield the acknowledged messages outside a seek's scope, for `acknowledge_ordinals`.
+        """Yield the acknowledged messages that a seek does not affect, as (first, end, mask).
 
-        Skipped and dropped messages are left out, or peers would treat them as consumed.
+        The seek affects only the messages before the ids in `scope`. Messages that were skipped or
+        dropped are left out, because acknowledging them again would tell peers that they were
+        consumed.
         """
         shared, cursor = self._state.shared[subscription.name], subscription.cursor
         skipped = Watermarks(shared.skipped)
@@ -270,7 +289,9 @@ class SharedSubscriptions:
                     yield at, run.end, bits
 
     def _find(self, spans: Iterable[pb.Span]) -> Iterator[tuple[Run, int]]:
-        """Yield the messages of `spans` that are in the log, as (run, mask). Mask -1 means all."""
+        """Yield (range, mask) for the messages of `spans` that are in the log. Mask -1 means
+        all.
+        """
         for span in spans:
             ledger, mask = self._replica.ledger_of(span), int.from_bytes(span.mask, "little")
             for run in self._state.log.find(ledger, span.number, span.length):
@@ -310,7 +331,10 @@ class SharedSubscriptions:
                 self._replica.record(record)
 
     def _may_arrive(self, ledger: OriginLedger, number: int, length: int) -> bool:
-        """Return whether any of these messages may still arrive from a peer or become due."""
+        """Return whether any of these messages may still be appended to the log.
+
+        They may be waiting in the schedule, or may not have been replicated here yet.
+        """
         if any(self._state.schedule.find(ledger, number, length)):
             return True
         if (ledger.origin or self._replica.origin, ledger.ledger_id) in self.arriving:
@@ -319,7 +343,10 @@ class SharedSubscriptions:
         return not is_own and self._state.watermarks.passed(ledger, number, length) < length
 
     def release_held(self, first: int, end: int) -> None:
-        """Apply the early acknowledgements for the newly stored ordinals `first` to `end - 1`."""
+        """Apply peers' acknowledgements that arrived before their messages did.
+
+        The messages are the newly stored ordinals `first` to `end - 1`.
+        """
         held = self._state.held
         for name in dict.fromkeys(name for name, _ in held):
             if (subscription := self._subscriptions.get(name)) is not None:
@@ -330,7 +357,9 @@ class SharedSubscriptions:
                 )
 
     def prune(self) -> None:
-        """Forget old deletions, and acknowledgements whose messages will never arrive."""
+        """Forget old subscription deletions, and acknowledgements for messages that will never
+        arrive.
+        """
         state = self._state
         for (name, ledger), held in list(state.held.items()):
             held.chunks = {
@@ -347,9 +376,9 @@ class SharedSubscriptions:
     # --- delivery counts
 
     async def complete(self, update: pb.SubscriptionUpdate) -> None:
-        """Apply an update's delivery counts, and wait until the whole update is durable.
+        """Finish an update: apply its redelivery counts, and wait until all of it is durable.
 
-        Call it once the update's messages are stored.
+        Call this after `apply`, once the messages that the update refers to are stored.
         """
         subscription = self._subscriptions.get(update.name)
         if subscription is None or update.name not in self:
@@ -374,9 +403,9 @@ class SharedSubscriptions:
         await subscription.flushed()
 
     async def _entries_from(self, ordinal: int, read: list[StoredEntry]) -> list[StoredEntry]:
-        """Return entries starting with the one that contains `ordinal`, reusing `read` if possible.
+        """Return log entries, starting with the one that contains `ordinal`.
 
-        Delivery counts are kept by entry, and only the log knows where entries begin.
+        `read` is the previous result, which is reused if it contains that entry.
         """
         if read and read[0].first_ordinal <= ordinal < read[-1].end_ordinal:
             return [entry for entry in read if entry.end_ordinal > ordinal]

@@ -1,4 +1,4 @@
-"""Replication of one topic: a replicator for each route of its policy, and a receiver."""
+"""Replication of one topic: a replicator for each peer that it sends to, and one receiver."""
 
 from __future__ import annotations
 
@@ -27,7 +27,10 @@ from metadata.levels import REPLICATION, VERIFIED_REPLICATION
 from tenants.policies import ReplicationStart
 
 TRIMMED_RUNS: Final = 1_000
-"""The number of origin runs kept for deleted messages, which a peer may still have."""
+"""The number of ranges of already deleted messages whose cross-cluster ids are remembered.
+
+A peer may still have these messages.
+"""
 
 _log = logging.getLogger(__name__)
 
@@ -54,11 +57,11 @@ class TopicReplication:
 
     @property
     def active(self) -> bool:
-        """Whether the topic sends or receives, and so stays loaded."""
+        """Whether the topic replicates to or from a peer. Such a topic stays loaded."""
         return bool(self.routes or self.receiver.links)
 
     def traffic_counters(self) -> list[TrafficCounter]:
-        """Return the counter of incoming copies, followed by the outgoing counter of each peer."""
+        """Return the counter of incoming replication traffic, then each peer's outgoing counter."""
         if not self._state.tracking:
             return []
         return [self.receiver.traffic, *(one.traffic for one in self._replicators.values())]
@@ -95,14 +98,17 @@ class TopicReplication:
             self._follow_routes()
 
     async def _track(self) -> None:
-        """Start recording origin ids. All existing messages count as published in this cluster."""
+        """Start recording where each message was first published.
+
+        All existing messages count as published in this cluster.
+        """
         log, state, site = self._replica.log, self._state, self._replica.site
         if state.tracking:
             return
         if site.level() < REPLICATION:
             raise NotSupported(
-                f"a broker of {site.peers.own_name} runs a release without replication;"
-                " replication begins ten minutes after the last one was upgraded"
+                f"a broker of {site.peers.own_name} runs an older version without replication;"
+                " replication begins ten minutes after all brokers are upgraded"
             )
         for info in log.managed.record.ledgers:
             await log.first_ordinal_of(info.ledger_id)

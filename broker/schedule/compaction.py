@@ -1,4 +1,4 @@
-"""Compacts a schedule: flushes the memtable, merges runs, and deletes obsolete runs.
+"""Compacts a schedule like an LSM tree: flushes the memtable, and merges and deletes sorted runs.
 
 ::
 
@@ -6,8 +6,8 @@
                           run ├─ merge ──▶ run ── all messages fired ──▶ deleted
                           run ┘
 
-At most one flush and one merge run at a time. Failed writes are retried; the inputs of a run are
-kept until it is complete.
+At most one flush and one merge are in progress at a time. Failed writes are retried. The inputs are
+kept until the new run is complete.
 """
 
 from __future__ import annotations
@@ -42,7 +42,10 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class Frozen:
-    """The input of a flush, and the last record that it covers."""
+    """The input of a flush: a frozen memtable, and the recent cancellations and reschedulings.
+
+    `covered` identifies the last schedule record that is reflected in them.
+    """
 
     table: Memtable
     changes: list[tuple[SchedulePlace, ScheduleMark | None]]
@@ -52,9 +55,9 @@ class Frozen:
 class Compactor:
     """Compacts one topic's schedule.
 
-    `freeze` freezes the memtable and returns the last record that it covers. `fired` returns the
-    last mark that is durable in the log. `oldest_ledger` returns the id of the schedule's oldest
-    ledger.
+    `freeze` freezes the memtable and returns the last schedule record reflected in it. `fired`
+    returns the sort key up to which due messages are durable in the topic's log. `oldest_ledger`
+    returns the id of the schedule's oldest ledger.
     """
 
     def __init__(
@@ -83,7 +86,7 @@ class Compactor:
         self._flushing: asyncio.Task[None] | None = None
         self._merging: asyncio.Task[None] | None = None
         self._merged: set[LedgerId] = set()
-        """The ledger ids of the runs that are being merged."""
+        """The ledger ids of the sorted runs that are being merged."""
         self._stopped = False
         self.blocked_reason: str | None = None
 
@@ -105,7 +108,7 @@ class Compactor:
         return self._flushing is not None
 
     async def compact(self) -> None:
-        """Delete obsolete runs, and start a merge if it is worthwhile. Raises LedgerFenced."""
+        """Delete obsolete sorted runs, and start a merge if worthwhile. Raises LedgerFenced."""
         while deletable := self._deletable():
             self._core.replace_runs(deletable, None)
             await self._store.drop(deletable)
@@ -116,7 +119,7 @@ class Compactor:
                 self.merge(chosen)
 
     def _deletable(self) -> list[LedgerId]:
-        """Return the ledger ids of the runs that are no longer needed."""
+        """Return the ledger ids of the sorted runs that are no longer needed."""
         core, fired = self._core, self._fired()
         if fired == core.logged:
             every = self._obsolete(core.taken_up_to)
@@ -125,10 +128,10 @@ class Compactor:
         return self._obsolete(fired)
 
     def _obsolete(self, passed: ScheduleMark) -> list[LedgerId]:
-        """Return the ledger ids of the runs whose marks are all at or before `passed`.
+        """Return the ledger ids of the sorted runs that have nothing after the sort key `passed`.
 
-        A run is left out if it is being merged, or if its cancellations or moves still override
-        another run or one of the schedule's ledgers.
+        A run is left out if it is being merged. It is also left out if it records the cancellation
+        or rescheduling of a message whose old state is still stored elsewhere.
         """
         oldest_ledger = self._oldest_ledger()
         obsolete: list[Run] = []
@@ -148,7 +151,7 @@ class Compactor:
         return [run.ledger_id for run in obsolete]
 
     def merge(self, runs: Sequence[Run]) -> asyncio.Task[None]:
-        """Start merging these runs into one."""
+        """Start merging these sorted runs into one."""
         assert self._merging is None, "a merge is already running"
         self._merged = {run.ledger_id for run in runs}
         self._merging = asyncio.get_running_loop().create_task(
@@ -181,7 +184,7 @@ class Compactor:
         return chosen
 
     def stop(self) -> None:
-        """Cancel the tasks. The next owner deletes unfinished runs."""
+        """Cancel any flush and merge. The topic's next owner deletes their partial output."""
         self._stopped = True
         for task in (self._flushing, self._merging):
             if task is not None:
@@ -208,7 +211,7 @@ class Compactor:
             self._changed()
 
     async def write_table(self, frozen: Frozen) -> Run:
-        """Write the frozen memtable as a complete run. Write errors propagate."""
+        """Write the frozen memtable to the bookies as a sorted run. Write errors propagate."""
         builder = RunBuilder(self._limits.schedule_blocks)
         writer = await self._store.begin()
         try:
@@ -227,9 +230,9 @@ class Compactor:
             raise
 
     def _names(self, frozen: Frozen) -> Iterator[Name]:
-        """Return the index entries for a flush, sorted by place.
+        """Return the entries of the message id index that a flush writes, sorted by id.
 
-        They cover the pending messages, and those cancelled or moved since the last flush.
+        They list the pending messages, and those cancelled or rescheduled since the last flush.
         """
         changed = {
             place: Name(place, batch.lowest, Status.MOVED)
@@ -255,10 +258,11 @@ class Compactor:
         return self._core.is_needed(place, self._oldest_ledger())
 
     async def _until_written(self, write: Callable[[], Awaitable[Run]]) -> Run:
-        """Call `write` until it succeeds, and return the run.
+        """Call `write` until it succeeds, and return the sorted run that it wrote.
 
-        A fenced ledger is retried too, because a bookie that lost its disk fences its ledgers. If
-        the topic really has another owner, it closes and cancels this task.
+        LedgerFenced is retried too, because it does not always mean a new owner: a bookie that lost
+        its disk also fences its ledgers. If there is a new owner, the topic closes, which cancels
+        this task.
         """
         while True:
             try:
@@ -277,9 +281,9 @@ class Compactor:
 
     @property
     def _busy(self) -> bool:
-        """Whether both a flush and a merge are running.
+        """Whether both a flush and a merge are in progress.
 
-        An unfinished run may then belong to either.
+        If so, neither may delete unfinished sorted runs, because the other may be writing one.
         """
         return self._flushing is not None and self._merging is not None
 
@@ -316,7 +320,9 @@ class Compactor:
             self._changed()
 
     async def write_merged(self, runs: Sequence[Run]) -> Run:
-        """Merge these runs into a new run, and return it. Read and write errors propagate."""
+        """Merge these sorted runs into a new one, and return it. Read and write errors
+        propagate.
+        """
         fired = self._fired()
         builder = RunBuilder(self._limits.schedule_blocks)
         writer = await self._store.begin()
@@ -341,10 +347,10 @@ class Compactor:
             raise
 
     async def _kept_names(self, runs: Sequence[Run], fired: ScheduleMark) -> AsyncIterator[Name]:
-        """Yield the index entries that a merge must keep.
+        """Yield the entries of the message id index that a merge must keep.
 
-        These are the entries of pending messages, and of cancellations and moves that override
-        other runs or ledgers.
+        Entries of pending messages are kept. So are entries of cancelled or rescheduled messages
+        whose old state may still be stored in another sorted run or in the schedule's ledgers.
         """
         merged = {run.ledger_id for run in runs}
         others = [
@@ -373,6 +379,6 @@ async def _put(writer: RunSink, block: bytes | None) -> None:
 
 
 def _live_bytes(run: Run) -> int:
-    """Estimate the size of the run's pending messages."""
+    """Estimate the size of the messages in a sorted run that are still pending."""
     count = run.footer.messages.count
     return run.footer.message_bytes * run.messages.left // count if count else 0

@@ -1,16 +1,21 @@
-"""A topic's schedule as a state machine without I/O.
+"""A topic's schedule of delayed messages, as a state machine without I/O.
 
-Each request (a batch, a cancellation, a move) becomes a record, which takes effect when the driver
-calls `stored`. `take` returns due messages in the order of their marks, each at most once, and
-never passes a record in flight. The driver appends them to the log together with the last mark.
-After a crash, `replay` rebuilds the state from the records, with `taken_up_to` taken from the log.
+Each request (schedule a batch, cancel, or move to another time) becomes a record. The driver writes
+the record and then calls `stored`, which applies it.
 
-New messages wait in a memtable. When it grows large, it is frozen and written to a run, a sorted
-file on the bookies, while a second memtable takes new messages. The finished run replaces the
-frozen memtable. Cancelling or moving a message in a run adds a tombstone with its mark, which is
-also kept in the memtable first and in a run later.
+Messages are ordered by their *mark*, a sort key of due time and sequence number. `take` returns due
+messages in that order, each at most once. It stops before any message that a record still being
+written could affect or precede. The driver appends the messages to the topic's log together with
+the last mark. After a crash, that mark is read back from the log, and `replay` rebuilds the state
+from the records.
+
+Storage works like an LSM tree. New messages wait in a memtable. A large memtable is frozen and
+flushed to a sorted run on the bookies, while a second memtable takes new messages. Cancelling or
+moving a message that is in a run adds a tombstone for its mark. Tombstones, too, start in the
+memtable and are flushed to a run.
 
 The states of a message::
+
     admitted ── stored ──▶ WAITING ── take ──▶ TAKEN (in the log, or being appended)
                               │  ▲
                      cancel   │  │ move: waits under a new mark
@@ -41,39 +46,46 @@ from magnetar.entry import Codec, ScheduleMark, SchedulePlace
 from magnetar.runtime.network import Buffer
 
 NOTHING: Final = ScheduleMark(-1, -1)
-"""A mark that is lower than that of any message."""
+"""A sort key that is lower than that of any message."""
 CATCH_UP_MS: Final = 1_000
-"""Maximum distance of the floor past the first pending message while a write blocks firing.
+"""How far past the first pending message the minimum due time for new messages may be raised.
 
-New overdue messages therefore queue behind at most this much of the backlog.
+The minimum is raised while delivery waits for a write. This limit ensures that new overdue messages
+queue behind at most this many milliseconds of backlog.
 """
 SWEEP_AT: Final = 1_024
-"""Number of exhausted sources tolerated in the heap, beyond twice the number of live ones."""
+"""Slack before the heap is rid of finished batches and sorted runs.
+
+That happens when its size exceeds twice the number of live items by this much.
+"""
 
 
 class State(Enum):
     WAITING = "waiting"
     CHANGING = "changing"
-    """The message is pending, and a cancellation or a move of it is being written."""
+    """The message is pending, and a record that cancels or reschedules it is being written."""
     TAKEN = "taken"
     CANCELLED = "cancelled"
 
 
 class Known(NamedTuple):
-    """A message's state and its position in the firing order."""
+    """A delayed message's state and sort key (due time and sequence number)."""
 
     state: State
     mark: ScheduleMark
 
 
 class Source(Protocol):
-    """A sequence of pending messages in firing order: a batch in memory, or a run."""
+    """A sequence of pending messages in delivery order.
+
+    It is either a batch in memory or a sorted run on the bookies.
+    """
 
     @property
     def head(self) -> tuple[int, int] | None:
-        """The next message's mark, or None at the end.
+        """The next message's sort key (due time and sequence number), or None at the end.
 
-        It is only a lower bound while not `ready`.
+        It is only a lower bound while `ready` is false.
         """
 
     @property
@@ -89,7 +101,7 @@ class Source(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Taken:
-    """Due messages for one log entry, and the schedule's mark after that entry."""
+    """Due messages for one log entry, and the sort key up to which the schedule was consumed."""
 
     messages: list[Due]
     mark: ScheduleMark
@@ -112,17 +124,21 @@ class _Moving:
 
 
 class ScheduleCore:
-    """The state of one topic's schedule.
+    """The state of one topic's schedule of delayed messages.
 
-    `take` returns increasing marks, and records get increasing sequence numbers.
+    `take` returns messages in increasing order of (due time, sequence number). Sequence numbers are
+    assigned in the order of the records.
     """
 
     def __init__(self) -> None:
         self.taken_up_to = NOTHING
-        """All messages up to this mark were taken for the log, or skipped because of a tombstone.
+        """The sort key up to which all messages were returned by `take`, or skipped as cancelled or
+        rescheduled.
         """
         self.logged = NOTHING
-        """The mark of the last entry that was passed to the log."""
+        """The sort key that `take` returned with its latest messages, which may not be
+        durable yet.
+        """
         self.next_sequence = 0
         self.stored_sequence = 0
         """The first sequence number not stored yet.
@@ -130,14 +146,14 @@ class ScheduleCore:
         Messages with lower numbers are stored or never will be.
         """
         self.covered_sequence = 0
-        """The first sequence number not covered by a run.
+        """The first sequence number that has not been flushed to a sorted run.
 
-        Messages with lower numbers are in runs or no longer needed.
+        Messages with lower numbers are in sorted runs or no longer needed.
         """
         self.count = 0
         """Number of pending messages."""
         self.runs: dict[int, Run] = {}
-        """The finished runs, by ledger id."""
+        """The completely written sorted runs, by ledger id."""
         self._heap: list[tuple[int, int, int, Source]] = []
         self._ties = count()
         self._active = Memtable()
@@ -154,18 +170,20 @@ class ScheduleCore:
 
     @property
     def floor_ms(self) -> int:
-        """The earliest due time that a new message can get.
+        """The minimum due time for new messages. Earlier delivery times are raised to it.
 
-        It is at least the due time of the last message taken. It also rises while a record in
-        flight blocks firing, so that new records cannot block firing forever.
+        It is at least the due time of the last message taken, so that new messages sort after that
+        one. It also rises while delivery waits for a write. Otherwise a steady stream of overdue
+        messages could block delivery forever.
         """
         return max(self.taken_up_to.due_ms, self._held_back_ms, 0)
 
     def floor_for(self, deliver_at_ms: Sequence[int], now_ms: int) -> int:
-        """Return the floor for a new record with these delivery times.
+        """Return the minimum due time for a new record with these delivery times.
 
-        If the floor is ahead of the clock, messages that are not due yet are placed just after it,
-        so that they do not block messages that are due.
+        This is normally `floor_ms`. After the clock jumps backwards, `floor_ms` may be later than a
+        requested time that is still in the future. The result is then one millisecond more, so that
+        the record's messages sort behind those that are already due.
         """
         floor_ms = self.floor_ms
         if floor_ms > now_ms and any(now_ms < due <= floor_ms for due in deliver_at_ms):
@@ -175,9 +193,9 @@ class ScheduleCore:
     def admit(
         self, batch: Buffer, deliver_at_ms: Sequence[int], floor_ms: int | None = None
     ) -> PendingBatch:
-        """Assign marks to a batch whose record is about to be written.
+        """Assign due times and sequence numbers to a batch whose record is about to be written.
 
-        Due times below the floor are raised to it.
+        Delivery times before `floor_ms` are raised to `floor_ms`.
         """
         floor_ms = self.floor_ms if floor_ms is None else floor_ms
         admitted = self._numbered(batch, deliver_at_ms, floor_ms)
@@ -199,9 +217,10 @@ class ScheduleCore:
         return numbered
 
     def look_up(self, place: SchedulePlace, in_runs: ScheduleMark | None = None) -> Known | None:
-        """Return a message's state and mark, or None if it is unknown.
+        """Return a delayed message's state and sort key, or None if the message is unknown.
 
-        `in_runs` is its mark according to the runs.
+        `in_runs` is the sort key that the caller found in the sorted runs on the bookies, if any.
+        It is used only if memory has nothing about the message.
         """
         if self.history.was_cancelled(place):
             return Known(State.CANCELLED, NOTHING)
@@ -220,7 +239,7 @@ class ScheduleCore:
         return Known(State.CHANGING if self.is_changing(place) else State.WAITING, mark)
 
     def is_changing(self, place: SchedulePlace) -> bool:
-        """Return whether a cancellation or a move of the message is in flight."""
+        """Return whether a record that cancels or reschedules the message is being written."""
         return place in self._changing
 
     def _find(self, place: SchedulePlace) -> tuple[PendingBatch, int] | None:
@@ -249,9 +268,10 @@ class ScheduleCore:
     def move(
         self, target: Target, batch: Buffer, deliver_at_ms: int, floor_ms: int | None = None
     ) -> PendingBatch:
-        """Start moving a message in the WAITING state to another time.
+        """Start rescheduling a message in the WAITING state. The caller writes the record.
 
-        `batch` contains only that message, which gets a new mark as in `admit`.
+        `batch` contains only that message. It gets a new due time and sequence number, as in
+        `admit`.
         """
         self._changing.add(target.place)
         floor_ms = self.floor_ms if floor_ms is None else floor_ms
@@ -292,7 +312,7 @@ class ScheduleCore:
             heapq.heappush(self._heap, (*head, next(self._ties), source))
 
     def _withdraw(self, target: Target, record: tuple[int, int]) -> None:
-        """Prevent a cancelled or moved message from firing at its old mark."""
+        """Prevent a cancelled or rescheduled message from being delivered at its old time."""
         if target.mark <= self.taken_up_to:
             return  # during replay: the previous owner already skipped it
         found = self._find(target.place)
@@ -335,7 +355,7 @@ class ScheduleCore:
             self._sweep()
 
     def _sweep(self) -> None:
-        """Remove exhausted sources from the heap."""
+        """Remove the batches and sorted runs that have no pending messages from the heap."""
         self._heap = [one for one in self._heap if one[3].head is not None]
         heapq.heapify(self._heap)
 
@@ -343,16 +363,16 @@ class ScheduleCore:
 
     @property
     def next_due_ms(self) -> int | None:
-        """The first due time, or None if the schedule is empty.
+        """The due time of the first pending message, or None if the schedule is empty.
 
-        It is only a lower bound while the blocks from `wanted` are not loaded.
+        It is only a lower bound until that message has been loaded from the bookies.
         """
         head = self._head()
         return None if head is None else head[0]
 
     @property
     def is_ready(self) -> bool:
-        """Whether the first pending message and the tombstones that may cover it are loaded."""
+        """Whether the first pending message is loaded, along with any tombstone that cancels it."""
         head = self._head()
         if head is None:
             return True
@@ -363,12 +383,15 @@ class ScheduleCore:
 
     @property
     def held_back(self) -> bool:
-        """Whether the first pending message must wait for a record in flight."""
+        """Whether the first pending message must wait for a record that is being written.
+
+        That record may cancel the message, or add an earlier one.
+        """
         head, barrier = self._head(), self._in_flight.barrier
         return head is not None and barrier is not None and head >= barrier
 
     def fires_ms(self, now_ms: int) -> int | None:
-        """Return when the first message fires, or None if the schedule is empty.
+        """Return when the first pending message can be delivered, or None if there is none.
 
         The result is `now_ms` if that message is already due.
         """
@@ -376,10 +399,10 @@ class ScheduleCore:
         return now_ms if head is not None and self._is_due(head, now_ms) else self.next_due_ms
 
     def _is_due(self, head: tuple[int, int], now_ms: int) -> bool:
-        """Return whether the first pending message is due.
+        """Return whether the first pending message, whose sort key is `head`, is due.
 
-        If the floor is ahead of the clock, the message's mark may have been raised to the floor.
-        Its requested time then decides.
+        After the clock jumps backwards, the due time in `head` may have been raised to `floor_ms`,
+        which is then in the future. Such a message is due at the time that its producer requested.
         """
         if head[0] <= now_ms:
             return True
@@ -390,10 +413,10 @@ class ScheduleCore:
         return not now_ms < due.view.deliver_at_ms(due.batch_index) < head[0]
 
     def blocking(self, now_ms: int) -> Late | None:
-        """Return the first pending message if it blocks the schedule after the clock was set back.
+        """Return the first pending message if it is not due but may keep due messages waiting.
 
-        Such a message is at the floor but not due yet, so all messages that become due would queue
-        behind it.
+        This happens only after the clock jumps backwards. New messages then all get the due time
+        `floor_ms` and are ordered by arrival, whatever time they requested.
         """
         head = self._head()
         if head is None or not now_ms < head[0] <= self.floor_ms:
@@ -408,7 +431,7 @@ class ScheduleCore:
         return Late(requested_ms, ScheduleMark(*head), due.name)
 
     def _head(self) -> tuple[int, int] | None:
-        """Return the lowest pending mark, and update stale heap items on the way."""
+        """Return the sort key of the first pending message, updating stale heap items as needed."""
         heap = self._heap
         while heap:
             due_ms, sequence, tie, source = heap[0]
@@ -424,8 +447,8 @@ class ScheduleCore:
     def take(self, now_ms: int, max_messages: int, max_bytes: int) -> Taken | None:
         """Remove and return due messages for one log entry.
 
-        The first message may exceed `max_bytes`. The result ends before a message that is not
-        loaded, or that must wait for a record in flight.
+        The first message may exceed `max_bytes`. The result stops at a message that is not loaded
+        yet, or that a record still being written could affect or precede.
         """
         barrier = self._in_flight.barrier
         messages: list[Due] = []
@@ -466,14 +489,17 @@ class ScheduleCore:
         return Taken(messages, self.taken_up_to)
 
     def _find_tombstone(self, mark: tuple[int, int]) -> bool | None:
-        """Return whether this mark has a tombstone, or None if a block must be loaded first."""
+        """Return whether the message with this sort key has a tombstone.
+
+        None means that a block of tombstones must be loaded first.
+        """
         return self.has_tombstone(mark) or self._tombstones.holds(mark)
 
     # --- flushing to runs
 
     @property
     def memory_bytes(self) -> int:
-        """The size of both memtables and the history."""
+        """The size of both memtables, plus that of unflushed cancellations and reschedulings."""
         return sum(table.size_bytes for table in self._tables) + self.history.size_bytes
 
     @property
@@ -482,14 +508,14 @@ class ScheduleCore:
 
     @property
     def frozen(self) -> Memtable | None:
-        """The memtable that is being written to a run."""
+        """The memtable that is being flushed, or None."""
         return self._frozen
 
     def freeze(self) -> Memtable:
         """Freeze the memtable for a flush.
 
-        All fired messages must be durable in the log, or a crash could leave them in neither the
-        log nor the run.
+        All messages returned by `take` must already be durable in the topic's log. The flush omits
+        them, so a crash could otherwise lose them.
         """
         assert self._frozen is None, "a memtable is already frozen"
         self._frozen, self._active = self._active, Memtable()
@@ -499,7 +525,7 @@ class ScheduleCore:
         return self._frozen
 
     def finish_flush(self, run: Run | None) -> None:
-        """Replace the frozen memtable with its finished run.
+        """Replace the frozen memtable with the sorted run that it was flushed to.
 
         `run` is None if there was nothing to write.
         """
@@ -513,25 +539,27 @@ class ScheduleCore:
         self._sweep()
 
     def drop_tombstones(self, fired: ScheduleMark) -> None:
-        """Drop the memtable's tombstones that are no longer needed.
+        """Drop the memtable's tombstones that delivery has already passed.
 
-        These are the ones up to `fired`, which is durable in the log. If there are no runs and no
-        flush, they are the ones up to `taken_up_to`.
+        `fired` is the sort key up to which delivery is durable in the log. Later tombstones up to
+        `taken_up_to` are dropped too if no sorted run exists or is being written.
         """
         unneeded = fired if self.runs or self._frozen is not None else self.taken_up_to
         self._active.drop_tombstones(unneeded)
 
     def has_tombstone_after(self, fired: ScheduleMark) -> bool:
-        """Return whether a memtable has a tombstone after this mark.
+        """Return whether a memtable has a tombstone with a sort key after `fired`.
 
-        A new owner would recover such a tombstone, and expect to find its message in a run.
+        If so, the sorted run with that message must be kept, because recovery expects to find the
+        message of each such tombstone.
         """
         return any(mark > fired for table in self._tables for mark in table.tombstones)
 
     def is_needed(self, place: SchedulePlace, oldest_ledger: int) -> bool:
-        """Return whether a message's cancellation or move must still be remembered.
+        """Return whether a message's cancellation or rescheduling must still be remembered.
 
-        That is the case while a run, or a ledger from `oldest_ledger` on, may show its old state.
+        It must be while the message's old state may be stored in a sorted run, or in a schedule
+        ledger with an id of at least `oldest_ledger`.
         """
         if place.ledger_id >= oldest_ledger:
             return True
@@ -540,7 +568,7 @@ class ScheduleCore:
         return any(run.footer.names.every.holds(place) for run in self.runs.values())
 
     def replace_runs(self, retired_ids: Iterable[int], run: Run | None) -> None:
-        """Remove the runs with these ledger ids, and add `run` unless it is None."""
+        """Remove the sorted runs with these ledger ids, and add `run` unless it is None."""
         for ledger_id in retired_ids:
             retired = self.runs.pop(ledger_id, None)
             if retired is not None:
@@ -551,8 +579,9 @@ class ScheduleCore:
         self._tombstones.follow(self.runs.values())
 
     def wanted(self, until_ms: int) -> Iterator[tuple[Run, bool, int]]:
-        """Yield the blocks needed to fire until `until_ms`, as (run, is a tombstone block, block
-        number).
+        """Yield the blocks to load in order to deliver the messages due by `until_ms`.
+
+        Each item is (sorted run, whether the block holds tombstones, block number).
         """
         for run in self.runs.values():
             for number in run.messages.wanted(until_ms):
@@ -563,7 +592,7 @@ class ScheduleCore:
     # --- recovery
 
     def resume(self, taken_up_to: ScheduleMark, next_sequence: int, covered_sequence: int) -> None:
-        """Restore the progress recorded in the log, the topic's state and the runs.
+        """Restore the delivery progress and the sequence numbers. No value ever decreases.
 
         Call this first during recovery.
         """
@@ -574,14 +603,17 @@ class ScheduleCore:
         )
 
     def resume_run(self, run: Run) -> None:
-        """Add an earlier owner's run, whose cursors must be `ready`. Call this before `replay`."""
+        """Add an existing sorted run during recovery.
+
+        Its cursors must be `ready`. Call this before `replay`.
+        """
         self.count += run.messages.left - run.tombstones.left
         self.replace_runs((), run)
 
     def replay(
         self, ledger_id: int, entry_id: int, record: ScheduleRecord, deliver_at_ms: Sequence[int]
     ) -> None:
-        """Apply a record of an earlier owner that no run covers.
+        """Apply, during recovery, a schedule record that was not flushed to a sorted run.
 
         Records must be replayed in order. `deliver_at_ms` are the delivery times in the record's
         batch, if it has one.
@@ -620,16 +652,16 @@ class ScheduleCore:
         return min((one for one in found if one is not None), default=None)
 
     def oldest_needed(self, oldest_ledger: int) -> tuple[int, int] | None:
-        """Return the position of the oldest record that a memtable or the history needs."""
+        """Return the position of the oldest schedule record that recovery would need, or None."""
         changed = self.history.oldest(lambda place: self.is_needed(place, oldest_ledger))
         return min((one for one in (self.oldest, changed) if one is not None), default=None)
 
     def waiting(self, after: ScheduleMark) -> Iterator[Waiting]:
-        """Return the pending messages in memory after this mark, in firing order."""
+        """Return the pending messages in memory with sort keys after `after`, in delivery order."""
         streams = [table.waiting(max(after, self.taken_up_to)) for table in self._tables]
         return heapq.merge(*streams, key=lambda waiting: waiting[0])
 
     def has_tombstone(self, mark: tuple[int, int]) -> bool:
-        """Return whether a memtable has a tombstone for this mark."""
+        """Return whether a memtable has a tombstone for the message with this sort key."""
         frozen = self._frozen  # hot path: called for each message that fires from a run
         return mark in self._active.tombstones or (frozen is not None and mark in frozen.tombstones)

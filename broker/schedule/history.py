@@ -1,4 +1,4 @@
-"""Remembers cancelled and moved messages, for later requests about them."""
+"""Remembers which delayed messages were cancelled or rescheduled, to answer later requests."""
 
 from __future__ import annotations
 
@@ -8,26 +8,27 @@ from typing import Final
 from magnetar.entry import ScheduleMark, SchedulePlace
 
 REMEMBERED: Final = 100_000
-"""Maximum number of changes cached in memory after they were written to a run."""
+"""Maximum number of cancellations and reschedulings that stay cached after a flush."""
 FRESH_BYTES: Final = 250
-"""Estimated memory per change."""
+"""Estimated memory per cancellation or rescheduling that is not flushed yet."""
 
 
 Record = tuple[int, int]
 
 
 class History:
-    """The latest mark of each moved message, and None for each cancelled one.
+    """Maps each rescheduled message to its latest sort key, and each cancelled one to None.
 
-    A change is *fresh* until it is written to a run. Fresh changes are kept with the positions of
-    their records, oldest first, as long as a lookup could otherwise find the message's old state.
+    A change is *fresh* until it is flushed to a sorted run on the bookies. A fresh change is kept,
+    with the position of its record, as long as a lookup could otherwise find the message's old
+    state.
     """
 
     def __init__(self) -> None:
         self._changes: dict[SchedulePlace, ScheduleMark | None] = {}
         self._fresh: dict[SchedulePlace, Record] = {}
         self._requested_ms: dict[SchedulePlace, int] = {}
-        """The requested time of each move whose mark was raised to the floor."""
+        """The requested delivery time of each rescheduled message that got a later due time."""
 
     def __len__(self) -> int:
         return len(self._changes)
@@ -63,20 +64,21 @@ class History:
         return self._changes.get(place)
 
     def moved_to_ms(self, place: SchedulePlace) -> int | None:
-        """Return the time requested by the message's latest move, or None if it was not moved.
+        """Return the delivery time to which a message was last rescheduled, or None.
 
-        The time is not raised to the floor, which has no meaning in other clusters.
+        This is the time that was requested. The local due time may be later, but other clusters
+        need the requested one.
         """
         mark = self.moved_to(place)
         return None if mark is None else self._requested_ms.get(place, mark.due_ms)
 
     @property
     def size_bytes(self) -> int:
-        """The estimated memory of the changes that are not in a run yet."""
+        """The estimated memory of the changes that are not flushed yet."""
         return FRESH_BYTES * len(self._fresh)
 
     def oldest(self, is_needed: Callable[[SchedulePlace], bool]) -> Record | None:
-        """Return the record position of the oldest needed change that is not in a run yet."""
+        """Return the record position of the oldest unflushed change that is still needed."""
         for place, record in self._fresh.items():
             if is_needed(place):
                 return record
@@ -85,23 +87,26 @@ class History:
     def take_fresh(
         self, is_needed: Callable[[SchedulePlace], bool]
     ) -> list[tuple[SchedulePlace, ScheduleMark | None]]:
-        """Return the changes to write to the next run, sorted by place.
+        """Return the unflushed changes that are still needed, sorted by message id.
 
-        Call `written` when that run is complete.
+        Call `written` once they are flushed.
         """
         return [(place, self._changes[place]) for place in sorted(self._fresh) if is_needed(place)]
 
     def written(self, changes: list[tuple[SchedulePlace, ScheduleMark | None]]) -> None:
-        """Record that a run contains these changes.
+        """Record that these changes were flushed.
 
-        A message that has changed again since still has to be written.
+        If a message has changed again in the meantime, its newer change still counts as unflushed.
         """
         for place, mark in changes:
             if self._changes.get(place, _UNCHANGED) == mark:
                 self._fresh.pop(place, None)
 
     def forget(self, is_needed: Callable[[SchedulePlace], bool]) -> None:
-        """Drop unneeded unwritten changes, and the written ones beyond `REMEMBERED`."""
+        """Drop the unflushed changes that are no longer needed.
+
+        Also drop the oldest flushed changes, so that at most `REMEMBERED` of them remain.
+        """
         for place in [place for place in self._fresh if not is_needed(place)]:
             del self._fresh[place]
             self._remove(place)

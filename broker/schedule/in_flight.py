@@ -1,4 +1,4 @@
-"""Tracks the schedule records that are being written, and the lowest mark that they affect."""
+"""Tracks the schedule records that are being written, and the earliest message they affect."""
 
 from __future__ import annotations
 
@@ -11,16 +11,18 @@ Item = TypeVar("Item")
 
 
 class InFlight(Generic[Item]):
-    """A FIFO queue of records that gives their lowest mark in constant time.
+    """A FIFO queue of records being written, which knows the lowest sort key that they affect.
 
-    Firing must stop before that mark. The outcome of a write in flight is unknown, and recovery
-    treats everything up to the log's last mark as fired.
+    Delivery must stop before that sort key. Recovery treats all messages up to the last delivered
+    one as delivered, so it would skip an earlier message that such a record adds.
     """
 
     def __init__(self) -> None:
         self._items: deque[tuple[int, Item]] = deque()
         self._lowest: deque[tuple[int, ScheduleMark]] = deque()
-        """Candidates for the lowest mark, in increasing order, each with its item's number."""
+        """Candidates for the lowest sort key, in increasing order, each with its record's
+        number.
+        """
         self._pushed = 0
 
     def __len__(self) -> int:
@@ -28,11 +30,11 @@ class InFlight(Generic[Item]):
 
     @property
     def barrier(self) -> ScheduleMark | None:
-        """The lowest mark that a record in flight affects, if any."""
+        """The lowest sort key that a record being written affects. Delivery must stop before it."""
         return self._lowest[0][1] if self._lowest else None
 
     def push(self, item: Item, mark: ScheduleMark) -> None:
-        """Add a record. `mark` is the lowest mark that it affects."""
+        """Add a record. `mark` is the sort key of the earliest message that it affects."""
         self._items.append((self._pushed, item))
         while self._lowest and self._lowest[-1][1] >= mark:
             self._lowest.pop()

@@ -1,4 +1,4 @@
-"""The results of cancelling, moving and listing delayed messages."""
+"""The results of cancelling, rescheduling and listing delayed messages."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from magnetar.entry import SchedulePlace
 
 
 class ScheduleResult(Enum):
-    """The result of cancelling or moving a message. Every result except UNKNOWN is final."""
+    """The result of cancelling or rescheduling a message. Every result except UNKNOWN is final."""
 
     CANCELLED = "cancelled"
     """The message was cancelled, now or earlier, and will not be delivered."""
@@ -20,8 +20,8 @@ class ScheduleResult(Enum):
     UNKNOWN = "unknown"
     """The message never existed, or its ledger was deleted after delivery or cancellation.
 
-    A later owner may give a different result, because a broker that has lost the topic without
-    noticing does not know newer messages.
+    A retry may give a different result. The answer may have come from a broker that no longer owns
+    the topic, has not noticed that yet, and so does not know newer messages.
     """
 
 

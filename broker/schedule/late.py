@@ -1,8 +1,9 @@
-"""Delivers messages on time after a clock that ran fast has been set back.
+"""Delivers delayed messages on time after the clock has jumped backwards.
 
-The schedule has then fired up to a mark in the future, and marks only increase. A new message that
-is due before that mark is placed just after it, which would be too late. So when its requested time
-comes, it is moved to the schedule's current mark, using an ordinary move record.
+The schedule delivers in order of due time, and has then already reached a time that is now in the
+future. A new message cannot be inserted before that point, so it gets a due time later than
+requested. When the requested time comes, this module reschedules the message to the front of the
+schedule, using an ordinary `Moved` record.
 """
 
 from __future__ import annotations
@@ -20,14 +21,14 @@ if TYPE_CHECKING:
     from broker.schedule.requests import Requests
 
 LATE_MS: Final = 1_000
-"""Minimum lateness for which a message is moved, since small clock corrections are normal."""
+"""How late a message must be to get rescheduled. Smaller clock corrections are ignored."""
 MAX_MOVES_PER_GROUP: Final = 256
 
 _log = logging.getLogger(__name__)
 
 
 class Late(NamedTuple):
-    """A message whose mark is later than its requested time, `requested_ms`."""
+    """A delayed message whose due time in the schedule is later than the requested time."""
 
     requested_ms: int
     mark: ScheduleMark
@@ -35,9 +36,9 @@ class Late(NamedTuple):
 
 
 class LateMessages:
-    """A queue of late messages, ordered by requested time.
+    """A queue of messages whose due time is later than requested, ordered by requested time.
 
-    Some may have been moved or cancelled since they were added.
+    Some may have been rescheduled or cancelled since they were added.
     """
 
     def __init__(self) -> None:
@@ -52,9 +53,9 @@ class LateMessages:
         heapq.heappush(self._heap, late)
 
     def take(self, now_ms: int, limit: int) -> list[Late]:
-        """Remove the messages whose requested time has come, and return those that are still late.
+        """Remove the messages whose requested time has come, and return up to `limit` of them.
 
-        At most `limit` are returned.
+        Those whose due time has come as well are not returned, since they need no rescheduling.
         """
         found: list[Late] = []
         while self._heap and self._heap[0].requested_ms <= now_ms and len(found) < limit:
@@ -65,9 +66,9 @@ class LateMessages:
 
 
 class LateMessageMover:
-    """Moves late messages at their requested time, in groups.
+    """Reschedules messages whose due time is later than requested, once the requested time comes.
 
-    `on_moved` is called after each group.
+    Messages are handled in groups, and `on_moved` is called after each group.
     """
 
     def __init__(
@@ -80,16 +81,17 @@ class LateMessageMover:
 
     @property
     def next_ms(self) -> int | None:
-        """The time of the next call to `move_due`.
+        """When `move_due` should be called next.
 
-        It is None while a group is being moved, or if no message is late.
+        It is None while messages are being rescheduled, or if none is queued.
         """
         return None if self._task is not None else self._messages.next_ms
 
     def move_due(self, now_ms: int, blocking: Late | None = None) -> None:
-        """Start moving the late messages whose requested time has come.
+        """Start rescheduling the queued messages whose requested time has come.
 
-        If `blocking` is given, that message is moved instead, to just after the current mark.
+        `blocking` is a message at the front of the schedule that is not due yet. If it is given,
+        only that message is rescheduled, so that due messages can pass it.
         """
         if self._task is not None:
             return

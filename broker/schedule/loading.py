@@ -1,4 +1,4 @@
-"""Prefetches the blocks of runs that will be needed soon."""
+"""Prefetches the delayed messages that will soon be due from the sorted runs on the bookies."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _log = logging.getLogger(__name__)
 
 
 class BlockLoader:
-    """Loads blocks of runs in the background, with one task per block.
+    """Loads blocks of sorted runs from the bookies in the background, with one task per block.
 
     Each run has at most two blocks of messages and two of tombstones in memory.
     """
@@ -41,7 +41,7 @@ class BlockLoader:
         return next(iter(self._failures.values()), None)
 
     def load(self, until_ms: int) -> None:
-        """Start loading the blocks needed to fire the messages due by `until_ms`."""
+        """Start loading the blocks needed to deliver the messages due by `until_ms`."""
         for run, tombstones, number in self._core.wanted(until_ms):
             key = run.ledger_id, tombstones, number
             if key not in self._tasks:

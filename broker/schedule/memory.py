@@ -25,7 +25,7 @@ class MemoryUser(Protocol):
         """Whether the schedule is already flushing, or has stopped."""
 
     def reduce(self) -> None:
-        """Start flushing the memtable to a run."""
+        """Start flushing the memtable to the bookies, to free memory."""
 
     def resume_producers(self) -> None:
         """Resume the producers that were paused."""
@@ -34,8 +34,8 @@ class MemoryUser(Protocol):
 class ScheduleMemory:
     """The memory budget shared by all schedules of a broker.
 
-    Above the limit, the largest schedule is flushed to a run. Above twice the limit, producers of
-    delayed messages are paused as well.
+    Above the limit, the largest schedule is flushed to the bookies. Above twice the limit,
+    producers of delayed messages are paused as well.
     """
 
     def __init__(self, limit_bytes: int, clock: Clock) -> None:

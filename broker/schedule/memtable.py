@@ -1,4 +1,4 @@
-"""The part of a schedule that is not in a run yet: pending batches and tombstones."""
+"""The part of a schedule that is not flushed to a sorted run yet: batches and tombstones."""
 
 from __future__ import annotations
 
@@ -14,18 +14,19 @@ TOMBSTONE_BYTES: Final = 300
 
 
 class Memtable:
-    """The pending batches and tombstones that are only in memory.
+    """The pending batches and tombstones that are not flushed to a sorted run yet.
 
-    `batches` is keyed by record position, oldest first. `moved` is keyed by the message's original
-    place.
+    `batches` is keyed by record position, oldest first. `moved` has the batches of rescheduled
+    messages, keyed by message id.
     """
 
     def __init__(self) -> None:
         self.batches: dict[tuple[int, int], PendingBatch] = {}
         self.moved: dict[SchedulePlace, PendingBatch] = {}
         self.tombstones: dict[ScheduleMark, tuple[int, int]] = {}
-        """The marks of messages in runs that were cancelled or moved, each with the position of the
-        record that did so.
+        """The sort keys of flushed messages that were later cancelled or rescheduled.
+
+        Each maps to the position of the record that made the change.
         """
         self.size_bytes = 0
 
@@ -74,12 +75,12 @@ class Memtable:
         return True
 
     def drop_tombstone(self, mark: ScheduleMark) -> None:
-        """Drop the tombstone with this mark, if there is one."""
+        """Drop the tombstone with this sort key, if there is one."""
         if self.tombstones.pop(mark, None) is not None:
             self.size_bytes -= TOMBSTONE_BYTES
 
     def drop_tombstones(self, taken_up_to: ScheduleMark) -> None:
-        """Drop all tombstones up to this mark."""
+        """Drop all tombstones up to and including this sort key."""
         for mark in [mark for mark in self.tombstones if mark <= taken_up_to]:
             self.drop_tombstone(mark)
 
@@ -89,11 +90,11 @@ class Memtable:
             batch.take_snapshot()
 
     def snapshot(self) -> Iterator[Waiting]:
-        """Return the messages that were pending at `take_snapshot`, in firing order."""
+        """Return the messages that were pending at `take_snapshot`, in delivery order."""
         streams = [batch.snapshot() for batch in self.batches.values()]
         return heapq.merge(*streams, key=lambda waiting: waiting[0])
 
     def waiting(self, after: ScheduleMark) -> Iterator[Waiting]:
-        """Return the pending messages after this mark, in firing order."""
+        """Return the pending messages with sort keys after `after`, in delivery order."""
         streams = [batch.waiting(after) for batch in self.batches.values()]
         return heapq.merge(*streams, key=lambda waiting: waiting[0])

@@ -1,4 +1,4 @@
-"""A batch in memory with messages that have not fired yet."""
+"""A batch of delayed messages in memory, some of which are still pending."""
 
 from __future__ import annotations
 
@@ -31,9 +31,9 @@ def _resident_bytes(batch: Buffer) -> int:
 
 
 class PendingBatch:
-    """An encoded batch, with a cursor over its messages in firing order.
+    """An encoded batch of delayed messages, with a cursor over them in delivery order.
 
-    A moved message has a batch of its own, with `original_place` set.
+    A rescheduled message gets a batch of its own, and `original_place` is then its id.
     """
 
     __slots__ = (
@@ -69,10 +69,10 @@ class PendingBatch:
         self.original_place = original_place
         self.count = self.left = len(dues_ms)
         self.at = 0
-        """The cursor's position in the firing order."""
+        """The cursor's position in the delivery order."""
         self.ledger_id = self.entry_id = -1
         self.requested_ms: Sequence[int] | None = None
-        """The requested delivery times, if the floor delays one by more than `LATE_MS`.
+        """The requested delivery times, if a message got a due time more than `LATE_MS` later.
 
         They are cleared once the batch is stored.
         """
@@ -88,7 +88,7 @@ class PendingBatch:
 
     @property
     def view(self) -> EntryView:
-        """The decoded batch. It is cached, because its messages usually fire together."""
+        """The decoded batch. It is cached, because its messages are usually due together."""
         if self._view is None:
             self._view = EntryView(self.batch, verify=False)
         return self._view
@@ -100,11 +100,11 @@ class PendingBatch:
 
     @property
     def lowest(self) -> ScheduleMark:
-        """The lowest mark in the batch."""
+        """The sort key (due time and sequence number) of the batch's earliest message."""
         return self.mark_of(self._order[0] if self._order is not None else 0)
 
     def index(self, at: int) -> int:
-        """Return the batch index of the message at this position in the firing order."""
+        """Return the batch index of the message at this position in the delivery order."""
         return self._order[at] if self._order is not None else at
 
     def mark_of(self, index: int) -> ScheduleMark:
@@ -114,11 +114,11 @@ class PendingBatch:
         return self.original_place or SchedulePlace(self.ledger_id, self.entry_id, index)
 
     def is_withdrawn(self, index: int) -> bool:
-        """Return whether the message at this index was cancelled or moved."""
+        """Return whether the message at this index was cancelled or rescheduled."""
         return bool(self._withdrawn >> index & 1)
 
     def withdraw(self, index: int) -> None:
-        """Prevent a cancelled or moved message from firing from this batch."""
+        """Exclude a cancelled or rescheduled message from delivery out of this batch."""
         self._withdrawn |= 1 << index
         self.left -= 1
 
@@ -126,7 +126,7 @@ class PendingBatch:
 
     @property
     def head(self) -> tuple[int, int] | None:
-        """The mark of the next message that is not withdrawn, or None at the end."""
+        """The sort key of the next pending message, or None at the end."""
         if not self.left:
             return None
         while self.at < self.count:
@@ -145,7 +145,7 @@ class PendingBatch:
         self.left -= 1
 
     def skip_up_to(self, mark: ScheduleMark) -> None:
-        """Skip the messages up to `mark`, which have already fired."""
+        """Skip the messages up to the sort key `mark`, which were already delivered."""
         while self.at < self.count and self.mark_of(self.index(self.at)) <= mark:
             if not self.is_withdrawn(self.index(self.at)):
                 self.left -= 1
@@ -158,17 +158,17 @@ class PendingBatch:
         self._snapshot = (self.at, self._withdrawn)
 
     def snapshot(self) -> Iterator[Waiting]:
-        """Return the messages that were pending at `take_snapshot`, in firing order."""
+        """Return the messages that were pending at `take_snapshot`, in delivery order."""
         assert self._snapshot is not None, "take_snapshot was not called"
         return self._from(*self._snapshot, ScheduleMark(-1, -1))
 
     def was_withdrawn(self, index: int) -> bool:
-        """Return whether the message was already withdrawn when `take_snapshot` was called."""
+        """Return whether the message was cancelled or rescheduled before `take_snapshot`."""
         assert self._snapshot is not None, "take_snapshot was not called"
         return bool(self._snapshot[1] >> index & 1)
 
     def waiting(self, after: ScheduleMark) -> Iterator[Waiting]:
-        """Return the pending messages after this mark, in firing order."""
+        """Return the pending messages with sort keys after `after`, in delivery order."""
         if self.left:
             yield from self._from(self.at, self._withdrawn, after)
 

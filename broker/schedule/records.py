@@ -5,16 +5,16 @@ All numbers are little-endian::
     u32 crc32c      of the rest of the record
     u8  version 1, or 2 for a copy from another cluster; u8 kind, u16 bytes of the origin's name
     u64 owner epoch, i64 append time in ms
-    i64 number of the first message in the schedule, i64 floor in ms
+    i64 sequence number of the first message, i64 minimum due time in ms (`floor_ms`)
     version 2: u64 ledger, i64 entry, i64 number at the origin, then the origin's name
     kind 1: a batch, as its producer sent it
     kind 2: u32 count, then the targets to cancel
-    kind 3: the target to move, then a batch with that message and its new time
+    kind 3: the target to reschedule, then a batch with that message and its new time
 
-A message is due at its requested time, but never before the floor: the due time that firing had
-reached when the record was made. Messages are numbered in the order of the records; a cancellation
-uses no number. A target is a message's mark (i64 due time, i64 number) and its place (u64 ledger,
-i64 entry, u32 index).
+A message is due at its requested time, but never before the minimum due time, which is how far
+delivery had got when the record was made. Messages get sequence numbers in the order of the
+records. A cancellation uses no number. A target is a message's sort key (i64 due time, i64 sequence
+number) followed by its id (u64 ledger, i64 entry, u32 index).
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ _COPIED: Final = struct.Struct("<Qqq")
 _VERSION: Final = 1
 _COPY_VERSION: Final = 2
 TARGETS_PER_RECORD: Final = 4_096
-"""Maximum number of targets in a record, so that it fits into one entry."""
+"""Maximum number of messages that one record cancels, so that it fits into one entry."""
 
 
 class _Kind(IntEnum):
@@ -48,7 +48,7 @@ class _Kind(IntEnum):
 
 
 class Target(NamedTuple):
-    """The pending message that a cancellation or move applies to."""
+    """The sort key and id of a pending message that is to be cancelled or rescheduled."""
 
     mark: ScheduleMark
     place: SchedulePlace
@@ -83,7 +83,7 @@ class Cancelled:
 
 @dataclass(frozen=True, slots=True)
 class Moved:
-    """A record that moves a pending message. `batch` has only that message, with its new time."""
+    """A record that reschedules a message. `batch` has only that message, with its new time."""
 
     header: Header
     target: Target

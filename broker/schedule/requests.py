@@ -1,7 +1,7 @@
-"""Cancels, moves and lists the pending messages of a schedule.
+"""Cancels, reschedules and lists the pending messages of a schedule.
 
-A result is returned only once it is durable, so that no later owner can contradict it. CANCELLED
-and MOVED wait for their record in the schedule, and DELIVERED waits for the entry in the log.
+A result is returned only once it is durable, so that it still holds after a failover. CANCELLED and
+MOVED wait for their record in the schedule, and DELIVERED waits for the entry in the log.
 """
 
 from __future__ import annotations
@@ -87,7 +87,8 @@ class Requests:
     ) -> ScheduleResult:
         """Move a message to another delivery time.
 
-        If `only_from` is given, the message is moved only if it still has that mark.
+        If `only_from` is given and the message no longer has that sort key, nothing changes and the
+        result is UNKNOWN.
         """
         if not 0 < deliver_at_ms <= TIME_MAX_MS:
             raise InvalidArgument(
@@ -118,9 +119,10 @@ class Requests:
             return ScheduleResult.MOVED
 
     async def _settled(self, place: SchedulePlace, known: Known | None) -> ScheduleResult | None:
-        """Return the final result for a message that is not WAITING.
+        """Return the result of a request for a message that is not in the WAITING state.
 
-        None means that it must be looked up again.
+        None means that another change to the message was in progress, so the caller must look it up
+        again.
         """
         if known is None:
             return ScheduleResult.UNKNOWN
@@ -142,9 +144,10 @@ class Requests:
         return self._schedule.core.look_up(place, elsewhere)
 
     async def _mark_elsewhere(self, place: SchedulePlace) -> _Elsewhere:
-        """Look up a message in the runs and ledgers, unless it is in memory.
+        """Look up a message on the bookies, unless it is in memory.
 
-        Return its mark if a run lists it, its final state if that is known, and otherwise None.
+        Return a `Known` if the stored data shows that it was cancelled or delivered, its sort key
+        if a sorted run lists it, and otherwise None.
         """
         if self._schedule.core.look_up(place) is not None:
             return None
@@ -157,8 +160,9 @@ class Requests:
         return await self._in_ledgers(place)
 
     async def _in_ledgers(self, place: SchedulePlace) -> Known | None:
-        """Return the state TAKEN if the schedule's ledgers show that the message has fired, or
-        None.
+        """Look up a message in the schedule's ledgers.
+
+        Return the state TAKEN if it was already passed to the topic's log, and otherwise None.
         """
         core = self._schedule.core
         body = await self._schedule.entry_at(

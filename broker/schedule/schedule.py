@@ -1,8 +1,8 @@
-"""The asyncio shell around `core`: writes schedule records, and appends due messages to the log.
+"""The asyncio driver of `core`: writes schedule records, and appends due messages to the log.
 
-Firing needs no task. It continues whenever a record or a fired entry is stored, and by a timer at
-the next due time. Only a few fired entries are in flight at once. When nothing more is due, firing
-pauses briefly, so that the next entry holds more messages.
+Appending due messages is called *firing*. It has no task of its own: it is triggered by each
+completed write, and by a timer at the next due time. Only a few such appends are in flight at once.
+When nothing more is due, firing pauses briefly, so that the next entry holds more messages.
 """
 
 from __future__ import annotations
@@ -53,12 +53,12 @@ from magnetar.runtime.network import Buffer
 REPLAY_ENTRIES = 256
 REPLAY_BYTES = 4 << 20
 AHEAD_MS = 1_000
-"""How long before their messages are due the blocks of runs are loaded."""
+"""How long before its messages are due a block is prefetched from the bookies."""
 LOOK_AHEAD_EVERY_MS = 50
 LIST_STEP_MESSAGES = 1_000
-"""Number of messages that a listing reads from memory and from each run in one step."""
+"""Number of messages that a listing reads from memory and from each sorted run in one step."""
 SLEEP_MAX_S = 30.0
-"""Maximum duration of the firing timer, since the wall clock may be changed while it runs."""
+"""The longest wait for the next due time, since the wall clock may change in the meantime."""
 
 OnRecorded = Callable[[Position], None]
 T = TypeVar("T")
@@ -118,16 +118,16 @@ class Schedule:
         self._counters = counters
         self.core = ScheduleCore()
         self._firing = 0
-        """Number of fired entries in flight."""
+        """Number of entries of due messages that are being appended to the log."""
         self._collects_until_s = 0.0
-        """The monotonic time at which the pause between two fired entries ends."""
+        """The monotonic time until which due messages accumulate before the next log append."""
         self._timer: asyncio.Handle | None = None
         self._stopped = False
         self._something_stored = Waiters()
         self._requests = Requests(self)
         self._late_mover = LateMessageMover(self.core.late, self._requests, self.fire)
         self._pauses = 0
-        """Number of active pauses. Firing is suspended while it is above 0."""
+        """Number of active `_firing_paused` blocks. No due messages are appended while above 0."""
         self._look_ahead_ms = 0
         """The wall-clock time of the next check for blocks to prefetch."""
         self._memory = memory
@@ -149,10 +149,10 @@ class Schedule:
     # --- lifecycle
 
     async def load(self) -> None:
-        """Recover the schedule from its runs and ledgers.
+        """Recover the schedule from its sorted runs and its ledgers of records.
 
-        Load the topic's state and log first, since they record what has already fired. Read errors
-        propagate.
+        Load the topic's state and log first, since they record which messages were already
+        delivered. Read errors propagate.
         """
         core, runs = self.core, self._store.runs
         covered = runs.covered
@@ -171,7 +171,11 @@ class Schedule:
         self._positions.next_sequence = core.next_sequence
 
     def _replay(self, position: Position, record: ScheduleRecord, waits: bool) -> None:
-        """Apply one record during recovery. `waits` is true if no run covers the record."""
+        """Apply one record during recovery.
+
+        `waits` is true if the record was not flushed to a sorted run yet, and so must be loaded
+        into the memtable. Deduplication and replication state are updated either way.
+        """
         times_ms: Sequence[int] = ()
         if isinstance(record, BatchScheduled) and record.header.copied is None:
             header = parse_header(record.batch)
@@ -193,11 +197,11 @@ class Schedule:
         self.core.resume(NOTHING, record.header.first_sequence + len(times_ms), 0)
 
     def start(self) -> None:
-        """Start firing."""
+        """Start appending due messages to the log."""
         self._changed()
 
     def stop(self) -> None:
-        """Stop firing. Writes in flight continue."""
+        """Stop appending due messages to the log. Writes in flight continue."""
         self._stopped = True
         self._disarm()
         self._loader.stop()
@@ -239,7 +243,7 @@ class Schedule:
 
     @property
     def in_flight(self) -> bool:
-        """Whether records or fired entries are being written."""
+        """Whether schedule records or log entries of due messages are being written."""
         return bool(self._store.pending_bytes or self._firing)
 
     # --- records
@@ -271,9 +275,9 @@ class Schedule:
     def record_cancelled(self, targets: tuple[Target, ...]) -> asyncio.Future[None]:
         """Write a record that cancels pending messages.
 
-        This is not a coroutine, so that the messages cannot fire before it starts. The future
-        completes when the record is durable, or raises NotOwner if the topic closes first.
-        Cancelling the future does not stop the write.
+        This is not a coroutine, so the messages are protected from delivery as soon as it is
+        called. The future completes when the record is durable, or raises NotOwner if the topic
+        closes first. Cancelling the future does not stop the write.
         """
         body = encode_schedule_record(Cancelled(self._header(), targets))
         self.core.cancel(targets)
@@ -286,7 +290,7 @@ class Schedule:
     def record_moved(
         self, target: Target, batch: bytes, deliver_at_ms: int, copied: Copied | None = None
     ) -> asyncio.Future[None]:
-        """Write a record that moves a pending message.
+        """Write a record that reschedules a pending message.
 
         `batch` contains only that message. The future behaves like that of `record_cancelled`.
         """
@@ -371,10 +375,10 @@ class Schedule:
     async def waiting(
         self, after: ScheduleMark, limit: int, convert: Callable[[ScheduleMark, Due], T]
     ) -> Sequence[tuple[ScheduleMark, T]]:
-        """Return up to `limit` pending messages with marks after `after`, in firing order.
+        """Return up to `limit` pending messages with sort keys after `after`, in delivery order.
 
-        Each message is passed through `convert` at once, since all payloads together might not fit
-        in memory.
+        Each message is passed through `convert` as it is read, since all payloads together might
+        not fit in memory.
         """
         found: list[tuple[ScheduleMark, T]] = []
         bound: ScheduleMark | None = after
@@ -408,7 +412,7 @@ class Schedule:
         return found[:limit]
 
     async def name_in_runs(self, place: SchedulePlace) -> Name | None:
-        """Return a message's latest index entry in the runs, or None."""
+        """Return a message's latest index entry in the sorted runs on the bookies, or None."""
         while True:
             runs = list(self.core.runs.values())
             try:
@@ -421,7 +425,7 @@ class Schedule:
                     return name
 
     async def message_in_runs(self, mark: ScheduleMark) -> Due | None:
-        """Return the message with this mark, if a run still has it."""
+        """Return the message with this sort key from the sorted runs on the bookies, or None."""
         try:
             return await self._reader.message(list(self.core.runs.values()), mark)
         except LedgerNotFound:
@@ -436,8 +440,8 @@ class Schedule:
     async def maintain(self) -> None:
         """Free space on the bookies.
 
-        Compact the runs, flush the memtable if most of the ledgers' content is obsolete, and delete
-        unneeded ledgers that the last checkpoint covers. Raises LedgerFenced.
+        Compact the sorted runs, flush the memtable if most of the schedule's records are obsolete,
+        and delete the ledgers that recovery no longer needs. Raises LedgerFenced.
         """
         await self._compactor.compact()
         pending_bytes = self.core.memory_bytes
@@ -496,10 +500,10 @@ class Schedule:
 
     @asynccontextmanager
     async def _firing_paused(self) -> AsyncIterator[None]:
-        """Pause firing, and wait until all fired entries are durable in the log.
+        """Stop appending due messages to the log, and wait for the appends in flight.
 
-        Until then, their messages are safe only in the schedule's records. Do not await inside the
-        `with` block.
+        Inside the `with` block, every message taken from the schedule is durable in the log, so its
+        schedule record is no longer needed. Do not await inside the block.
         """
         self._pauses += 1
         try:
@@ -511,7 +515,7 @@ class Schedule:
             self.fire()
 
     def _changed(self) -> None:
-        """Update the memory use and resume firing after the runs or memtables changed."""
+        """Update the memory use and resume delivery after a flush, a merge or recovery."""
         self._count_memory()
         self._look_ahead_ms = 0
         self.fire()
@@ -542,10 +546,9 @@ class Schedule:
         self._arm()
 
     def _collect(self, now_ms: int) -> None:
-        """Pause firing briefly if nothing more is due.
+        """Delay the next log append briefly if nothing more is due, so that messages accumulate.
 
-        The next entry then holds more messages. Writing an entry costs about the same whatever its
-        size.
+        Fewer, larger entries are cheaper, because an append costs about the same whatever its size.
         """
         due_ms = self.core.next_due_ms
         if due_ms is None or due_ms > now_ms:
@@ -583,7 +586,10 @@ class Schedule:
         self.fire()
 
     def _arm(self) -> None:
-        """Set the timer for the next due time, unless a write or block load will resume firing."""
+        """Set the timer for the next due time.
+
+        No timer is set if delivery is waiting for a write or a read, whose completion resumes it.
+        """
         core, loop = self.core, asyncio.get_running_loop()
         now_ms = self._clock.wall_ms()
         due_ms, late_ms = core.fires_ms(now_ms), self._late_mover.next_ms
@@ -619,11 +625,14 @@ class Schedule:
 
     @property
     def fired(self) -> ScheduleMark:
-        """The last mark that is durable in the log."""
+        """The sort key up to which due messages are durable in the topic's log."""
         return self._log.fired
 
     async def wait_for_write(self) -> None:
-        """Wait until a record or a fired entry is stored. Raises NotOwner if the topic closes."""
+        """Wait until a schedule record or a log entry of due messages is stored.
+
+        Raises NotOwner if the topic closes.
+        """
         self._host.refuse_if_closing()
         await self._something_stored.wait()
         self._host.refuse_if_closing()

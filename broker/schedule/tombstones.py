@@ -1,4 +1,7 @@
-"""Merges the tombstones of all runs, which mark cancelled and moved messages, into one stream."""
+"""Merges the tombstones of all sorted runs into one stream.
+
+A tombstone says that a delayed message was cancelled or rescheduled.
+"""
 
 from __future__ import annotations
 
@@ -9,20 +12,23 @@ from broker.schedule.runs.run import Run
 
 
 class TombstoneStream:
-    """The sorted tombstones of a set of runs. It must be queried with increasing marks."""
+    """The merged tombstones of several sorted runs. Query it with increasing sort keys only."""
 
     def __init__(self) -> None:
         self._heap: list[tuple[int, int, int, Run]] = []
 
     def follow(self, runs: Iterable[Run]) -> None:
-        """Replace the set of runs."""
+        """Read tombstones from these sorted runs from now on, instead of the previous ones."""
         self._heap = [
             (*head, run.ledger_id, run) for run in runs if (head := run.tombstones.head) is not None
         ]
         heapq.heapify(self._heap)
 
     def holds(self, mark: tuple[int, int]) -> bool | None:
-        """Return whether the mark has a tombstone, or None if a block must be loaded first."""
+        """Return whether the message with this sort key has a tombstone.
+
+        None means that a block of tombstones must be loaded first.
+        """
         heap = self._heap
         while heap and heap[0][:2] <= mark:
             due_ms, sequence, ledger_id, run = heap[0]

@@ -93,7 +93,7 @@ class OrdinalBitmap:
         return found >> (first & CHUNK_MASK)
 
     def above(self, floor: int) -> list[tuple[int, int]]:
-        """Return the non-empty (chunk, bits) pairs at or above `floor`, ascending."""
+        """Return the ordinals at or above `floor`, as sorted (chunk number, bitmap) pairs."""
         found = []
         for chunk in sorted(self.chunks):
             bits = self.chunks[chunk]
@@ -106,7 +106,10 @@ class OrdinalBitmap:
 
 
 class Cursor:
-    """The acknowledged ordinals of one subscription. Only `reset` lowers `floor`."""
+    """The acknowledged ordinals (message numbers) of one subscription.
+
+    `floor` is the first unacknowledged ordinal. Only `reset` can lower it.
+    """
 
     __slots__ = ("_above", "_chunks", "_floor")
 
@@ -137,7 +140,7 @@ class Cursor:
     def chunk_count(self) -> int:
         """Number of bitmaps in memory.
 
-        Each costs about 600 bytes, except full ones, which are shared.
+        Each costs about 600 bytes, except those with all bits set, which share one object.
         """
         return len(self._chunks)
 
@@ -165,7 +168,7 @@ class Cursor:
             self.add_mask(chunk << CHUNK_BITS, bits)
 
     def advance(self, floor: int) -> None:
-        """Acknowledge all ordinals below `floor`. The floor never moves back."""
+        """Acknowledge all ordinals below `floor`, like a cumulative acknowledgement."""
         if floor <= self._floor:
             return
         last = floor >> CHUNK_BITS
@@ -182,7 +185,9 @@ class Cursor:
         self._settle()
 
     def reset(self, floor: int) -> None:
-        """Discard all acknowledgements and set a new floor, as a seek does."""
+        """Make `floor` the first unacknowledged ordinal and unacknowledge all later ones (a
+        seek).
+        """
         self._floor = floor
         self._chunks.clear()
         self._above = 0
@@ -204,7 +209,9 @@ class Cursor:
         return found & ((1 << count) - 1)
 
     def chunks(self) -> list[tuple[int, int]]:
-        """Return the acknowledged ordinals above the floor, as sorted (chunk, bits) pairs."""
+        """Return the acknowledged ordinals above `floor`, as sorted (chunk number, bitmap)
+        pairs.
+        """
         return sorted(self._chunks.items())
 
     def _join(self, chunk: int, bits: int) -> None:
@@ -223,7 +230,7 @@ class Cursor:
             self._chunks[chunk] = bits
 
     def _settle(self) -> None:
-        """Raise the floor to the first unacknowledged ordinal."""
+        """Advance `floor` to the first unacknowledged ordinal."""
         while True:
             chunk, offset = self._floor >> CHUNK_BITS, self._floor & CHUNK_MASK
             bits = self._chunks.get(chunk)

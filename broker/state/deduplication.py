@@ -1,11 +1,12 @@
 """Recognises batches that were already stored.
 
-A *source* is a producer name. Its batches arrive in order, so the last sequence id distinguishes
-new batches from old ones. Its latest batches are also remembered with their positions. That gives a
-resent batch its original message id, and distinguishes a resend from an overlap.
+A *source* is the state of one producer name. A producer's batches arrive in order, so its last
+sequence id tells new batches from old ones. Its latest batches are also remembered with their
+positions. A resent batch therefore gets its original message id, and can be told apart from a batch
+that only partly repeats stored messages.
 
-A topic has separate maps for its log and its schedule, because order holds only within one chain of
-ledgers. The log's map also tracks producer epochs and idle times.
+A topic has one `Deduplication` for its log and one for its schedule of delayed messages, because
+the two are written independently. The one for the log also tracks producer epochs and idle times.
 
 Changes are written to the state ledger (`take_changes`). A new owner reads them back and replays
 the log's tail (`replay`) before anything is published.
@@ -21,7 +22,7 @@ from ledger.position import Position
 from magnetar.errors import InvalidArgument, ProducerFenced, SequenceOverlap
 
 CERTAIN_BATCHES = 1_024
-"""A producer's restored history is known to be complete if it has fewer batches than this."""
+"""If this many batches of a producer are restored, older ones may have been forgotten."""
 AUTOMATIC_PREFIX = "~"
 """The prefix reserved for producer names that brokers generate."""
 
@@ -68,9 +69,9 @@ class Source:
         self.history_truncated = False
         """Whether batches older than those in `confirmed` were forgotten."""
         self.partitions = 0
-        """The topic's number of partitions when a producer first used this name here.
+        """The number of partitions that the topic had when this producer name was first used.
 
-        It is 0 if the producer did not report it.
+        It is 0 if the producer did not report the number.
         """
 
     def check(
@@ -102,7 +103,10 @@ class Source:
         return StoredBatch(first, last, 0, -1)
 
     def _expect_all(self, ids: Iterable[int]) -> None:
-        """Raise InvalidArgument if an id up to `last_pushed` is in no known batch."""
+        """Raise InvalidArgument if one of these sequence ids was skipped rather than stored.
+
+        Only ids within the remembered batches, up to `last_pushed`, can be checked.
+        """
         ranges = sorted(
             [
                 *((one.first_sequence_id, one.last_sequence_id) for one in self.confirmed),
@@ -170,14 +174,15 @@ class Deduplication:
         return len(self._sources)
 
     def open(self, name: str, epoch: int, *, new_name: bool = False, now_ms: int = 0) -> Source:
-        """Register a producer, and return its source with the epoch to use.
+        """Register a producer, and return the state of its name, including the epoch to use.
 
         An `epoch` of 0 means a new producer, which takes the name over. Any other value means a
         reconnect. Raises ProducerFenced if a newer producer has the name, and InvalidArgument if
         the name is reserved.
 
-        A new epoch is at least `now_ms`. Otherwise a producer from before the topic was re-created
-        or restored could have the same epoch, and its messages would count as duplicates.
+        A new epoch is at least `now_ms`, so that epochs are not reused after the topic is
+        re-created or restored. Two producers with the same name and epoch would have their messages
+        mistaken for duplicates.
         """
         automatic = name.startswith(AUTOMATIC_PREFIX)
         if automatic and epoch == 0 and not new_name:
@@ -198,14 +203,21 @@ class Deduplication:
         return self._sources.get(name)
 
     def counterpart(self, of: Source) -> Source:
-        """Return this map's source with the same name as `of`, creating it if needed."""
+        """Return the state for the same producer name as `of`, creating it if needed.
+
+        `of` belongs to the topic's other `Deduplication`: there is one for the log and one for the
+        schedule.
+        """
         source = self._sources.get(of.name)
         if source is None:
             source = self._sources[of.name] = Source(of.name, of.automatic)
         return source
 
     def add_names(self, names: Iterable[str]) -> None:
-        """Add the producer names known to the topic's other map, so that they expire from both."""
+        """Add empty state for those of these producer names that have none.
+
+        This lets a name that only the log or only the schedule knows expire from both.
+        """
         for name in names:
             if name not in self._sources:
                 self._sources[name] = Source(name, name.startswith(AUTOMATIC_PREFIX))
@@ -215,7 +227,7 @@ class Deduplication:
         return [*self._sources]
 
     def closed(self, source: Source, now_ms: int) -> None:
-        """Record that a producer's session ended, so that a generated name can expire."""
+        """Record that a producer disconnected. A broker-generated name expires some time later."""
         if self._sources.get(source.name) is source:
             source.idle_since_ms = max(now_ms, 1)
             self._dirty[source.name] = source
@@ -229,7 +241,7 @@ class Deduplication:
     def replay(
         self, name: str, first: int, last: int, ledger_id: int, entry_id: int, count: int = 0
     ) -> None:
-        """Apply an entry read from the log, unless the source already knows it."""
+        """Apply an entry that recovery read from the log, unless its batch is already known."""
         source = self._sources.get(name)
         if source is None:
             source = self._sources[name] = Source(name, name.startswith(AUTOMATIC_PREFIX))
@@ -239,7 +251,7 @@ class Deduplication:
             self._dirty[name] = source
 
     def restore(self, progress: SourceProgress) -> None:
-        """Apply the next record of the state ledger."""
+        """Restore one producer name's deduplication state from a record of the state ledger."""
         source = self._sources.get(progress.name)
         if source is None:
             source = self._sources[progress.name] = Source(progress.name, progress.automatic)
@@ -259,9 +271,9 @@ class Deduplication:
         source.changed.clear()
 
     def mark_all_idle(self, now_ms: int) -> None:
-        """Mark all generated names as idle.
+        """Start the expiry time of all broker-generated producer names.
 
-        A new owner calls this, since no producer is connected yet.
+        Call this after loading the topic, when no producer is connected yet.
         """
         for source in self._sources.values():
             if source.automatic and not source.idle_since_ms:
@@ -273,9 +285,10 @@ class Deduplication:
             self._dirty.pop(name, None)
 
     def expire(self, now_ms: int, idle_ms: int) -> tuple[str, ...]:
-        """Forget and return generated names that are idle for too long or exceed the limit.
+        """Forget and return the broker-generated producer names that were idle for `idle_ms`.
 
-        Above the limit, the names that have been idle longest go first.
+        If there are more generated names than the limit allows, other idle ones are forgotten too,
+        longest idle first.
         """
         idle = sorted(
             (source.idle_since_ms, source.name)
@@ -294,7 +307,7 @@ class Deduplication:
         return names
 
     def take_changes(self) -> list[SourceProgress]:
-        """Return the sources that changed since the last call, with their newly stored batches."""
+        """Return the producer states that changed since the last call, with their new batches."""
         changes = [self._progress(source, source.changed) for source in self._dirty.values()]
         for source in self._dirty.values():
             source.changed = []
@@ -302,7 +315,7 @@ class Deduplication:
         return changes
 
     def snapshot(self) -> list[SourceProgress]:
-        """Return all sources with all their remembered batches."""
+        """Return the state of all producer names, with all their remembered batches."""
         return [self._progress(source, source.confirmed) for source in self._sources.values()]
 
     @staticmethod

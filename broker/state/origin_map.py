@@ -1,8 +1,8 @@
 """Translates between a topic's local message numbers and the ids that all clusters share.
 
 The *origin id* of a message is the ledger that first stored it, and its number there. Neighbouring
-messages usually have consecutive ids, so the map stores runs of them. While only one cluster
-publishes, there is one run per ledger.
+messages usually have consecutive ids, so the map stores ranges (`Run`). If only one cluster
+publishes, there is one range per ledger.
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ _NUMBER: Final = attrgetter("number")
 class OriginLedger(NamedTuple):
     """The ledger that first stored a message, identified in the same way in all clusters.
 
-    `origin` is a topic's `CLUSTER/CREATION TIME`, so that a re-created topic is a new origin, even
-    in a rebuilt cluster. Messages of a log are numbered by their ordinals, and those of a schedule
-    by `schedule_number`.
+    `origin` has the form `CLUSTER/TOPIC CREATION TIME`, so a re-created topic counts as a new
+    origin. `scheduled` is true for a ledger of delayed messages. Messages in such a ledger are
+    numbered by `schedule_number`, and all others by their ordinals.
     """
 
     origin: str
@@ -53,9 +53,9 @@ class Run(NamedTuple):
         return self.first + self.length
 
     def within(self, first: int, end: int) -> Run:
-        """Return the part of the run in first..end-1.
+        """Return the part of this range with local numbers from `first` to `end - 1`.
 
-        Its length is not positive if there is none.
+        The result's length is zero or negative if there is no such part.
         """
         first, end = max(first, self.first), min(end, self.end)
         return Run(first, end - first, self.ledger, self.number + first - self.first)
@@ -71,12 +71,12 @@ def created_ms_of(origin: str) -> int:
 
 
 def schedule_number(entry_id: int, batch_index: int = 0) -> int:
-    """Return a message's number within one ledger of a schedule."""
+    """Combine entry id and batch index into a number for a delayed message within its ledger."""
     return entry_id << _INDEX_BITS | batch_index
 
 
 def schedule_key(ledger_id: int, number: int) -> int:
-    """Return a message's number within a whole schedule."""
+    """Combine a ledger id and a `schedule_number` into one integer id for a delayed message."""
     return ledger_id << _NUMBER_BITS | number
 
 
@@ -94,10 +94,10 @@ def place_of(key: int) -> SchedulePlace:
 
 
 class OriginMap:
-    """A map between local message numbers and origin ids.
+    """A map between local message numbers and origin ids, which are the same in all clusters.
 
-    Every message must be added, in order, because a run also spans the unused numbers between two
-    of its messages.
+    Add every message, in order. Ranges are merged across gaps in the numbering, so a message that
+    was left out could be mapped to a wrong id.
     """
 
     def __init__(self) -> None:
@@ -111,7 +111,7 @@ class OriginMap:
         return self.runs[0].first if self.runs else self.end
 
     def add(self, run: Run) -> None:
-        """Append a run, ignoring the part that the map already covers."""
+        """Append a range of messages, ignoring the part that is already in the map."""
         if run.first < self.end:
             run = run.within(self.end, run.end)
         if run.length <= 0:
@@ -134,7 +134,7 @@ class OriginMap:
             insort(same, run, key=_NUMBER)
 
     def between(self, first: int, end: int) -> Iterator[Run]:
-        """Yield the runs that cover the local numbers first..end-1."""
+        """Yield the ranges of messages with local numbers from `first` to `end - 1`."""
         runs = self.runs
         start = max(bisect_right(runs, first, key=_FIRST) - 1, 0)
         for at in range(start, bisect_left(runs, end, key=_FIRST)):
@@ -145,7 +145,7 @@ class OriginMap:
         return next(self.between(number, number + 1), None)
 
     def find(self, ledger: OriginLedger, number: int, length: int) -> Iterator[Run]:
-        """Yield the runs of local messages that have these origin ids."""
+        """Yield the ranges of local messages that have these ids in their origin ledger."""
         runs = self._by_ledger.get(ledger, [])
         start = max(bisect_right(runs, number, key=_NUMBER) - 1, 0)
         for at in range(start, bisect_left(runs, number + length, key=_NUMBER)):
@@ -166,7 +166,7 @@ class OriginMap:
         self.end = total
 
     def runs_below(self, number: int) -> int:
-        """Return how many runs end at or before this number."""
+        """Return how many ranges lie entirely below this local message number."""
         return bisect_right(self.runs, number, key=attrgetter("end"))
 
     def forget_oldest(self, count: int) -> None:

@@ -33,12 +33,15 @@ class AccessState(Enum):
     SHARED = "shared"
     """Shared producers are connected."""
     HELD = "held"
-    """An exclusive producer is connected, or is about to get its confirmation."""
+    """A producer has exclusive access, though it may not have received the response yet."""
     EXPECTED = "expected"
     """The topic moved to this broker, and its exclusive producer has a grace period to reconnect.
     """
     LEFT = "left"
-    """The exclusive producer lost its connection. It may reconnect unless another comes first."""
+    """The exclusive producer lost its connection.
+
+    It may regain access, unless another producer connects first.
+    """
 
 
 class RequestKind(Enum):
@@ -182,8 +185,9 @@ class ProducerAccess:
     def enter(self, grant: ProducerGrant, *, returning: bool = False) -> AccessResult:
         """Decide on a producer's request for access.
 
-        A shared producer that is `returning` to a reserved slot is admitted even if others wait for
-        exclusive access. Raises ProducerBusy, ProducerFenced or InvalidArgument.
+        A shared producer is normally refused while others wait for exclusive access. `returning`
+        lifts that rule, for a producer that reconnects to a slot reserved for it. Raises
+        ProducerBusy, ProducerFenced or InvalidArgument.
         """
         kind = self._classify(grant)
         decision = DECISIONS[self.state][kind]
@@ -200,8 +204,8 @@ class ProducerAccess:
             case Decision.QUEUED:
                 if len(self._waiting) >= self._waiting_limit:
                     raise ProducerBusy(
-                        f"limit of producers waiting for the topic reached"
-                        f" ({self._waiting_limit:,}; setting waiting_producers_per_topic)"
+                        f"too many producers are waiting for exclusive access"
+                        f" (limit {self._waiting_limit:,}; setting waiting_producers_per_topic)"
                     )
                 self._waiting.append(grant)
             case Decision.BUSY:

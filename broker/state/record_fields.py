@@ -34,7 +34,10 @@ class Writer:
         self.blob(value.encode())
 
     def bitmap(self, bits: int) -> None:
-        """Write a bitmap in little-endian order. The lowest bit of its length flags compression."""
+        """Write a bitmap in little-endian order, compressed if that saves space.
+
+        The lowest bit of the length prefix says whether it is compressed.
+        """
         raw = bits.to_bytes((bits.bit_length() + 7) // 8, "little")
         if len(raw) >= COMPRESS_FROM_BYTES:
             packed = zlib.compress(raw, 1)

@@ -93,7 +93,8 @@ class RedeliveryCounts:
     def set(self, first_ordinal: int, mask: int, history: History) -> None:
         """Record a failure of the messages in `mask`.
 
-        Messages that already block later ones of their key continue to do so.
+        A message whose `holds` flag is set keeps the flag, so later messages with its key still
+        wait for it.
         """
         for part, before in self.split(first_ordinal, mask):
             self._put(first_ordinal, part, replace(history, holds=history.holds or before.holds))
@@ -179,7 +180,7 @@ class RedeliveryCounts:
             self._reasons.drop(history.reason)
 
     def forget_acknowledged(self, cursor: Cursor) -> None:
-        """Forget all acknowledged entries, even above the floor. This is a full scan."""
+        """Forget all entries whose failed messages are acknowledged. This scans every entry."""
         self.suspects.forget_acknowledged(cursor)
         for first, histories in list(self._histories.items()):
             acknowledged = cursor.mask(first, self._length_of(first))
@@ -187,13 +188,13 @@ class RedeliveryCounts:
                 self._drop(first)
 
     def forget_below(self, floor: int) -> None:
-        """Forget the entries below the cursor's floor."""
+        """Forget the entries that end before `floor`, the first unacknowledged ordinal."""
         if self.suspects:
             self.suspects.forget_below(floor)
         self._order.forget_below(floor, self._length_of, self._drop)
 
     def _length_of(self, first_ordinal: int) -> int:
-        """Return the number of an entry's messages up to its last failed one."""
+        """Return the batch index of an entry's last failed message, plus one."""
         return max(map(int.bit_length, self._histories[first_ordinal].values()))
 
     def clear(self) -> None:

@@ -15,7 +15,10 @@ from magnetar.ids import EntryId, LedgerId
 
 @dataclass(frozen=True, slots=True)
 class RunsAdded:
-    """A record that extends the origin map of the log or of the schedule."""
+    """A record that adds ranges to the map from local message numbers to cross-cluster ids.
+
+    `scheduled` selects the map for delayed messages instead of the one for the log.
+    """
 
     scheduled: bool
     runs: tuple[Run, ...]
@@ -25,8 +28,9 @@ class RunsAdded:
 class Received:
     """A record of how far messages from other clusters have arrived.
 
-    `watermarks` has the origin id after the last copy from each origin's log and schedule.
-    `complete_until_ms` has, for each cluster, the time up to which all its messages have arrived.
+    `watermarks` has the id after the last message received from each origin topic, separately for
+    its log and its schedule. `complete_until_ms` has, for each cluster, the time up to which all
+    its messages have arrived.
     """
 
     watermarks: tuple[tuple[OriginLedger, int], ...]
@@ -61,17 +65,17 @@ class PeerCheck:
     start: int = 0
     """The first ordinal that the peer is meant to have."""
     ended_ms: int = 0
-    """The creation time of the peer's newest topic that was deleted on purpose.
+    """The creation time of the newest topic of this name that the peer deleted on purpose.
 
-    Messages from topics created up to then are not sent back to it.
+    Messages published to that topic or an older one are not sent back to the peer.
     """
     sent: tuple[tuple[OriginLedger, int], ...] = ()
-    """The watermarks of the replicated messages that the peer has confirmed."""
+    """For each origin, the id after the last message that the peer has confirmed."""
     counted_below: int = 0
-    """Messages below this ordinal that the peer lacks were already counted as dropped."""
+    """The ordinal below which messages that the peer lost are already counted as dropped."""
     refill_below: int = 0
     origins: tuple[str, ...] = ()
-    """The origins whose messages are resent to the peer, although the route does not carry them."""
+    """The origins whose messages are normally not sent to this peer, but must be resent to it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,14 +89,20 @@ class PeerCursor:
     confirmed: Progress
     active: bool = True
     topic_created_ms: int = 0
-    """The creation time of the peer's topic that confirmed the progress, or 0 before the first
-    link.
+    """The creation time of the peer's copy of the topic, or 0 before the first connection.
+
+    A different time on a later connection shows that the peer's topic was re-created.
     """
     dropped_messages: int = 0
     missed: tuple[tuple[int, int], ...] = ()
-    """Ranges of schedule keys that the peer lost, or missed while it was not in the policy."""
+    """The delayed messages that the peer lost, or that predate its addition as a peer.
+
+    They are given as ranges of `schedule_key` values.
+    """
     check: PeerCheck | None = None
-    """The state of the comparison with the peer, or None until both ends of a link support it."""
+    """The state for detecting messages that the peer lost, or None until both clusters support
+    that.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,21 +111,25 @@ class SubscriptionShared:
 
     name: str
     generation: int = 0
-    """A counter that is incremented by each seek and deletion.
+    """A version number that increases with each seek and deletion of the subscription.
 
-    Acknowledgements of earlier generations are ignored.
+    Peers' acknowledgements with a lower version are ignored, except for messages outside
+    `seek_scope`.
     """
     start: int = 0
     """The ordinal at which the subscription began. Earlier messages were skipped, not consumed."""
     adopted: bool = False
-    """Whether the subscription was created here because a peer has it."""
+    """Whether the subscription was created by replication rather than by a local client."""
     deleted: bool = False
     skipped: tuple[tuple[OriginLedger, int], ...] = ()
-    """For an adopted subscription, the origin ids at which the peer's subscription began."""
-    seek_scope: tuple[tuple[OriginLedger, int], ...] = ()
-    """The watermarks of the messages that this generation's seek applies to.
+    """The message ids, one per origin, at which the peer's subscription began.
 
-    Empty means all messages.
+    This is set only if the local subscription was created by replication.
+    """
+    seek_scope: tuple[tuple[OriginLedger, int], ...] = ()
+    """For each origin, the id after the last message that the latest seek applies to.
+
+    Empty means that the seek applies to all messages.
     """
 
 
@@ -135,7 +149,7 @@ class AcknowledgementsHeld:
 class BacklogDropped:
     """A record that this cluster dropped a subscription's backlog below an ordinal.
 
-    Peers keep their copy of that backlog.
+    The dropped messages are not replicated as acknowledged, so peers still deliver them.
     """
 
     name: str
@@ -144,10 +158,10 @@ class BacklogDropped:
 
 @dataclass(frozen=True, slots=True)
 class LedgerOffset:
-    """A record of the offset that is added to ledger ids to form origin ids (G8).
+    """A record of a number that is added to local ledger ids in cross-cluster message ids (G8).
 
-    It applies from `first_log_ledger` on in the log, and from `first_schedule_ledger` on in the
-    schedule.
+    It keeps those ids unique if a restore causes ledger ids to be reused. It applies from
+    `first_log_ledger` on in the log, and from `first_schedule_ledger` on in the schedule.
     """
 
     first_log_ledger: int
@@ -157,9 +171,9 @@ class LedgerOffset:
 
 @dataclass(frozen=True, slots=True)
 class OriginsForgotten:
-    """A record that the topic once had all messages below these origin ids.
+    """A record that the topic once had all messages before these ids, one per origin.
 
-    The origin maps may no longer list them.
+    It lets duplicates be recognised after the individual ids were dropped from memory.
     """
 
     watermarks: tuple[tuple[OriginLedger, int], ...]
@@ -167,8 +181,9 @@ class OriginsForgotten:
 
 @dataclass(frozen=True, slots=True)
 class RunsLost:
-    """A record that removes the messages first..end-1 from an origin map, because their ledgers are
-    lost.
+    """A record that the messages numbered `first` to `end - 1` were lost with their ledgers.
+
+    Their cross-cluster ids are forgotten, so that peers can send them again.
     """
 
     scheduled: bool
@@ -206,7 +221,8 @@ class _Kind(IntEnum):
 def write_replication(record: ReplicationRecord) -> Writer:
     """Encode a replication record.
 
-    Schedule keys are too large for `Writer.number`, so they are stored as bitmaps.
+    The integer ids of delayed messages are too large for `Writer.number`, so they are written with
+    `Writer.bitmap`.
     """
     match record:
         case RunsAdded():

@@ -1,8 +1,8 @@
 """The part of a topic's state that belongs to replication.
 
-Origin maps and watermarks are derived from the entries of the log and the schedule. As with
-deduplication, they are written with each checkpoint, and a new owner replays what was stored after
-it.
+It records where each message was first published, and how far each origin's messages have arrived.
+Both are derived from the entries of the log and the schedule. They are written with each
+checkpoint, and recovery replays the entries stored after the last checkpoint.
 """
 
 from __future__ import annotations
@@ -41,18 +41,23 @@ from magnetar.runtime.network import Buffer
 RUNS_PER_RECORD: Final = 2_000
 CHUNKS_PER_RECORD: Final = 256
 DUE: Final = -1
-"""The origin entry id of a delayed message that was replicated only after it became due."""
+"""The placeholder for the origin's entry id if a delayed message is replicated once it is due."""
 
 
 class Copied(NamedTuple):
-    """The origin of a replicated batch: its source entry, and its first message's number there."""
+    """The origin of a replicated batch: the entry that first stored it, and its first number
+    there.
+    """
 
     origin: Origin
     number: int
 
 
 class Watermarks:
-    """The origin id after the last message received from each origin's log and schedule."""
+    """For each origin topic, the id after the highest message seen so far.
+
+    The origin's log and its schedule of delayed messages are tracked separately.
+    """
 
     def __init__(self, ends: Iterable[tuple[OriginLedger, int]] = ()) -> None:
         self._ends: dict[tuple[str, bool], tuple[OriginLedger, int]] = {}
@@ -67,10 +72,11 @@ class Watermarks:
         self._ends[key] = max(self._ends.get(key, (ledger, 0)), (ledger, end))
 
     def passed(self, ledger: OriginLedger, number: int, length: int) -> int:
-        """Return how many of these messages are below the watermark.
+        """Return how many of these messages are at or before the highest one seen from their
+        origin.
 
-        Ledgers are compared first, because a restored origin reuses ordinals, but never the ledger
-        ids in origin ids (G8).
+        Ledger ids are compared before message numbers. An origin that was restored from a backup
+        reuses message numbers, but never the ledger ids that it reports to peers (G8).
         """
         last, end = self._ends.get((ledger.origin, ledger.scheduled), (ledger, 0))
         if ledger != last:
@@ -81,20 +87,22 @@ class Watermarks:
 class ReplicationState:
     def __init__(self) -> None:
         self.tracking = False
-        """Whether origin ids are recorded.
+        """Whether the topic records where each message was first published.
 
-        The first peer or replicated message turns this on for good.
+        This becomes true permanently once the topic replicates to or from a peer.
         """
         self.own_origin = HERE
-        """The origin that peers use for this topic's own messages, which is `HERE` locally.
+        """The name by which peers identify this topic as an origin. Local state uses `HERE`
+        instead.
 
-        Messages carry it when peers send them back after a restore.
+        It is needed to recognise this topic's own messages when peers send them back after a
+        restore.
         """
         self.log = OriginMap()
         self.schedule = OriginMap()
         self.watermarks = Watermarks()
         self.forgotten = Watermarks()
-        """The watermarks of the messages that were removed from the origin maps."""
+        """For each origin, the id after the last message whose id mapping was discarded."""
         self.offsets: list[LedgerOffset] = []
         self.complete_until_ms: dict[str, int] = {}
         self.cursors: dict[str, PeerCursor] = {}
@@ -102,20 +110,21 @@ class ReplicationState:
         self.dropped_below: dict[str, int] = {}
         self.held: dict[tuple[str, OriginLedger], OrdinalBitmap] = {}
         self._written = 0, 0
-        """The ends of the log's and the schedule's origin maps, as last written to the state
-        ledger.
-        """
+        """How far `log` and `schedule` have been written to the state ledger, as local numbers."""
         self._replayed: list[tuple[int, Prefix, int, Sequence[int]]] = []
 
     @property
     def verifies(self) -> bool:
-        """Whether the topic uses the record formats of the feature level VERIFIED_REPLICATION."""
+        """Whether the topic can be compared with its peers to detect lost messages.
+
+        This requires the record formats of the feature level VERIFIED_REPLICATION.
+        """
         return bool(self.offsets)
 
     # --- origin ids
 
     def own_ledger(self, ledger_id: int, *, scheduled: bool = False) -> OriginLedger:
-        """Return the `OriginLedger` that identifies one of this topic's ledgers in origin ids."""
+        """Return the cross-cluster identity of one of this topic's own ledgers."""
         at = self._offsets_up_to(ledger_id, scheduled)
         return OriginLedger(HERE, ledger_id + (self.offsets[at - 1].offset if at else 0), scheduled)
 
@@ -125,7 +134,7 @@ class ReplicationState:
         return OriginLedger(name, origin.ledger_id, scheduled=origin.entry_id == DUE)
 
     def listed(self, ledger: OriginLedger, number: int, length: int) -> int:
-        """Return a mask that shows which of these messages are in an origin map."""
+        """Return a mask of those of these messages whose ids are mapped to local messages."""
         mask = 0
         for origins in (self.log, self.schedule):
             for run in origins.find(ledger, number, length):
@@ -144,7 +153,9 @@ class ReplicationState:
         return bisect_right(self.offsets, ledger_id, key=first)
 
     def forget_offsets(self, log: Iterable[int], schedule: Iterable[int]) -> None:
-        """Drop all ledger offsets except the last one and those that apply to these ledgers."""
+        """Drop the `LedgerOffset` records that apply to none of these ledgers, except the
+        newest.
+        """
         used = {len(self.offsets), *(self._offsets_up_to(one, False) for one in log)}
         used.update(self._offsets_up_to(one, True) for one in schedule)
         self.offsets = [one for at, one in enumerate(self.offsets, 1) if at in used]
@@ -160,10 +171,10 @@ class ReplicationState:
         self._add(ledger_id, prefix, count, fired_keys(prefix, batch))
 
     def entry_replayed(self, ledger_id: int, prefix: Prefix, count: int, batch: Buffer) -> None:
-        """Queue a log entry that was replayed during recovery.
+        """Queue a log entry that was replayed during recovery, to be applied by `loaded`.
 
-        It is applied in `loaded`, because fired messages get their origin ids from the schedule's
-        map, which is loaded later.
+        It cannot be applied yet, because the cross-cluster ids of formerly delayed messages come
+        from the schedule, which is loaded after the log.
         """
         if self.tracking:
             self._replayed.append((ledger_id, prefix, count, fired_keys(prefix, batch)))
@@ -189,9 +200,9 @@ class ReplicationState:
             self.log.add(known._replace(first=ordinal) if known else Run(ordinal, 1, own, ordinal))
 
     def record_stored(self, position: Position, new_messages: int, copied: Copied | None) -> None:
-        """Add a stored schedule record to the origin map and the watermarks.
+        """Register the cross-cluster ids of the messages in a newly stored schedule record.
 
-        A move has no new messages, but uses one number.
+        A record that reschedules a message has `new_messages` 0, but still takes up one id.
         """
         if not self.tracking:
             return
@@ -281,9 +292,9 @@ class ReplicationState:
 
 
 def fired_keys(prefix: Prefix, batch: Buffer) -> list[int]:
-    """Return the schedule key of each message in the entry.
+    """Return the `schedule_key` that each message of a log entry had while it was delayed.
 
-    The list is empty unless this topic's schedule fired the entry.
+    The list is empty unless the entry consists of due messages from this topic's schedule.
     """
     if prefix.mark is None:
         return []

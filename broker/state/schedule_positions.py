@@ -1,4 +1,4 @@
-"""The schedule's part of a topic's state: how far it has fired, and its deduplication map."""
+"""The part of a topic's state for delayed messages: delivery progress and deduplication."""
 
 from __future__ import annotations
 
@@ -27,12 +27,17 @@ class SchedulePositions:
         self.position = BEFORE_FIRST
         self.next_sequence = 0
         self.restored_mark = ScheduleMark(-1, -1)
-        """The last fired mark as of the restored checkpoint."""
+        """The sort key up to which delayed messages were delivered, as of the restored
+        checkpoint.
+        """
         self.durable_position = BEFORE_FIRST
-        """The position up to which deduplication no longer needs the schedule's records."""
+        """The last schedule record reflected in a durable checkpoint.
+
+        Recovery does not need the records up to it to rebuild the deduplication state.
+        """
 
     def restore(self, record: ScheduleProgress | ScheduleSourcesAdvanced) -> None:
-        """Apply the next record of the state ledger."""
+        """Restore the schedule's progress or deduplication state from a state ledger record."""
         match record:
             case ScheduleSourcesAdvanced():
                 for progress in record.sources:

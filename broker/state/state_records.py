@@ -53,7 +53,7 @@ class Acknowledged:
 
 @dataclass(frozen=True, slots=True)
 class CursorReset:
-    """A record of a seek. It discards all acknowledgements at or above `floor`."""
+    """A record of a seek. All ordinals from `floor` on become unacknowledged."""
 
     name: str
     floor: int
@@ -87,9 +87,10 @@ class OptionsSet:
 
 @dataclass(frozen=True, slots=True)
 class ConsumersCounted:
-    """A record of a subscription's type and its number of connected or expected consumers.
+    """A record of a subscription's type and its number of consumers.
 
-    It is written only if all brokers can read it (see `metadata.levels`).
+    The number includes consumers that are expected to reconnect. The record is written only if all
+    brokers can read it (see `metadata.levels`).
     """
 
     name: str
@@ -130,8 +131,8 @@ class RedeliveryCount:
 class Redelivered:
     """A record of redelivery counts.
 
-    It is stored as kind FAILED if it has a delay, a reason or a held key, and otherwise as kind
-    REDELIVERED.
+    It is stored as kind FAILED if any count has `due_ms`, `reason` or `holds` set, and otherwise as
+    the more compact kind REDELIVERED.
     """
 
     name: str
@@ -140,7 +141,7 @@ class Redelivered:
 
 @dataclass(frozen=True, slots=True)
 class Suspected:
-    """A record of messages that were in flight to a consumer when it was lost.
+    """A record of messages that may have crashed a consumer, since it was lost while it had them.
 
     `marks` has (first ordinal of the entry, mask) pairs. The record is written only if all brokers
     can read it (see `metadata.levels`).
@@ -166,8 +167,8 @@ class StoredBatch:
 class SourceProgress:
     """The stored deduplication state of one producer name.
 
-    `last_sequence_id` is -1 if nothing is stored yet, and `idle_since_ms` is 0 unless the producer
-    is known to have left.
+    `last_sequence_id` is -1 if nothing is stored yet. `idle_since_ms` is when the producer
+    disconnected, or 0 if it may still be connected.
     """
 
     name: str
@@ -202,9 +203,9 @@ class SourcesForgotten:
 
 @dataclass(frozen=True, slots=True)
 class Checkpoint:
-    """A record that the earlier records reflect the log up to and including this entry.
+    """A record saying that the preceding state records reflect the log up to this entry, inclusive.
 
-    A new owner replays the log from the next entry on. The position (-1, -1) is before the first
+    Recovery replays the log from the next entry on. The position (-1, -1) is before the first
     entry.
     """
 
@@ -216,7 +217,7 @@ class Checkpoint:
 
 @dataclass(frozen=True, slots=True)
 class PlannedPart:
-    """The messages of one entry that are part of a batch to forward."""
+    """The messages of one log entry that are part of a batch to copy to another topic."""
 
     ledger_id: int
     entry_id: int
@@ -226,7 +227,10 @@ class PlannedPart:
 
 @dataclass(frozen=True, slots=True)
 class ForwardPlanned:
-    """A record of the next batch to forward to `target`: its messages and first sequence id."""
+    """A record of the next batch of dead letters or redriven messages to copy to `target`.
+
+    It has the batch's messages and its first sequence id.
+    """
 
     name: str
     target: str
@@ -244,7 +248,7 @@ class TopicEpoch:
     """A record of the latest epoch granted to an exclusive producer.
 
     `claimant` is the producer that may reconnect with this epoch, or empty. `connected` is true if
-    that producer held the topic when the record was written.
+    that producer had exclusive access when the record was written.
     """
 
     epoch: int
@@ -254,11 +258,11 @@ class TopicEpoch:
 
 @dataclass(frozen=True, slots=True)
 class ScheduleProgress:
-    """A record of the schedule's progress, which belongs to the next checkpoint.
+    """A record of the schedule's progress, written just before a checkpoint.
 
-    It has the position of the last schedule record reflected in the deduplication state, the next
-    sequence number, and the last fired mark. A position or mark of (-1, -1) means that there is
-    none.
+    `ledger_id` and `entry_id` give the last schedule record reflected in the deduplication state.
+    `fired_due_ms` and `fired_sequence` give the sort key up to which delayed messages were
+    delivered. In both pairs, (-1, -1) means none.
     """
 
     ledger_id: int
@@ -280,9 +284,9 @@ class ScheduleSourcesAdvanced:
 
 @dataclass(frozen=True, slots=True)
 class LogLength:
-    """A record of a log ledger's size and ordinals, up to and including this entry.
+    """A record of a log ledger's size and range of ordinals, up to and including this entry.
 
-    Ledger recovery cannot determine these values.
+    They are stored here because ledger recovery cannot determine them.
     """
 
     ledger_id: int

@@ -15,11 +15,14 @@ from broker.state.ordinal_heap import OrdinalHeap
 from broker.state.state_records import Suspected
 
 ENTRIES_PER_RECORD = 10_000
-"""Maximum number of entries in one state record."""
+"""Maximum number of log entries that one `Suspected` record lists."""
 
 
 class Suspects:
-    """One subscription's suspect messages, as masks by the first ordinal of their entry."""
+    """One subscription's messages that were in flight to a lost consumer, and may have crashed it.
+
+    They are stored as masks, keyed by the first ordinal of their entry.
+    """
 
     __slots__ = ("_changes", "_masks", "_order", "_recorded")
 
@@ -41,11 +44,11 @@ class Suspects:
         return bool(self._changes)
 
     def of(self, first_ordinal: int) -> int:
-        """Return the mask of the entry's suspect messages."""
+        """Return the mask of the entry's messages that are suspected of crashing a consumer."""
         return self._masks.get(first_ordinal, 0)
 
     def add(self, first_ordinal: int, mask: int) -> None:
-        """Mark these messages of the entry as suspects."""
+        """Mark these messages of the entry as suspected of crashing a consumer."""
         before = self._masks.get(first_ordinal, 0)
         if mask & ~before:
             self.restore(first_ordinal, mask)
@@ -53,7 +56,7 @@ class Suspects:
                 self._changes.add(first_ordinal)
 
     def restore(self, first_ordinal: int, mask: int) -> None:
-        """Mark messages as suspects without recording a change to write."""
+        """Mark messages like `add`, but without queueing a write to the state ledger."""
         if first_ordinal in self._masks:
             self._masks[first_ordinal] |= mask
         else:
@@ -65,11 +68,11 @@ class Suspects:
         self._masks.pop(first_ordinal, None)
 
     def forget_below(self, floor: int) -> None:
-        """Forget the entries below the cursor's floor."""
+        """Forget the entries that end before `floor`, the first unacknowledged ordinal."""
         self._order.forget_below(floor, lambda first: self._masks[first].bit_length(), self.forget)
 
     def forget_acknowledged(self, cursor: Cursor) -> None:
-        """Forget all acknowledged entries, even above the floor. This is a full scan."""
+        """Forget all entries whose marked messages are acknowledged. This scans every entry."""
         for first, mask in list(self._masks.items()):
             if not mask & ~cursor.mask(first, mask.bit_length()):
                 self.forget(first)
@@ -85,7 +88,7 @@ class Suspects:
         return self._records(name, (first for first in changes if first in self._masks))
 
     def snapshot(self, name: str) -> Iterator[Suspected]:
-        """Return state records for all suspect messages."""
+        """Return state records for all messages that are suspected of crashing a consumer."""
         return self._records(name, self._masks)
 
     def _records(self, name: str, ordinals: Iterable[int]) -> Iterator[Suspected]:

@@ -1,7 +1,7 @@
-"""Sorted runs: delayed messages stored on the bookies in firing order.
+"""Sorted runs: immutable ledgers of delayed messages in delivery order, as in an LSM tree.
 
 Only the next blocks of each run need to be in memory. Besides messages, a run has tombstones and an
-index of *names*, which maps a message's place to its mark.
+index. Each index entry (a `Name`) maps a message's id (its *place*) to its sort key (its *mark*).
 
 - `blocks`: the stored format.
 - `builder`: encodes a run.

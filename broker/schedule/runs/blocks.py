@@ -1,4 +1,4 @@
-"""The format of a run's ledger: one block per entry.
+"""The format of a sorted run of delayed messages: a ledger with one block per entry.
 
 All numbers are little-endian. Each block starts with::
 
@@ -7,12 +7,13 @@ All numbers are little-endian. Each block starts with::
 
 The blocks are sorted by kind, and the kind decides what follows:
 
-1. Messages: `count` i64 sequence numbers, then the client part of an entry with the messages,
-   sorted by mark. Its delivery times are the due times, and its provenance has the places.
-2. Tombstones: the due times, then the sequence numbers, sorted by mark. These are the marks of
-   messages in other runs that were cancelled or moved.
-3. Names: zlib-compressed columns of i64 ledger ids, i64 entry ids, u32 batch indexes, i64 due
-   times, i64 sequence numbers and u8 statuses, sorted by place.
+1. Messages: `count` i64 sequence numbers, then a batch in the client's format, sorted by due time
+   and sequence number. The batch's delivery times are the due times, and its provenance fields
+   hold the message ids.
+2. Tombstones: the due times, then the sequence numbers, sorted like messages. They identify
+   messages in other runs that were cancelled or rescheduled.
+3. Names, the index by message id: zlib-compressed columns of i64 ledger ids, i64 entry ids, u32
+   batch indexes, i64 due times, i64 sequence numbers and u8 statuses, sorted by message id.
 4. Footer: the last entry of every run. See `Footer`.
 """
 
@@ -47,18 +48,18 @@ class Kind(IntEnum):
 
 
 class Status(IntEnum):
-    """The state of a message in a run's index of names."""
+    """The state of a message, as recorded in a sorted run's message id index."""
 
     SCHEDULED = 0
-    """The message still has its original mark."""
+    """The message still has its original due time."""
     MOVED = 1
-    """The message was moved, and the index has its new mark."""
+    """The message was rescheduled, and the index entry has its new sort key."""
     CANCELLED = 2
-    """The message was cancelled, so its mark is meaningless."""
+    """The message was cancelled, so the sort key in the index entry is meaningless."""
 
 
 class Name(NamedTuple):
-    """An index entry that maps a message's place to its mark and state."""
+    """An index entry that maps a message's id (`place`) to its sort key (`mark`) and state."""
 
     place: SchedulePlace
     mark: ScheduleMark
@@ -66,7 +67,7 @@ class Name(NamedTuple):
 
 
 class MarkBlock:
-    """A decoded block of sorted marks and their messages.
+    """A decoded block of a sorted run: due times, sequence numbers and the messages themselves.
 
     `view` is None in a block of tombstones.
     """
@@ -84,23 +85,23 @@ class MarkBlock:
 
 @dataclass(frozen=True, slots=True)
 class Index:
-    """An index of a run's message blocks or tombstone blocks.
+    """An index of a sorted run's message blocks or tombstone blocks.
 
-    For each block it has the first mark, and the number of marks in earlier blocks.
+    For each block it has the first sort key, and the number of items in all earlier blocks.
     """
 
     dues_ms: array[int]
     sequences: array[int]
     before: array[int]
     count: int
-    """Total number of marks."""
+    """Total number of messages or tombstones."""
 
     def __len__(self) -> int:
         return len(self.before)
 
 
 class NameRange(NamedTuple):
-    """A range of places that includes both ends. It is empty if `last` is before `first`."""
+    """An inclusive range of message ids. It is empty if `last` is before `first`."""
 
     first: SchedulePlace
     last: SchedulePlace
@@ -127,10 +128,10 @@ NO_NAMES: Final = NameRange(SchedulePlace(0, 0, 0), SchedulePlace(0, 0, -1))
 
 @dataclass(frozen=True, slots=True)
 class NameIndex:
-    """An index of a run's name blocks, with the first place in each block.
+    """The first message id in each block of a sorted run's message id index.
 
-    `every` is the range of all places in the run, and `changed` that of the cancelled or moved
-    messages.
+    `every` is the range of all ids in the run. `changed` is the range of the ids of cancelled or
+    rescheduled messages.
     """
 
     ledger_ids: array[int]
@@ -145,9 +146,10 @@ class NameIndex:
 
 @dataclass(frozen=True, slots=True)
 class Footer:
-    """A run's footer: its indexes and its highest mark, `last`.
+    """A sorted run's footer: its block indexes and its highest sort key, `last`.
 
-    The ledger has the blocks of messages first, then tombstones, then names.
+    The ledger has the message blocks first, then the tombstone blocks, then the blocks of the
+    message id index (`names`).
     """
 
     messages: Index
@@ -177,7 +179,7 @@ def _verify_header(data: Buffer, kind: Kind) -> tuple[int, memoryview]:
 
 
 def encode_messages(sequences: array[int], batch: bytes) -> bytes:
-    """Encode a block of messages. `batch` contains the messages with their due times and places."""
+    """Encode a block of messages. `batch` contains the messages with their due times and ids."""
     return _with_checksum(Kind.MESSAGES, len(sequences), column_bytes(sequences), batch)
 
 
@@ -227,12 +229,12 @@ def encode_names(names: list[Name]) -> bytes:
 
 
 def decode_names(data: Buffer) -> list[Name]:
-    """Decode a block of names. Raises CorruptRecord."""
+    """Decode a block of the message id index. Raises CorruptRecord."""
     count, rest = _verify_header(data, Kind.NAMES)
     try:
         unpacked = memoryview(zlib.decompressobj().decompress(rest, count * _NAME_BYTES + 1))
         if len(unpacked) != count * _NAME_BYTES:
-            raise CorruptRecord(f"invalid block of names: wrong size for {count} names")
+            raise CorruptRecord(f"invalid index block: wrong size for {count} entries")
         ledger_ids = read_column(unpacked, 0, "q", count)
         entry_ids = read_column(unpacked, 8 * count, "q", count)
         indexes = read_column(unpacked, 16 * count, "I", count)
@@ -240,7 +242,7 @@ def decode_names(data: Buffer) -> list[Name]:
         sequences = read_column(unpacked, 28 * count, "q", count)
         statuses = [Status(status) for status in unpacked[36 * count :]]
     except (InvalidFrame, ValueError, zlib.error) as error:
-        raise CorruptRecord(f"cannot decode a block of names: {error}") from error
+        raise CorruptRecord(f"cannot decode an index block: {error}") from error
     return [
         Name(SchedulePlace(*place), ScheduleMark(*mark), status)
         for place, mark, status in zip(
@@ -253,7 +255,7 @@ def decode_names(data: Buffer) -> list[Name]:
 
 
 def encode_footer(footer: Footer) -> bytes:
-    """Encode the footer, which is the last entry of a run."""
+    """Encode the footer, which is the last entry of a sorted run."""
     blocks = [len(footer.messages), len(footer.tombstones), len(footer.names)]
     fixed = _FOOTER.pack(
         footer.messages.count,
@@ -280,7 +282,7 @@ def encode_footer(footer: Footer) -> bytes:
 
 
 def decode_footer(data: Buffer) -> Footer:
-    """Decode a run's footer. Raises CorruptRecord."""
+    """Decode a sorted run's footer. Raises CorruptRecord."""
     message_blocks, rest = _verify_header(data, Kind.FOOTER)
     try:
         (messages, tombstones, due_ms, sequence, message_bytes, tombstone_blocks, name_blocks) = (

@@ -1,4 +1,4 @@
-"""Builds the blocks of a run from sorted input: messages, then tombstones, then names."""
+"""Builds the blocks of a sorted run: messages, then tombstones, then the message id index."""
 
 from __future__ import annotations
 
@@ -43,10 +43,10 @@ class _Marks:
 
 
 class RunBuilder:
-    """Encodes a run from sorted input, block by block.
+    """Encodes a sorted run block by block. The input must already be sorted.
 
-    Each `add` method may return a full block to write, and each `end` method returns the unfinished
-    block, if any.
+    Each `add` method may return a full block to write, and each `end` method returns the last,
+    partial block, if any.
     """
 
     def __init__(self, limits: BlockLimits | None = None) -> None:

@@ -8,9 +8,10 @@ from magnetar.entry import EntryView, SchedulePlace
 
 
 class Due(NamedTuple):
-    """A scheduled message inside a decoded entry.
+    """A delayed message inside a decoded entry.
 
-    `place` identifies the message. If it is None, the place is taken from the entry's provenance.
+    `place` is the message's id. It is None if the id is stored in the entry itself; `name` returns
+    the id in both cases.
     """
 
     view: EntryView
@@ -19,7 +20,7 @@ class Due(NamedTuple):
 
     @property
     def name(self) -> SchedulePlace:
-        """The place that identifies the message."""
+        """The id of the delayed message."""
         if self.place is not None:
             return self.place
         scheduled = self.view.origin(self.batch_index).scheduled

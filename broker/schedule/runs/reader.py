@@ -1,4 +1,4 @@
-"""Reads blocks of runs from the bookies, and finds messages by name, mark or time."""
+"""Reads sorted runs from the bookies, and finds delayed messages by id or due time."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ from magnetar.ids import LedgerId
 from metadata.topics import ScheduleRun
 
 NAME_BLOCKS: Final = 32
-"""Number of name blocks to cache, since requests often concern neighbouring messages."""
+"""Number of message id index blocks to cache. Requests often concern neighbouring ids."""
 
 T = TypeVar("T")
 
 
 class RunReader:
-    """Reads runs from the bookies.
+    """Reads sorted runs of delayed messages from the bookies.
 
     Every method may raise EntryUnknown (which is worth a retry), EntryNotFound, LedgerNotFound or
     CorruptRecord.
@@ -44,7 +44,7 @@ class RunReader:
         self._names: OrderedDict[tuple[LedgerId, int], list[Name]] = OrderedDict()
 
     async def open(self, run: ScheduleRun, after: ScheduleMark) -> Run:
-        """Open a finished run, and position its cursors at the first marks after `after`."""
+        """Open a sorted run, and position its cursors just past the sort key `after`."""
         (footer,) = await self._store.read(run.ledger_id, run.entries - 1, 1, 1)
         opened = Run(run.ledger_id, run.size_bytes, decode_footer(footer), after)
         while not (opened.messages.ready and opened.tombstones.ready):
@@ -76,7 +76,7 @@ class RunReader:
         return (await self._store.read(run.ledger_id, entry_id, 1, 1))[0]
 
     async def find(self, runs: Iterable[Run], place: SchedulePlace) -> Name | None:
-        """Return a message's latest index entry in these runs, or None."""
+        """Return a message's latest index entry in these sorted runs, or None."""
         found = await asyncio.gather(*(self._find(run, place) for run in runs))
         return resolved([name for name in found if name is not None])
 
@@ -89,7 +89,9 @@ class RunReader:
         return names[at] if at < len(names) and names[at].place == place else None
 
     async def message(self, runs: Iterable[Run], mark: ScheduleMark) -> Due | None:
-        """Return the message with this mark, ignoring tombstones, or None if no run has it."""
+        """Return the message with this sort key, even if it has a tombstone, or None if not
+        found.
+        """
         before = ScheduleMark(mark.due_ms, mark.sequence - 1)
         for run in runs:
             found = await self.page(run, before, 1, _identity)
@@ -100,9 +102,10 @@ class RunReader:
     async def page(
         self, run: Run, after: ScheduleMark, limit: int, convert: Callable[[ScheduleMark, Due], T]
     ) -> list[tuple[ScheduleMark, T]]:
-        """Return up to `limit` of the run's messages with marks after `after`, ignoring tombstones.
+        """Return up to `limit` of a run's messages with sort keys after `after`.
 
-        Each message is passed through `convert`, so that its block need not stay in memory.
+        Messages that have a tombstone are included. Each message is passed through `convert`, so
+        that its block need not stay in memory.
         """
         found: list[tuple[ScheduleMark, T]] = []
         index = run.footer.messages
@@ -120,7 +123,10 @@ class RunReader:
     async def tombstone_marks(
         self, run: Run, after: ScheduleMark, last: ScheduleMark
     ) -> set[ScheduleMark]:
-        """Return the run's tombstones between `after` and `last`, and possibly some others."""
+        """Return the sort keys of a run's tombstones between `after` and `last`.
+
+        Whole blocks are read, so the result may include keys outside that range.
+        """
         found: set[ScheduleMark] = set()
         index = run.footer.tombstones
         for number in range(block_of(index, after), len(index)):
@@ -137,10 +143,11 @@ class RunReader:
         limit: int,
         convert: Callable[[ScheduleMark, Due], T],
     ) -> tuple[list[tuple[ScheduleMark, T]], ScheduleMark | None]:
-        """Return the runs' messages with marks after `after` that have no tombstone in any run.
+        """Return the pending messages in these runs with sort keys after `after`, in order.
 
-        The messages are sorted, and passed through `convert`. The second result is the mark up to
-        which the list is complete, or None if it reaches the end of all runs.
+        At most `limit` are read from each run, and each is passed through `convert`. The second
+        result is the sort key up to which the list is complete, or None if it reaches the end of
+        all runs.
         """
         pages = [await self.page(run, after, limit, convert) for run in runs]
         cut = [page[-1][0] for page in pages if len(page) == limit]

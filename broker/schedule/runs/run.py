@@ -1,6 +1,7 @@
-"""A finished run: its index, and cursors over its messages and tombstones.
+"""A completely written sorted run: its index, and cursors over its messages and tombstones.
 
-A cursor says which blocks it needs, and the caller loads them. It drops the blocks it has passed.
+A cursor does no I/O. It says which blocks it needs, the caller loads them, and the cursor drops
+each block after use.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ BLOCKS_AHEAD: Final = 2
 
 
 class MarkCursor:
-    """Iterates over the marks of a run that are past `after`."""
+    """A cursor over a sorted run's messages or tombstones, starting past the sort key `after`."""
 
     __slots__ = ("_after", "_at", "_blocks", "_index", "_number")
 
@@ -33,7 +34,7 @@ class MarkCursor:
 
     @property
     def head(self) -> tuple[int, int] | None:
-        """The next mark, or None at the end.
+        """The next sort key (due time and sequence number), or None at the end.
 
         It is only a lower bound while the cursor is not `ready`.
         """
@@ -46,18 +47,20 @@ class MarkCursor:
 
     @property
     def ready(self) -> bool:
-        """Whether the next mark's block is loaded, or the cursor is at the end."""
+        """Whether the block with the next item is loaded, or the cursor is at the end."""
         return self._number >= len(self._index) or self._at >= 0
 
     @property
     def left(self) -> int:
-        """Number of remaining marks. It is exact only while the cursor is `ready`."""
+        """Number of remaining items. It is exact only while the cursor is `ready`."""
         if self._number >= len(self._index):
             return 0
         return self._index.count - self._index.before[self._number] - max(self._at, 0)
 
     def wanted(self, until_ms: int) -> list[int]:
-        """Return the numbers of the blocks to load next, to fire the messages due by `until_ms`."""
+        """Return the numbers of the blocks to load next, to deliver the messages due by
+        `until_ms`.
+        """
         head = self.head
         if head is None or head[0] > until_ms:
             return []
@@ -78,14 +81,14 @@ class MarkCursor:
             self._settle()
 
     def current(self) -> tuple[MarkBlock, int]:
-        """Return the block of the next mark, and the mark's position in it.
+        """Return the block that contains the next item, and the item's position in that block.
 
         The cursor must be `ready` and not at the end.
         """
         return self._blocks[self._number], self._at
 
     def advance(self) -> None:
-        """Move past the next mark. The cursor must be `ready`."""
+        """Move past the next item. The cursor must be `ready`."""
         block = self._blocks[self._number]
         self._at += 1
         if self._at >= len(block):
@@ -98,7 +101,7 @@ class MarkCursor:
         self._at = -1
 
     def _settle(self) -> None:
-        """Find the position in the current block, if it is loaded."""
+        """Position the cursor on the first item past `after`, if the current block is loaded."""
         while self._at < 0:
             block = self._blocks.get(self._number)
             if block is None:
@@ -109,7 +112,7 @@ class MarkCursor:
 
 
 def block_of(index: Index, mark: ScheduleMark) -> int:
-    """Return the block in which to start searching for the first mark after `mark`."""
+    """Return the number of the block in which to start searching for sort keys after `mark`."""
     at = bisect_right(range(len(index)), (*mark,), key=lambda number: _first(index, number))
     return max(at - 1, 0)
 
@@ -119,16 +122,16 @@ def _first(index: Index, number: int) -> tuple[int, int]:
 
 
 def position_after(block: MarkBlock, mark: ScheduleMark) -> int:
-    """Return the position of the block's first mark after `mark`."""
+    """Return the position of the block's first item with a sort key after `mark`."""
     return bisect_right(
         range(len(block)), (*mark,), key=lambda at: (block.dues_ms[at], block.sequences[at])
     )
 
 
 class Run:
-    """A finished run, with cursors over its messages and its tombstones.
+    """A sorted run: an immutable ledger of delayed messages and tombstones in delivery order.
 
-    Both start after the messages that have already fired.
+    `messages` and `tombstones` are cursors that start after what was already delivered.
     """
 
     __slots__ = ("_retired", "footer", "ledger_id", "messages", "size_bytes", "tombstones")
@@ -144,7 +147,7 @@ class Run:
         self._retired = False
 
     def retire(self) -> None:
-        """Stop firing from this run."""
+        """Stop delivering messages from this sorted run, because it was merged or is obsolete."""
         self._retired = True
 
     # --- the `Source` protocol
@@ -174,11 +177,11 @@ class Run:
 
     @property
     def first_names(self) -> int:
-        """The entry id of the first block of names."""
+        """The entry id of the first block of the message id index."""
         return len(self.footer.messages) + len(self.footer.tombstones)
 
     def names_block_of(self, place: SchedulePlace) -> int | None:
-        """Return the number of the name block that may contain this place, or None."""
+        """Return the number of the index block that may contain this message id, or None."""
         number = last_block_up_to(self.footer.names, place)
         return number if number >= 0 else None
 

@@ -1,4 +1,4 @@
-"""Reads several runs as one sorted stream, to merge them."""
+"""Reads several sorted runs as one sorted stream, to merge them."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from magnetar.entry import ScheduleMark
 
 
 class _Scan:
-    """Iterates over one run's messages or tombstones past `after`."""
+    """Iterates over a sorted run's messages or tombstones, starting past the sort key `after`."""
 
     def __init__(self, reader: RunReader, run: Run, after: ScheduleMark, tombstones: bool) -> None:
         self._reader = reader
@@ -26,7 +26,10 @@ class _Scan:
         self.block: MarkBlock | None = None
 
     async def next(self) -> tuple[int, int] | None:
-        """Advance to the next mark and return it, or None at the end. `due` is then its message."""
+        """Advance to the next item and return its sort key, or None at the end.
+
+        In a scan of messages, `due` is then the message itself.
+        """
         self._at += 1
         while self.block is None or self._at >= len(self.block):
             number = next(self._blocks, None)
@@ -64,7 +67,7 @@ async def _merged(
 async def messages_and_tombstones(
     reader: RunReader, runs: Sequence[Run], after: ScheduleMark
 ) -> AsyncIterator[tuple[ScheduleMark, Due | None]]:
-    """Yield the runs' messages and tombstones with marks after `after`, in order.
+    """Yield the runs' messages and tombstones with sort keys after `after`, in order.
 
     A tombstone is yielded with None as its message. If both a message and its tombstone are
     present, neither is yielded.
@@ -87,7 +90,7 @@ async def messages_and_tombstones(
 async def _beyond(
     tombstones: AsyncIterator[tuple[ScheduleMark, _Scan]], mark: ScheduleMark
 ) -> tuple[ScheduleMark, _Scan] | None:
-    """Return the next tombstone after `mark`, skipping duplicates from other runs."""
+    """Return the next tombstone after the sort key `mark`, skipping duplicates."""
     async for tombstone in tombstones:
         if tombstone[0] > mark:
             return tombstone
@@ -95,7 +98,7 @@ async def _beyond(
 
 
 async def names(reader: RunReader, runs: Sequence[Run]) -> AsyncIterator[Name]:
-    """Yield the latest index entry of each message in the runs, sorted by place."""
+    """Yield the latest index entry of each message in the sorted runs, ordered by message id."""
     heap: list[tuple[Name, int, AsyncIterator[Name]]] = []
     for number, run in enumerate(runs):
         stream = _names_of(reader, run)

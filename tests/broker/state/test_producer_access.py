@@ -141,7 +141,7 @@ def test_the_queue_is_bounded() -> None:
     entered(access, "a", WAIT)
     entered(access, "b", WAIT)
 
-    with pytest.raises(ProducerBusy, match="limit of producers waiting"):
+    with pytest.raises(ProducerBusy, match="too many producers are waiting"):
         access.enter(ProducerGrant("c", WAIT))
 
 
