@@ -30,8 +30,9 @@ def gather(
     """Encode the given messages as one batch, in order.
 
     Payloads and checksums are unchanged. The provenance column records each message's original
-    producer and its position in the schedule (`places`). `deliver_at_ms` replaces the original
-    delivery times. The batch is compressed only if all source batches use the same codec.
+    producer. For a delayed message, it also records where the message was stored while it waited,
+    which is given in `places`. `deliver_at_ms` replaces the original delivery times. The batch is
+    compressed only if all source batches use the same codec.
     """
     if not messages:
         raise InvalidArgument("a batch must contain at least one message")

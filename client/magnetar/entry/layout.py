@@ -70,7 +70,11 @@ class Flag:
     TAGS: Final = 128
     PROPERTIES: Final = 256
     DERIVED: Final = 512
-    """The batch was built from other batches. Only the per-message checksums are the producer's."""
+    """The batch was rebuilt from messages of other batches.
+
+    Its batch checksum is therefore new. Only the per-message checksums still come from the
+    producer.
+    """
     EXPIRES: Final = 1024
     """The column of times to live, in milliseconds. 0 means that the topic's policy applies."""
     PROVENANCE: Final = 2048
@@ -110,8 +114,8 @@ COLUMNS: Final = (
 )
 """All columns that follow the payload lengths, in stored order.
 
-Code that encodes, parses or copies messages iterates over this table and names only its
-exceptions. A new column is therefore copied everywhere unless it is excluded on purpose.
+Code that encodes, parses or copies messages iterates over this table. A column that is added here
+is therefore copied everywhere, unless some code explicitly excludes it.
 """
 
 

@@ -42,7 +42,7 @@ class Origin:
 
 
 class ScheduleMark(NamedTuple):
-    """A position in a schedule's delivery order: by due time, then by sequence number."""
+    """The sort key of a delayed message: its due time, then its sequence number."""
 
     due_ms: int
     sequence: int
@@ -52,19 +52,22 @@ class ScheduleMark(NamedTuple):
 class Prefix:
     """The broker's metadata for one entry.
 
-    Within a partition, `append_time_ms` never decreases and ordinals have no gaps.
+    A message's ordinal is its consecutive number in the partition, like a Kafka offset. Ordinals
+    have no gaps, and `append_time_ms` never decreases within a partition.
     """
 
     owner_epoch: int
     append_time_ms: int
     first_ordinal: int
     watermark: int = -1
-    """The ordinal of the first message in its `origin` cluster, or -1 if there is no origin."""
+    """For a replicated entry, the ordinal (message number) of its first message in the source
+    cluster. It is -1 for other entries.
+    """
     origin: Origin | None = None
     mark: ScheduleMark | None = None
-    """The position of the last delayed message that this entry moves into the log.
+    """The sort key (due time and sequence number) of the last delayed message in this entry.
 
-    It is None if the entry did not come from the schedule.
+    It is set only if the broker wrote the entry to deliver delayed messages that became due.
     """
 
 

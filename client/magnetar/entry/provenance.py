@@ -20,7 +20,7 @@ MOVED = "M"
 
 
 class SchedulePlace(NamedTuple):
-    """The position of a message in the schedule: its `ScheduledId` without the partition."""
+    """The storage position of a delayed message: its `ScheduledId` without the partition."""
 
     ledger_id: int
     entry_id: int

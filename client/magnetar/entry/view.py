@@ -31,13 +31,15 @@ _PRODUCER_TEXTS = tuple(flag for flag in TEXT_COLUMNS if flag != Flag.PROVENANCE
 class EntryView:
     """Access to the messages of one batch by index.
 
-    The constructor verifies the batch's checksum and column sizes. Each payload is verified as well
-    if the batch is compressed or derived, because the batch's checksum then does not cover the
-    producer's original bytes. Every method raises InvalidFrame for malformed data.
+    The constructor verifies the batch's checksum and column sizes. If the batch is compressed or
+    was rebuilt from other batches, that checksum does not cover the producer's original bytes, so
+    each payload is verified as well. Every method raises InvalidFrame for malformed data.
     """
 
     picked = False
-    """Whether a filter removed messages. The others then keep their original batch indexes."""
+    """Whether a filter removed messages from the batch. The remaining messages keep their original
+    batch indexes.
+    """
 
     __slots__ = ("_buffer", "_columns", "_offsets", "_payload", "_size", "_starts", "header")
 
@@ -84,7 +86,9 @@ class EntryView:
         return size
 
     def _place(self, index: int) -> int:
-        """Return the position of a message in the columns."""
+        """Convert a batch index to an index into the columns. They differ only in a filtered
+        batch.
+        """
         return index
 
     def payloads(self) -> list[bytes]:
@@ -113,7 +117,10 @@ class EntryView:
         return self.numbers(Flag.DELIVER_AT)
 
     def expires_after_ms(self, index: int) -> int:
-        """Return a message's time to live, counted from its append, or 0 to use the topic's."""
+        """Return a message's time to live, or 0 if the topic's policy applies.
+
+        The time starts when the broker appends the message to the topic.
+        """
         return self._number_or_zero(Flag.EXPIRES, index)
 
     def checksum(self, index: int) -> int | None:

@@ -119,10 +119,13 @@ class Handling:
         await self._all_listeners().start()
 
     async def stop_listeners(self) -> None:
-        """Let running handlers finish, give back the other messages, and make `run` return.
+        """Stop all handlers, and make `run` return.
 
-        Inside a handler this returns at once, and the stop completes when that handler has
-        finished.
+        Handler calls that are in progress may finish. Messages that were not handled yet are
+        returned to the broker for redelivery.
+
+        If a handler calls this method, the method returns at once, and the stop completes when that
+        handler has finished.
         """
         if self._listeners is not None:
             await self._listeners.stop()
@@ -227,8 +230,9 @@ class Handling:
 
     @property
     def late_replies(self) -> int:
-        """The number of replies that arrived after their requests had timed out, or as
-        duplicates."""
+        """The number of replies that were duplicates, or that arrived after the request timed
+        out.
+        """
         return 0 if self._requests is None else self._requests.late_replies
 
     @property
@@ -236,7 +240,10 @@ class Handling:
         return self._listeners is not None and self._listeners.in_handler
 
     async def _stop_handling(self) -> None:
-        """Stop the handlers first, since they may still send requests and replies."""
+        """Stop the handlers, and then stop receiving replies.
+
+        The order matters, because a running handler may still send requests and replies.
+        """
         try:
             await self.stop_listeners()
         finally:

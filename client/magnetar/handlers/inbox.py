@@ -1,4 +1,4 @@
-"""Receives the replies to a client's requests, in one topic."""
+"""The inbox, which consumes the topic on which a client receives the replies to its requests."""
 
 from __future__ import annotations
 
@@ -17,8 +17,10 @@ _log = logging.getLogger(__name__)
 
 
 class Inbox:
-    """Matches replies to waiting requests, and counts late and duplicate ones. It owns its
-    consumer."""
+    """Matches replies to waiting requests, and counts late and duplicate replies.
+
+    The inbox owns the consumer of the reply topic.
+    """
 
     def __init__(self, consumer: Consumer) -> None:
         self._consumer = consumer

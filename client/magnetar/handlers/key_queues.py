@@ -20,7 +20,7 @@ class KeyQueues:
         self._ready: deque[Message] = deque()
         self._queues: dict[str, deque[Message]] = {}
         self.count = 0
-        """Number of messages that are ready or waiting."""
+        """The number of queued messages, not counting those that are being handled."""
 
     def add(self, message: Message) -> None:
         """Append a message."""
@@ -42,7 +42,7 @@ class KeyQueues:
         return self._ready.popleft()
 
     def handled(self, message: Message) -> None:
-        """Make the next message of this key ready."""
+        """Record that a message was handled, which makes the next message with its key ready."""
         key = self._key_of(message)
         if key is None or (queue := self._queues.get(key)) is None:
             return
@@ -52,7 +52,7 @@ class KeyQueues:
             del self._queues[key]
 
     def failed(self, message: Message) -> list[Message]:
-        """Remove and return the messages that wait for this one."""
+        """Record that a message failed. Remove and return the queued messages with the same key."""
         key = self._key_of(message)
         queue = self._queues.pop(key, None) if key is not None else None
         waiting = list(queue or ())

@@ -1,4 +1,4 @@
-"""Runs one handler on the messages of a subscription, and settles them."""
+"""Runs one handler on a subscription, and acknowledges or negatively acknowledges each message."""
 
 from __future__ import annotations
 
@@ -19,11 +19,17 @@ from magnetar.receiving.keyed_queue import key_of
 from magnetar.runtime.clock import Clock
 
 WAITING_A_HANDLER = 16
-"""The number of messages, per concurrent handler, that may wait for an earlier one of their key."""
+"""The maximum number of messages that are queued behind an earlier message with the same key.
+
+The limit is per handler call, so it is multiplied by `concurrency`.
+"""
 CANCEL_TIMEOUT_S = 5.0
 """The time that a cancelled handler has to finish."""
 ACKNOWLEDGE_TIMEOUT_S = 5.0
-"""Time that a stop waits for outstanding acknowledgements before it gives messages back."""
+"""How long a stopping listener waits for its acknowledgements to become durable.
+
+After that, it returns its unhandled messages to the broker.
+"""
 GENERATOR_ERROR = (
     "the handler is a generator, so calling it runs none of its code; remove the `yield`"
 )
@@ -57,11 +63,13 @@ class Listener:
     negatively acknowledged with the exception's text as the reason.
 
     Up to `concurrency` messages are handled at a time. With `keeps_order`, messages with the same
-    key are handled one after the other. With `holds_keys`, a failure also gives back the messages
-    that wait for the failed one. On `stop`, handlers have `stop_timeout_s` to finish.
+    key are handled one after the other. With `holds_keys`, when a message fails, the queued
+    messages with the same key are returned to the broker, so that they cannot overtake it. On
+    `stop`, handlers have `stop_timeout_s` to finish.
 
-    Each call has its own context variables, and a message's acknowledgement timeout starts with its
-    call. With an `expiry_clock`, a message that expired while it waited here is given back.
+    Each handler call has its own context variables. A message's acknowledgement timeout starts when
+    its handler is called. With an `expiry_clock`, a message whose time to live ran out in the local
+    queue is returned to the broker instead of being handled.
     """
 
     def __init__(
@@ -94,7 +102,9 @@ class Listener:
         self._stopping: asyncio.Task[None] | None = None
         self._last_acknowledgement: Awaitable[None] | None = None
         self._failures: list[tuple[Message, str]] = []
-        """Failed messages whose handlers ended during a stop."""
+        """The messages whose handler failed while the listener was stopping, each with the
+        reason.
+        """
         self._interrupted: list[Message] = []
         """Messages whose handlers were cancelled by a stop. They do not count as failed."""
         self.handled = 0
@@ -118,7 +128,7 @@ class Listener:
 
     @property
     def is_calling(self) -> bool:
-        """Whether the current code belongs to a running handler of this listener."""
+        """Whether the caller runs inside one of this listener's handler calls."""
         return _CALL.get() in self._running
 
     async def start(self) -> None:
@@ -148,8 +158,8 @@ class Listener:
     async def stop(self) -> None:
         """Stop the listener and close its consumer. It is safe to call this twice.
 
-        Running handlers may finish, and are cancelled if they take too long. All other messages are
-        given back.
+        Handler calls in progress have `stop_timeout_s` to finish, and are then cancelled. Messages
+        that were not handled are returned to the broker for redelivery.
         """
         self.begin_stop()
         if self._stopping is not None:
@@ -329,10 +339,11 @@ def failure_text(error: BaseException) -> str:
 
 
 def _expired_here(message: Message, now_ms: int) -> bool:
-    """Return whether a message's time to live has run out since it arrived at this client.
+    """Return whether a message's time to live ran out while the message waited in this client.
 
-    If it seems to have expired before it arrived, the clocks differ, so the time is counted from
-    the arrival. The broker makes the final decision once the message is given back.
+    A message may seem to have expired before it arrived. That means that the client's and the
+    broker's clocks differ, so its time to live is counted from its arrival instead. The caller
+    returns an expired message to the broker, which makes the final decision.
     """
     entry = message.entry
     ttl_ms = entry.view.expires_after_ms(message.index)

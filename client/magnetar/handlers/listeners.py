@@ -82,7 +82,7 @@ class Listeners:
 
     @property
     def in_handler(self) -> bool:
-        """Whether the current code belongs to one of the running handlers."""
+        """Whether the caller runs inside a message handler of this client."""
         return any(listener.is_calling for listener in self._bound)
 
     async def start(self) -> None:
@@ -156,7 +156,8 @@ class Listeners:
     async def stop(self) -> None:
         """Stop all listeners, then raise the first error.
 
-        Inside a handler this only begins the stop, because the stop waits for that handler.
+        If a handler calls this, it does not wait for the listeners to stop. Stopping waits for
+        running handlers, so the handler would wait for itself.
         """
         self._stop_calls += 1
         if self._starting is not None:

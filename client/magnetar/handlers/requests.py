@@ -56,7 +56,10 @@ Replier = Callable[[Message], Coroutine[Any, Any, ReplyValue]]
 
 
 class Requests:
-    """Sends one client's requests and replies. It has an inbox for each namespace that it calls."""
+    """Sends one client's requests and replies.
+
+    It keeps one `Inbox` for replies in each namespace to which it sends requests.
+    """
 
     def __init__(
         self,
@@ -105,7 +108,7 @@ class Requests:
                 )
         except TimeoutError as error:
             raise OperationTimeout(
-                f"no reply from {topic} within {timeout_s} s; the request may have been served"
+                f"no reply from {topic} within {timeout_s} s; the request may have been handled"
             ) from error
 
     async def _send_request(
@@ -207,9 +210,10 @@ class Requests:
         return handle
 
     async def _send_reply(self, request: Message, reply: Reply) -> None:
-        """Send the reply, or else an error reply that says why it cannot be sent.
+        """Send the reply. If that fails, send an error reply that says why.
 
-        Raises only if both fail and the error is temporary, so that the request is handled again.
+        If the error reply fails too, with a temporary error, that error is raised so that the
+        request is redelivered. Other errors are only logged.
         """
         try:
             await self.reply(request, reply.content, reply.properties)
@@ -257,6 +261,7 @@ class Requests:
         """Raise InvalidArgument if the reply topic is outside the request's tenant.
 
         The requester chooses the reply topic, but the reply is sent with this client's permissions.
+        Without the check, a requester could make this client write to another tenant's topics.
         Clients without credentials skip the check.
         """
         reply_to = request.properties.get(REPLY_TO)

@@ -49,8 +49,10 @@ def _install() -> bool:
 
 
 def _uninstall() -> None:
-    """Restore the default SIGTERM action. This also runs in a forked child, so SIGTERM can end
-    it."""
+    """Restore the default action for SIGTERM.
+
+    This also runs in a forked child process, so that SIGTERM can terminate the child.
+    """
     _waiting.clear()
     if signal.getsignal(signal.SIGTERM) is _handle:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)

@@ -13,7 +13,7 @@ from magnetar.runtime.clock import Clock
 _log = logging.getLogger(__name__)
 
 MIN_ATTEMPT_S: Final = 0.01
-"""With less time left than this, a timeout is due to the deadline and not to the server."""
+"""The shortest useful attempt. If less time is left, the operation's deadline counts as reached."""
 
 
 class Attempts:

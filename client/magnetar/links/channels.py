@@ -26,7 +26,7 @@ PROXY_VARIABLE: Final = "MAGNETAR_HTTP_PROXY"
 """The environment variable that names the HTTP proxy. Other proxy variables are ignored."""
 MAX_CALLS_PER_CONNECTION: Final = 90
 CALLS_END_S: Final = 0.1
-"""The longest time that closing waits for one of gRPC's calls to finish."""
+"""The longest time to wait for an unfinished gRPC call when the channels are closed."""
 
 _log = logging.getLogger(__name__)
 _open: WeakSet[Channels] = WeakSet()
@@ -122,9 +122,10 @@ class Channels:
         return self._credentials
 
     def keep(self, address: str, channel: grpc.aio.Channel) -> grpc.aio.Channel:
-        """Add the channel to the pool and return it.
+        """Add a new channel to the pool, and return the channel to use.
 
-        If another task has added one for the address first, close this channel and return that one.
+        If another task has already added a channel for this address, `channel` is closed and the
+        existing channel is returned.
         """
         kept = self._by_address.setdefault(address, [channel])[0]
         if kept is not channel:
@@ -151,7 +152,7 @@ class Channels:
 
     @contextmanager
     def call(self, channel: grpc.aio.Channel) -> Iterator[None]:
-        """Count a call against the channel's limit for the duration of the block."""
+        """Count a call towards the channel's limit of concurrent calls, until the block ends."""
         self._calls[channel] += 1
         try:
             yield
@@ -159,7 +160,11 @@ class Channels:
             self._ended(channel)
 
     def stream(self, channel: grpc.aio.Channel, call: Any) -> Any:
-        """Count a streaming call against the channel's limit until it ends, and return it."""
+        """Count a streaming call towards the channel's limit of concurrent calls, until the call
+        ends.
+
+        Returns `call`.
+        """
         self._calls[channel] += 1
         call.add_done_callback(lambda _: self._ended(channel))
         return call
@@ -198,8 +203,8 @@ class Channels:
 async def _calls_ended() -> None:
     """Wait until gRPC has finished the calls of closed channels.
 
-    Otherwise gRPC reports their end to the program's next event loop, which prints "Event loop is
-    closed".
+    Otherwise gRPC would finish them after this event loop has closed. If the program then starts
+    another event loop, it prints "Event loop is closed".
     """
     in_use = sum(one._calls.total() for one in _open)
     while len(left := [task for task in asyncio.all_tasks() if _is_call(task)]) > in_use:

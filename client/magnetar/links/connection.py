@@ -63,7 +63,10 @@ Result = TypeVar("Result")
 
 _log = logging.getLogger(__name__)
 _HUNG_UP = re.compile("Socket closed|reset by peer|Broken pipe|End of TCP stream|_ALERT_")
-"""Matches gRPC's errors for a dropped connection, the only sign of a TLS mismatch."""
+"""Matches gRPC's errors for a connection that the server dropped.
+
+A mismatch between the client's and the server's TLS settings may show no other symptom.
+"""
 _NO_TLS = "if the broker requires TLS, begin its URL with magnetar+tls://"
 _NO_CERTIFICATE = (
     "if the broker requires a client certificate, set tls_certificate_file_path to one from an"
@@ -86,7 +89,10 @@ class ConnectionSettings:
     first_backoff_s: float = 0.05
     max_backoff_s: float = 1.0
     only_listed: bool = False
-    """Whether to contact only the brokers in the service URL, which relay to the others."""
+    """Whether to connect only to the brokers in the service URL.
+
+    Those brokers then relay requests to any other broker.
+    """
     listener_name: str = ""
     site_switch_s: float = 10.0
     site_provider: SiteProvider | None = None
@@ -101,7 +107,10 @@ class LinkLost(ConnectionFailed):
 
 
 class WrongPort(LinkLost):
-    """The server is not a broker, does not use TLS, or has another host's certificate."""
+    """The address leads to the wrong server or port.
+
+    The server is not a broker, does not accept TLS, or presents a certificate for another host.
+    """
 
 
 class NoBroker(ConnectionFailed, NotSupported):
@@ -143,9 +152,10 @@ def _translated(error: grpc.aio.AioRpcError, address: str) -> MagnetarError:
 
 
 def _check_size(request: bytes) -> None:
-    """Raise InvalidArgument if the request exceeds the frame limit.
+    """Raise InvalidArgument if the request exceeds the maximum frame size.
 
-    Otherwise gRPC would report it like a lost connection, and it would be retried.
+    gRPC's own error for an oversized request looks like a lost connection, so the client would keep
+    retrying.
     """
     if len(request) > MAX_FRAME_BYTES:
         raise InvalidArgument(
@@ -231,7 +241,10 @@ class Owner:
 
 
 Open = Callable[[bool], bytes]
-"""A function that builds a stream's first frame. Its argument is the `relay` flag."""
+"""A function that builds a stream's first frame.
+
+Its argument says whether the receiving broker should relay the stream to the topic's owner.
+"""
 Opened = Callable[[bytes], bool]
 """A function that handles a stream's first reply, and raises any error in it.
 
@@ -240,11 +253,12 @@ It returns False if the broker asks the client to wait for another reply.
 
 
 def _owner(via: str, reply: pb.LookupReply) -> Owner:
-    """Choose the destination for a topic from the lookup reply of the broker at `via`.
+    """Choose the address to connect to, given the lookup reply from the broker at `via`.
 
-    If the owner itself replied, `via` is used, because its advertised address may be unreachable,
-    for example behind a port forward. If the two addresses differ, `via` may be a load balancer, so
-    the stream asks to be relayed.
+    If that broker owns the topic, the client keeps using `via`, because the broker's advertised
+    address may be unreachable (for example with port forwarding). But if `via` is not the
+    advertised address, it may be a load balancer that sends the next connection to another broker.
+    In that case the client asks for its stream to be relayed to the owner.
     """
     if reply.here or reply.relay:
         return Owner(via, via, relay=reply.relay or via != reply.owner_address)
@@ -302,10 +316,11 @@ class Connections:
         return self._loop is not None and (self._loop.is_closed() or self._process != os.getpid())
 
     def enter(self) -> None:
-        """Raise WrongEventLoop unless the caller runs in the event loop of the first use.
+        """Raise WrongEventLoop unless the caller runs in the event loop that first used the client.
 
-        `send` calls this for every message, so the fast path avoids `_get_running_loop`, which
-        makes a system call. That is safe because a thread runs only one loop at a time.
+        `send` calls this for every message, so the fast path checks the loop last seen in this
+        thread instead of calling `_get_running_loop`, which makes a system call. That is safe
+        because a thread runs only one loop at a time.
         """
         known = self._loop
         if known is not None and _thread_state.loop is known and known.is_running():
@@ -337,9 +352,10 @@ class Connections:
     ) -> Stream:
         """Find the topic's owner and open a stream to it, retrying until that succeeds.
 
-        `deadline_s` is on the monotonic clock, and None means no deadline. The deadline is lifted
-        once the broker asks the client to wait. With `must_exist`, a missing topic is not created.
-        With `moved_to`, the first attempt goes to that address without a lookup.
+        `deadline_s` is on the monotonic clock, and None means no deadline. The deadline no longer
+        applies once the broker tells the client to wait, as it does for a producer that waits for
+        exclusive access. With `must_exist`, a missing topic is not created. With `moved_to`, the
+        first attempt goes to that address without a lookup.
 
         Raises the first error that is not in `retry`, and ConnectionFailed or OperationTimeout at
         the deadline.
@@ -363,9 +379,11 @@ class Connections:
     async def with_valid_credentials(
         self, operation: Callable[[], Awaitable[Result]], deadline_s: float | None = None
     ) -> Result:
-        """Run the operation, and retry it while waiting for renewed credentials.
+        """Run the operation, and retry it for a while if the credentials are expired or
+        unavailable.
 
-        A client whose credentials were never accepted fails immediately.
+        This gives the application time to renew them. There are no retries if no broker has ever
+        accepted this client's credentials.
         """
         retries, backoff = self.credential_retries(), self.backoff()
         while True:
@@ -507,7 +525,7 @@ class Connections:
         return Backoff(self.random, self.settings.first_backoff_s, self.settings.max_backoff_s)
 
     def credential_retries(self) -> CredentialRetries:
-        """Return a new credential retry state for one operation or watch."""
+        """Return a new `CredentialRetries`, for use by one operation or one topic watch."""
         return CredentialRetries(
             self.settings.authentication, self.clock, self.settings.operation_timeout_s
         )
@@ -527,7 +545,10 @@ class Connections:
     async def _find_owner(
         self, topic: str, unreachable: str, must_exist: bool = False
     ) -> tuple[str, pb.LookupReply]:
-        """Look up the topic, and request a relay if its owner is known to be unreachable."""
+        """Look up the topic's owner.
+
+        If this client cannot reach the owner directly, ask another broker to relay to it.
+        """
         via, reply = await self._look_up(topic, unreachable, must_exist)
         if self._is_unlisted(reply.owner_address):
             reply.relay = True
@@ -551,7 +572,9 @@ class Connections:
     async def _look_up_at(
         self, request: pb.LookupRequest, addresses: tuple[str, ...]
     ) -> tuple[str, pb.LookupReply]:
-        """Send the lookup to each address in turn, starting with the last that responded."""
+        """Send the lookup to each address in turn, starting with the one that responded most
+        recently.
+        """
         failure: MagnetarError = ConnectionFailed("no broker in the service URL")
         first = self._next_seed  # concurrent lookups may change it
         for offset in range(len(addresses)):

@@ -13,16 +13,21 @@ from magnetar.runtime.clock import Clock
 
 _NOTE: Final = "raised while the Magnetar client was getting its credentials"
 _OUT_OF_DATE: Final = re.compile(r"the token (or certificate )?(has expired|is not valid yet)")
-"""Matches the error that brokers of all releases return for outdated credentials.
+"""Matches the broker's error for credentials that have expired or are not valid yet.
 
-Other refusals are final, because retrying a wrong password could lock the account.
+Brokers of all releases use this text. Other authentication errors are not retried, because retrying
+a wrong password could lock the account.
 """
 
 _log = logging.getLogger(__name__)
 
 
 async def header_of(authentication: Authentication | None) -> str:
-    """Return the `authorization` header, marking any error for `CredentialRetries`."""
+    """Return the `authorization` header.
+
+    If getting the credentials fails, a note is added to the exception, by which `CredentialRetries`
+    recognises it as retryable.
+    """
     try:
         header = "" if authentication is None else await authentication.header()
     except Exception as error:
@@ -40,7 +45,10 @@ def says_out_of_date(error: Exception) -> bool:
 
 
 class CredentialRetries:
-    """Allows retries for `timeout_s` after credentials were first missing or out of date."""
+    """Decides whether to retry an operation whose credentials are unavailable or expired.
+
+    Retries are allowed for `timeout_s` after the first such error.
+    """
 
     def __init__(
         self, authentication: Authentication | None, clock: Clock, timeout_s: float

@@ -14,17 +14,25 @@ from magnetar.links.connection import LinkLost, Stream
 from magnetar.runtime.clock import Clock
 
 SILENT_INTERVALS: Final = 3
-"""The number of intervals without a frame after which the broker is probed."""
+"""The number of keep-alive intervals without a frame, after which the client checks whether the
+broker still responds.
+"""
 RESPONSE_INTERVALS: Final = 1.5
-"""The probe's timeout, in intervals.
+"""How long the broker has to respond to a liveness check, in keep-alive intervals.
 
-It is generous, because reconnecting would slow down a busy broker further.
+The timeout is generous, because reconnecting would slow down a busy broker further.
 """
 MAX_SILENT_INTERVALS: Final = 8
-"""The number of silent intervals after which a stream is replaced, even if the probe succeeds."""
+"""The number of keep-alive intervals without a frame, after which a stream is replaced even if its
+broker responds to other calls.
+"""
 LATE_SHARE: Final = 0.25
 LATE_S: Final = 0.1
-"""An interval is ignored if it ends more than LATE_SHARE of its length plus LATE_S late."""
+"""The fixed part of the tolerance for a late keep-alive timer.
+
+The full tolerance is `LATE_S + LATE_SHARE * interval`. If the timer is later than that, the client
+itself was stalled, so the broker's silence is not counted.
+"""
 
 Watchdog = Coroutine[Any, Any, NoReturn]
 
@@ -63,7 +71,10 @@ class KeepAlive:
 def watching(
     stream: Stream, clock: Clock, interval_ms: int, tick: Callable[[], None] = lambda: None
 ) -> Iterator[Watchdog]:
-    """Yield a coroutine that raises LinkLost if the broker hangs, unless `interval_ms` is 0."""
+    """Yield a watchdog coroutine that raises LinkLost if the broker hangs.
+
+    Yields nothing if `interval_ms` is 0.
+    """
     if interval_ms:
         yield _until_silent(stream, clock, interval_ms, tick)
 
@@ -71,11 +82,11 @@ def watching(
 async def _until_silent(
     stream: Stream, clock: Clock, interval_ms: int, tick: Callable[[], None]
 ) -> NoReturn:
-    """Call `tick` after each interval, and raise LinkLost if the broker hangs.
+    """Call `tick` after each keep-alive interval, and raise LinkLost if the broker hangs.
 
-    Only intervals that end on time count as silent. A program with a blocked or overloaded event
-    loop reads frames late even if they arrived in time, and reconnecting would only add to its
-    load.
+    The broker's silence is not counted if the timer fires late. A late timer means that this
+    program's event loop is blocked or overloaded, so frames may have arrived without being read.
+    Reconnecting would only add to the load.
     """
     interval_s = interval_ms / 1000
     frames_read, silent = stream.frames_read, 0

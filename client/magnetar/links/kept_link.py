@@ -1,4 +1,4 @@
-"""The base class of producers and consumers, which replaces their stream whenever it is lost."""
+"""The base class of producers and consumers. It reconnects whenever the stream is lost."""
 
 from __future__ import annotations
 
@@ -26,11 +26,13 @@ class KeptLink(ABC):
     def __init__(self, connections: Connections) -> None:
         self._connections = connections
         self._cluster: int | None = None
-        """The `Sites.cluster_of` value for the most recent stream."""
+        """The number of cluster failovers (`Sites.cluster_of`) when the latest stream was
+        opened.
+        """
         self._stream: Stream | None = None
         self._task: asyncio.Task[None] | None = None
         self._waker: asyncio.Future[None] | None = None
-        """The future that the writer waits for while it has nothing to send."""
+        """The future on which the stream's writing task waits while it has nothing to send."""
         self._end: MagnetarError | None = None
         self._moved_to = ""
         self._detached = asyncio.Event()
@@ -39,12 +41,12 @@ class KeptLink(ABC):
 
     @property
     def closed(self) -> bool:
-        """Whether the object is closed or has ended with an error."""
+        """Whether this producer, consumer or reader was closed, or stopped by a permanent error."""
         return self._end is not None
 
     @property
     def is_connected(self) -> bool:
-        """Whether the object is connected to its topic's broker now."""
+        """Whether this producer, consumer or reader is connected to its topic's broker now."""
         return self._stream is not None
 
     @abstractmethod
@@ -53,7 +55,7 @@ class KeptLink(ABC):
 
     @abstractmethod
     def _serve(self, stream: Stream) -> tuple[Coroutine[Any, Any, NoReturn], ...]:
-        """Return the coroutines that serve the stream. The first error ends all of them."""
+        """Return the coroutines that read and write the stream. If one fails, all are cancelled."""
 
     @abstractmethod
     def _drop_link(self) -> None:
@@ -66,9 +68,9 @@ class KeptLink(ABC):
     @property
     @abstractmethod
     def _progress(self) -> object:
-        """A value that changes when a stream does useful work.
+        """A value that changes whenever the stream makes progress with messages.
 
-        If it has changed, the next stream is opened without a backoff.
+        If the value changed before a stream was lost, the next stream is opened without a backoff.
         """
 
     @abstractmethod
@@ -77,15 +79,20 @@ class KeptLink(ABC):
 
     @abstractmethod
     def _wake(self) -> None:
-        """Wake the writer, so that it checks for data to send."""
+        """Wake the task that writes to the stream, so that it checks for data to send."""
 
     def _enter_cluster(self, topic: str) -> bool:
-        """Record the cluster of the next stream, and return whether it has changed."""
+        """Record which cluster serves the topic now. Return True if the last stream used
+        another.
+        """
         before, self._cluster = self._cluster, self._connections.sites.cluster_of(topic)
         return before not in (None, self._cluster)
 
     def _new_owner(self, topic: str) -> str:
-        """Return the address that the topic moved to, or "" if unknown or in another cluster."""
+        """Return the address of the topic's new owner, as reported by its previous owner.
+
+        Returns "" if none was reported, or if the client has since failed over to another cluster.
+        """
         return self._moved_to if self._cluster == self._connections.sites.cluster_of(topic) else ""
 
     def _start_task(self, name: str) -> None:
@@ -138,7 +145,7 @@ class KeptLink(ABC):
                 await self._connections.clock.sleep(backoff.next_s())
 
     async def _until_woken(self) -> None:
-        """Wait for `_wake`. The writer calls this when it has nothing to send."""
+        """Wait until `_wake` is called. The stream's writing task does this when it is idle."""
         self._waker = asyncio.get_running_loop().create_future()
         try:
             await self._waker

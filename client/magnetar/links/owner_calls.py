@@ -15,7 +15,7 @@ Reply = TypeVar("Reply")
 
 
 class OwnerCalls:
-    """Sends requests to a topic's owner, whose address it caches until a call fails."""
+    """Sends requests to a topic's owner. The owner's address is cached until a call fails."""
 
     def __init__(self, connections: Connections, topic: str) -> None:
         self._connections = connections

@@ -8,12 +8,12 @@ from magnetar.runtime.clock import Clock
 from magnetar.runtime.recent import Recent
 
 REMEMBERED_S: Final = 300.0
-"""The time after which the owner's own address is tried again."""
+"""How long a broker is reached through a relay before a direct connection is tried again."""
 MAX_REMEMBERED: Final = 1_000
 
 
 class RelayedOwners(Recent):
-    """Addresses of brokers that must be reached through a relay."""
+    """The addresses of brokers that this client can reach only through another broker."""
 
     def __init__(self, clock: Clock) -> None:
         super().__init__(clock, REMEMBERED_S, MAX_REMEMBERED)

@@ -114,7 +114,10 @@ class Renewals:
         at.problem = problem
 
     async def _renew(self, address: str, streams: dict[str, _Stream]) -> str:
-        """Renew the outdated streams, and return the reason for a refusal, or "" if none."""
+        """Send the current credentials for all streams that still use older ones.
+
+        Returns the broker's reason if it refuses a renewal, and otherwise "".
+        """
         presented, problem = await self._current(), ""
         outdated = [name for name, stream in streams.items() if stream.presented != presented]
         for first in range(0, len(outdated), MAX_STREAMS_PER_RENEWAL):
@@ -136,10 +139,10 @@ class Renewals:
         return self._clock.monotonic_s() + (valid_ms / 1000 or math.inf)
 
     def _due_s(self, stream: _Stream) -> float:
-        """Return when to check for new credentials for the stream.
+        """Return the monotonic time at which to check for new credentials for the stream.
 
-        A broker that only logs refusals keeps a stream open after its credentials expire. The
-        pauses then grow again.
+        Checks become more frequent as the credentials near their expiry, and less frequent again
+        after it. A stream can outlive its credentials if the broker is set to only log refusals.
         """
         now_s = self._clock.monotonic_s()
         return now_s + min(max(abs(stream.ends_s - now_s) * PAUSE_SHARE, MIN_PAUSE_S), MAX_PAUSE_S)

@@ -6,11 +6,11 @@ import math
 
 
 class SiteChoice:
-    """The choice of site for one namespace.
+    """Chooses the site (cluster) to which the client connects for one namespace.
 
-    Sites are identified by their index in the URL. The client leaves the serving site when that
-    site reports standby, or has been failing for `switch_s`. Two switches are at least `switch_s`
-    apart.
+    Sites are identified by their index in the service URL. The client fails over when the current
+    site reports that it is a standby, or has been failing for `switch_s`. Two failovers are at
+    least `switch_s` apart.
     """
 
     def __init__(self, sites: int, switch_s: float) -> None:

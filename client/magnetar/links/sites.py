@@ -1,8 +1,9 @@
 """Sends each namespace's lookups to one site, and closes its streams to other sites.
 
-Message ids, producer names and sequence ids are valid only in the cluster that issued them. Each
-namespace therefore has a counter of cluster changes, which producers and consumers compare when
-they reconnect. This also detects a host name that now points to another cluster.
+Message ids, producer names and sequence ids are valid only in the cluster that issued them. The
+client therefore counts how often each namespace has changed its cluster. When a producer or
+consumer reconnects, a higher count tells it that its ids are no longer valid. Clusters are told
+apart by their ids, so the count also rises if a host name now points to another cluster.
 """
 
 from __future__ import annotations
@@ -49,7 +50,10 @@ class _Namespace:
 
 
 class Sites:
-    """Tracks the serving site of each namespace. A `provider` replaces the automatic choice."""
+    """Tracks which site serves each namespace.
+
+    If a `provider` function is given, it chooses the site instead of the automatic failover.
+    """
 
     def __init__(
         self, url: ServiceUrl, switch_s: float, provider: SiteProvider | None, clock: Clock
@@ -67,7 +71,11 @@ class Sites:
         return len(self._sites) > 1
 
     def cluster_of(self, topic: str) -> int:
-        """Return how many times the topic's namespace has moved to another cluster."""
+        """Return a number that identifies the cluster which serves the topic now.
+
+        The number starts at 0, and grows by one each time the topic's namespace changes its
+        cluster.
+        """
         return self._of_topic(topic).cluster
 
     def addresses_for(self, namespace: str) -> tuple[str, ...]:
@@ -76,7 +84,7 @@ class Sites:
         return self._url.all_addresses if serving is None else self._sites[serving]
 
     def track(self, topic: str, cluster: int, stream: _Stream) -> None:
-        """Close the stream as soon as another cluster serves the topic."""
+        """Register a stream, so that it is closed when the topic fails over to another cluster."""
         namespace = self._of_topic(topic)
         if cluster == namespace.cluster:
             namespace.streams.add(stream)
@@ -106,7 +114,7 @@ class Sites:
             if site != (choice.serving or 0):
                 choice.declined(site, now_s())
                 if choice.serving is not None:
-                    raise NotOwner(f"cannot move to another site: {error}") from error
+                    raise NotOwner(f"cannot fail over to another site: {error}") from error
             raise
         if reply.standby and self.several:
             choice.declined(site, now_s())

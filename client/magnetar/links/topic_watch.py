@@ -1,8 +1,8 @@
-"""Watches topics being created, deleted and given more partitions.
+"""Watches for topics that are created, deleted or given more partitions.
 
 A client uses one stream per namespace for all topics that it watches by name, and one stream per
-pattern. Each response lists all matching topics, so the first response on a new stream makes up for
-any that were lost.
+pattern. Each response is a full list of the matching topics, so no change is missed when a stream
+is lost and reopened.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import RETRYABLE, to_exception
 
 COLLECT_S: Final = 0.05
-"""The time to wait for more topic names before reopening a stream."""
+"""The delay before a watch stream is reopened, so that several new topics share one reopening."""
 
 _log = logging.getLogger(__name__)
 

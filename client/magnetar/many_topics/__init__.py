@@ -1,5 +1,7 @@
 """Consumers and readers of several topics, of a pattern's topics, or of a topic's partitions.
 
+In this package, a link is the consumer or reader of a single topic or partition.
+
 - `multi_topic_consumer`: the consumer, which wraps one consumer for each topic and partition.
 - `multi_topic_reader`: the reader of a partitioned topic.
 - `topic_choice`: parses topic lists and patterns.

@@ -1,9 +1,9 @@
-"""Merges the messages of several links into one stream, in round-robin order.
+"""Merges the messages of several links (single-topic consumers or readers) in round-robin order.
 
-Nothing is buffered here. A message stays in its link's queue until it is handed out, so seeks,
-permits and redelivery work as for one topic. A link that has messages joins the ready queue,
-delivers a few messages in its turn, and moves to the back. So a quiet topic waits for one turn of
-each busy topic, not for their backlogs.
+Nothing is buffered here. A message stays in its link's queue until the application receives it, so
+seeks, permits and redelivery work as for one topic. Links that have messages wait in a ready queue.
+The first one delivers a few messages and then moves to the back. A message of a quiet topic
+therefore does not wait for the whole backlog of a busy topic.
 """
 
 from __future__ import annotations
@@ -25,8 +25,11 @@ MAX_PENDING_ERRORS: Final = 100
 
 Link = TypeVar("Link", bound=ConsumerLink)
 OnError = Callable[[Link, MagnetarError], MagnetarError | None]
-"""Called when a link raises an error. Returns the error to report, if any, and removes the link if
-it has ended."""
+"""A callback for an error of a single-topic consumer or reader.
+
+It returns the error to report to the application, or None. It must also remove that consumer or
+reader if the error has closed it.
+"""
 
 
 def _ignore(*_: object) -> None:
@@ -34,25 +37,32 @@ def _ignore(*_: object) -> None:
 
 
 class MergedReceive(Generic[Link]):
-    """Receives from any of its links, which may be added and removed."""
+    """Receives messages from a changing set of links (single-topic consumers or readers)."""
 
     def __init__(self, on_error: OnError[Link], enter: Callable[[], None] = lambda: None) -> None:
         self._on_error = on_error
         self._enter = enter
-        """Raises WrongEventLoop outside the event loop of the links."""
+        """A function that raises WrongEventLoop if it is called outside the client's event loop."""
         self.poison_guard: PoisonGuard | None = None
-        """The `PoisonGuard` of a consumer; None for readers, which receive no suspects."""
+        """The consumer's `PoisonGuard`, which isolates possible poison messages. None for a
+        reader.
+        """
         self.on_arrival: Callable[[Link], None] = _ignore
         self.on_taken: Callable[[], None] = _ignore
         self.has_all_links: Callable[[], bool] = lambda: True
-        """Returns whether no partition is missing. It is called when all links have reached their
-        end; if it returns False, `wake` must be called later."""
+        """A function that returns whether every partition has been opened.
+
+        It is called before EndOfTopic is raised. If it returns False, its owner must call `wake`
+        once the missing partitions are open.
+        """
         self._links: dict[Link, None] = {}
         self._ready: deque[Link] = deque()
         self._listed: set[Link] = set()
         self._at_end: set[Link] = set()
         self._left = TURN_MESSAGES
-        """Number of messages until the next link's turn."""
+        """The number of messages that the current topic may still deliver before the next topic's
+        turn.
+        """
         self._pending_errors: deque[MagnetarError] = deque(maxlen=MAX_PENDING_ERRORS)
         self._receivers = Waiters()
         self.end: MagnetarError | None = None
@@ -64,7 +74,7 @@ class MergedReceive(Generic[Link]):
         self._enqueue(link)
 
     def remove(self, link: Link) -> None:
-        """Remove a link, with its queued messages."""
+        """Stop receiving from a single-topic consumer or reader, even if it has queued messages."""
         self._links.pop(link, None)
         link.on_ready = None
         self._at_end.discard(link)
@@ -76,7 +86,7 @@ class MergedReceive(Generic[Link]):
         self._receivers.wake()
 
     def wake(self) -> None:
-        """Make waiting receivers check again."""
+        """Wake the waiting `receive` calls, so that they check for messages and errors again."""
         self._receivers.wake()
 
     def report(self, error: MagnetarError) -> None:
@@ -103,8 +113,8 @@ class MergedReceive(Generic[Link]):
     ) -> list[Message]:
         """Wait for at least one message, and return all that are available.
 
-        Returns an empty list if suspects arrive, because they must be received through
-        `poison_guard`. Raises the same errors as `receive`.
+        Returns an empty list if possible poison messages arrive during the wait. The caller must
+        then receive through `poison_guard`. Raises the same errors as `receive`.
         """
         check_bounds(max_messages, max_bytes)
         return self._take(max_messages, max_bytes) or await self._wait(
@@ -120,19 +130,20 @@ class MergedReceive(Generic[Link]):
 
     @property
     def any_ready(self) -> bool:
-        """Whether any link has a queued message."""
+        """Whether any topic has a prefetched message."""
         return self._first_with_messages() is not None
 
     @property
     def on_last_chance(self) -> bool:
-        """Whether the next message is on its last chance; see `PoisonGuard`."""
+        """Whether one more consumer crash would dead-letter the next message; see `PoisonGuard`."""
         first = self._first_with_messages()
         return first is not None and first.on_last_chance
 
     def _first_with_messages(self) -> Link | None:
-        """Return the first ready link that has messages, or None.
+        """Return the next single-topic consumer or reader that has messages, or None.
 
-        Empty links before it leave the ready queue, and their errors are recorded.
+        Those without messages are removed from the ready queue on the way, and their errors are
+        recorded.
         """
         while self._ready:
             link = self._ready[0]
@@ -151,8 +162,11 @@ class MergedReceive(Generic[Link]):
     async def wait_for_batch(
         self, timeout_millis: int | None, enough: int, enough_bytes: int | None
     ) -> None:
-        """Wait until there are enough messages, a link's queue is full, or an error is pending.
-        Raises OperationTimeout."""
+        """Wait until there are enough messages, a topic's receive queue is full, or an error is
+        pending.
+
+        Raises OperationTimeout.
+        """
         self._enter()
         try:
             async with asyncio.timeout(None if timeout_millis is None else timeout_millis / 1000):
@@ -187,7 +201,7 @@ class MergedReceive(Generic[Link]):
             raise OperationTimeout(f"no message within {timeout_millis} ms") from error
 
     def _take(self, max_messages: int, max_bytes: int | None) -> list[Message]:
-        """Take messages from each link in turn."""
+        """Take prefetched messages from the topics in round-robin order."""
         taken: list[Message] = []
         while self._ready and max_messages > 0:
             link = self._ready[0]
@@ -260,8 +274,10 @@ class MergedReceive(Generic[Link]):
 
     @property
     def _all_at_end(self) -> bool:
-        """Whether every link is at the end of its topic. This rechecks them, since a seek may have
-        moved one back before any of its messages has arrived."""
+        """Whether all topics are terminated and have been read to their end.
+
+        Topics that were at their end are checked again, because a seek may have rewound them.
+        """
         if not self._links or len(self._at_end) < len(self._links):
             return False
         self._at_end = {one for one in self._at_end if isinstance(one.trouble, EndOfTopic)}

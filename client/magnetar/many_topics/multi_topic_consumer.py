@@ -31,7 +31,7 @@ from magnetar.redelivery_backoff import Delay
 from magnetar.topic import TopicName
 
 KNOWN_LEDGERS: Final = 10_000
-"""Number of ledgers whose topic is remembered, to acknowledge messages by id."""
+"""The size of the cache from ledger id to topic, which is needed to acknowledge by message id."""
 BATCH_MESSAGES: Final = 1_000
 """The number of messages that `batch_receive` waits for if its policy has no message limit."""
 
@@ -126,7 +126,9 @@ class MultiTopicConsumer(Consumer):
 
     @property
     def is_active(self) -> bool:
-        """Whether this consumer is active in at least one topic or partition."""
+        """Whether this is the active consumer (see `Consumer.is_active`) of any topic or
+        partition.
+        """
         return any(one.is_active for one in list(self._members.links.values()))
 
     @property
@@ -338,7 +340,11 @@ class MultiTopicConsumer(Consumer):
                 self._remember(message)
 
     def _remember(self, message: Message) -> None:
-        """Record the topic of a message's ledger, so that the message can be settled by its id."""
+        """Record which topic a message's ledger belongs to.
+
+        A message id does not name its topic, so this is needed to acknowledge the message by its
+        id.
+        """
         self._last_ledger_id = ledger_id = message.entry.ledger_id
         self._ledgers.pop(ledger_id, None)
         self._ledgers[ledger_id] = message.topic_name
@@ -395,5 +401,5 @@ class _Topics:
 
 
 _DONE: Final = Acknowledgement()
-"""The result of acknowledging a message that cannot be delivered again."""
+"""A completed acknowledgement, which is returned for a message whose topic was deleted."""
 _DONE.finish(None)

@@ -61,7 +61,7 @@ class MultiTopicReader(Closable):
 
     @property
     def closed(self) -> bool:
-        """Whether the reader has ended."""
+        """Whether the reader was closed, or stopped by a permanent error."""
         return self._merged.end is not None
 
     @property
@@ -114,7 +114,11 @@ class MultiTopicReader(Closable):
     async def seek(
         self, where: MessageId | int | InitialPosition, *, start_message_id_inclusive: bool = True
     ) -> None:
-        """Seek all partitions to a time or an end, or one partition to an id; see `Reader.seek`."""
+        """Continue reading at another position; see `Reader.seek`.
+
+        A publish time or an `InitialPosition` applies to all partitions. A message id applies only
+        to its own partition.
+        """
         if isinstance(where, MessageId) and where not in ENDS:
             owner = None
             if where.partition >= len(self._members.links):
@@ -173,8 +177,8 @@ def _starts_of(start: Start) -> Callable[[int], Place]:
     for one in start:
         if one.partition < 0 or one.partition in places:
             raise InvalidArgument(
-                f"invalid start id {one}; give at most one id for each partition, and no id"
-                " without a partition"
+                f"invalid start id {one}; each id must belong to a partition, and each partition"
+                " may have at most one id"
             )
         places[one.partition] = one
     return lambda partition: places.get(partition, InitialPosition.Earliest)

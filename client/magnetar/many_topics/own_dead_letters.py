@@ -10,7 +10,9 @@ from magnetar.dead_letter import DEAD_SUFFIX, default_dead_letter_topic
 
 @dataclass(frozen=True, slots=True)
 class OwnDeadLetters:
-    """The dead-letter topics of one subscription on the topics of one pattern."""
+    """Recognises a subscription's own dead-letter topics among the topics that match its
+    pattern.
+    """
 
     subscription: str
     named_topic: str = ""
@@ -19,8 +21,9 @@ class OwnDeadLetters:
     def left_out(self, topics: dict[str, int], expression: str) -> dict[str, int]:
         """Return the matching topics without the subscription's dead-letter topics.
 
-        The dead-letter topics of those topics are excluded too. Otherwise two subscriptions could
-        pass a message back and forth forever.
+        If one of these dead-letter topics has a dead-letter topic of its own, that is excluded too.
+        Otherwise two pattern subscriptions could consume each other's dead letters, and pass a
+        message back and forth forever.
         """
         dead = [name for name in topics if name.endswith(DEAD_SUFFIX)]
         own = {self.named_topic}

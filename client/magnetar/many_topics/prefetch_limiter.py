@@ -1,8 +1,8 @@
 """Enforces a prefetch limit that is smaller than the number of topics.
 
-The consumer cannot know which topics have messages, so it starts by requesting from all of them.
-Messages beyond the limit are given back at once for other consumers, and their topics are resumed
-first when there is capacity again.
+The consumer cannot know which topics have messages, so it starts by requesting messages from all of
+them. At the limit it pauses prefetching, and returns any excess messages to the broker for other
+consumers. When there is room again, the topics that recently had messages are resumed first.
 """
 
 from __future__ import annotations
@@ -15,23 +15,25 @@ from typing import Final
 from magnetar.receiving.consumer import TopicConsumer
 
 RESUME_ALL_AFTER_S: Final = 0.02
-"""The time after which all topics are resumed, not only those that recently had messages."""
+"""The delay between resuming prefetching for recently active topics and resuming it for all."""
 
 
 class PrefetchLimiter:
-    """Limits one consumer to `max_messages` prefetched messages over all its `links`."""
+    """Limits the total number of prefetched messages of several single-topic consumers
+    (`links`).
+    """
 
     def __init__(self, max_messages: int, links: Mapping[str, TopicConsumer]) -> None:
         self._max_messages = max_messages
         self._links = links
         self._likely: dict[TopicConsumer, None] = {}
-        """Links that had messages lately, the least recent first."""
+        """The single-topic consumers that recently had messages, the least recent first."""
         self._held_back = False
-        """Whether prefetching is suspended on any link."""
+        """Whether prefetching is suspended for any topic."""
         self._timer: asyncio.TimerHandle | None = None
 
     def arrived(self, link: TopicConsumer) -> None:
-        """Enforce the limit after messages may have arrived on this link."""
+        """Enforce the prefetch limit. Call this when `link` may have received messages."""
         if len(self._links) <= self._max_messages or not link.ready_messages:
             return
         self._likely.pop(link, None)
@@ -61,7 +63,7 @@ class PrefetchLimiter:
         return self._max_messages - sum(one.ready_messages for one in self._links.values())
 
     def _on_timer(self) -> None:
-        """Resume all links if those that were resumed first did not fill the capacity."""
+        """Resume prefetching for all topics, if there is still room under the prefetch limit."""
         self._timer = None
         if self._capacity > 0:
             self._resume_all()

@@ -1,7 +1,7 @@
-"""Calls that concern a subscription as a whole, which any broker accepts.
+"""Requests about a subscription across all its topics or partitions. Any broker can serve them.
 
-Brokers of release 0.2 do not support them. The consumer then handles each topic and partition
-separately.
+Brokers of release 0.2 do not support these requests. With such brokers, the consumer handles each
+topic and partition separately.
 """
 
 from __future__ import annotations
@@ -28,8 +28,11 @@ from magnetar.topic import TopicName
 from magnetar.wire import admin_pb2 as pb
 
 NOT_STORED = (NotSupported, ResourceNotFound, Unauthorized)
-"""Errors after which a pattern subscription works without a stored record. Unauthorized is one,
-because a role may have permissions for single topics only."""
+"""Errors that mean that the broker cannot store a record of a pattern subscription.
+
+The consumer ignores them and works without the record. Unauthorized is included because a role may
+have permissions on individual topics but not on their namespace.
+"""
 
 
 class StoredSubscription:

@@ -28,12 +28,18 @@ _log = logging.getLogger(__name__)
 
 Link = TypeVar("Link", bound=ConsumerLink)
 Make = Callable[[TopicName, bool], Link]
-"""Creates a link to a topic. The flag says whether the topic was found after the first opening."""
+"""A function that creates the consumer or reader of a single topic or partition.
+
+Its second argument is True if the topic was discovered later, after the initial topics were opened.
+"""
 Close = Callable[[Link], Coroutine[Any, Any, None]]
 
 
 class TopicMembers(Generic[Link]):
-    """Keeps a link to each topic and partition, and follows which ones exist."""
+    """Keeps one link (a single-topic consumer or reader) open for each topic and partition.
+
+    Links are added and removed as topics and partitions are created and deleted.
+    """
 
     def __init__(
         self,
@@ -50,25 +56,33 @@ class TopicMembers(Generic[Link]):
         self._make = make
         self._close = close
         self._joined = joined
-        """Called when a link is open, before it delivers anything."""
+        """Called with each single-topic consumer or reader once it is open, before its first
+        message.
+        """
         self.merged: MergedReceive[Link] = MergedReceive(self._on_link_error, connections.enter)
         self.merged.has_all_links = self._has_all_links
         self.links: dict[str, Link] = {}
-        """The links by the full name of their topic or partition.
+        """The single-topic consumers or readers, by the full name of their topic or partition.
 
-        `magnetar.sync` reads properties from other threads while links are added and removed, so
-        those properties must iterate over a copy.
+        `magnetar.sync` reads the consumer's Python properties from other threads while this dict
+        changes. Such a property must therefore iterate over a copy of the dict.
         """
         self._partitions: dict[str, int] = {}
         self._ended: dict[str, MagnetarError] = {}
-        """Topics that are not opened again, with the reason."""
+        """The topics that failed permanently and are not reopened, each with its error."""
         self._reported: set[str] = set()
-        """Topics whose failure to open was reported."""
+        """The topics that failed to open, and whose error was already reported."""
         self._at_end = False
-        """Whether all links have reached their end, and the partitions must be counted again."""
+        """Whether all open topics were read to their end, and a check for new partitions is
+        pending.
+        """
         self._all_links: set[str] | None = None
-        """The links that were open when the partitions were last counted at the end of all topics.
-        If the count added none, the set is final, because terminated topics do not grow."""
+        """The names of the topics and partitions that were open at the last check for new
+        partitions.
+
+        That check runs once all of them are terminated and read to their end. A terminated topic
+        gets no new partitions, so if the check found none, no partition is missing.
+        """
         self._changed = asyncio.Event()
         self._opening = asyncio.Lock()
         self._unwatch: list[Callable[[], None]] = []
@@ -77,7 +91,7 @@ class TopicMembers(Generic[Link]):
 
     @property
     def bases(self) -> list[str]:
-        """The full names of the topics, without partitions."""
+        """The full names of the topics, without any partition suffix."""
         return list(self._partitions)
 
     def takes_all(self, topic: TopicName) -> bool:
@@ -85,11 +99,11 @@ class TopicMembers(Generic[Link]):
         return bool(self._partitions.get(topic.full))
 
     def end_reason(self, topic: str) -> MagnetarError | None:
-        """Return the error that permanently ended this topic's link, or None."""
+        """Return the error that permanently stopped the consumption of this topic, or None."""
         return self._ended.get(topic)
 
     async def open(self, deadline_s: float) -> None:
-        """Open all links, or none. Raises the first error, prefixed with the name of its topic."""
+        """Open all topics and partitions. If one fails, close the others and raise its error."""
         try:
             if isinstance(self._choice, TopicPattern):
                 await self._find_matching(self._choice, deadline_s)
@@ -107,7 +121,10 @@ class TopicMembers(Generic[Link]):
         )
 
     async def for_all(self, work: Callable[[Link], Coroutine[Any, Any, Any]]) -> list[Any]:
-        """Run `work` on all links concurrently. Raises the first error, prefixed with its topic."""
+        """Run `work` concurrently on the consumer or reader of every topic and partition.
+
+        Raises the first error, prefixed with the name of its topic.
+        """
         links = dict(self.links)
         results = await asyncio.gather(
             *(work(link) for link in links.values()), return_exceptions=True
@@ -120,9 +137,10 @@ class TopicMembers(Generic[Link]):
         return results
 
     async def refresh(self) -> None:
-        """Open any partitions that the watch has not reported yet, and raise the first error.
+        """Ask the brokers for new partitions and open them. Raises the first error.
 
-        Calls that must cover all partitions use this first.
+        The topic watch reports new partitions with a delay, so an operation that must cover all
+        partitions calls this first.
         """
         await self._count_partitions()
         for error in (await self._open_missing()).values():
@@ -130,7 +148,7 @@ class TopicMembers(Generic[Link]):
                 raise error
 
     async def close(self) -> None:
-        """Close all links, then raise the first error."""
+        """Close the consumers or readers of all topics, then raise the first error."""
         self.merged.finish(AlreadyClosed("the consumer is closed"))
         following = self._stop_following()
         if following is not None:
@@ -142,7 +160,7 @@ class TopicMembers(Generic[Link]):
             await asyncio.gather(*self._closing, return_exceptions=True)
 
     async def stop_opening(self) -> None:
-        """Wait for links that are being opened, and then stop following new topics."""
+        """Wait for the topics that are being opened, and then stop watching for new topics."""
         async with self._opening:
             self._stop_following()
 
@@ -284,7 +302,7 @@ class TopicMembers(Generic[Link]):
     async def _open_some(
         self, names: list[TopicName], deadline_s: float, *, later: bool
     ) -> dict[str, MagnetarError]:
-        """Open links to these topics. Return the errors of those that could not be opened."""
+        """Open a consumer or reader for each of these topics. Return the errors by topic name."""
         semaphore = asyncio.Semaphore(MAX_CONCURRENT_OPENS)
         errors: dict[str, MagnetarError] = {}
         count = len(self.links) + len(names)
@@ -329,8 +347,10 @@ class TopicMembers(Generic[Link]):
             _log.debug("closing the link to %s failed: %s", link.topic, error)
 
     def _on_link_error(self, link: Link, error: MagnetarError) -> MagnetarError | None:
-        """Handle the error of a link, and return what to report. A link that has ended is
-        removed."""
+        """Handle an error of a single-topic consumer or reader, and remove it if it is now closed.
+
+        Returns the error to report to the application, or None.
+        """
         if not link.closed:
             return error
         self.merged.remove(link)
@@ -358,7 +378,7 @@ class TopicMembers(Generic[Link]):
         return isinstance(error, TopicNotFound) and isinstance(self._choice, TopicPattern)
 
     def _share(self) -> None:
-        """Divide one prefetch limit among all topics."""
+        """Divide the prefetch window (the receive queue size) equally among the open topics."""
         count = max(len(self.links), 1)
         for link in self.links.values():
             link.share_window(count)

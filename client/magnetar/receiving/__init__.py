@@ -7,8 +7,8 @@
 - `receive_queue`, `keyed_queue`: prefetched messages, without I/O.
 - `picked_view`: an entry from which the broker has filtered out messages.
 - `acknowledgements`, `collecting`: groups of acknowledgements, and when they are sent.
-- `returns`, `negative_acknowledgements`, `failed_keys`: messages that are given back.
-- `acknowledgement_timeouts`, `acknowledgement_timer`: messages that are not settled in time.
+- `returns`, `negative_acknowledgements`, `failed_keys`: negatively acknowledged messages.
+- `acknowledgement_timeouts`, `acknowledgement_timer`: messages that are not acknowledged in time.
 - `poison_guard`: isolation of messages that may have crashed a worker.
 - `seeking`: seek requests.
 - `intercepted_consumer`: a consumer that calls interceptors.

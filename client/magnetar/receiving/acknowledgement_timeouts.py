@@ -1,8 +1,8 @@
-"""Finds received messages that were not acknowledged or given back in time, without I/O.
+"""Finds the messages whose acknowledgement timeout has expired. This module does no I/O.
 
 This is a timing wheel. A message goes into the current slot when the application receives it, and
-each slot is checked once, when it is due. Settling a message only clears a bit of its entry, so
-nothing has to be removed from a slot.
+each slot is checked once, when it is due. An acknowledgement, positive or negative, only clears the
+message's bit in a bitmap, so nothing has to be removed from a slot.
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ from magnetar.message import ReceivedEntry
 from magnetar.receiving.receive_queue import Position
 
 SLOTS = 16
-"""Slots per timeout: a message is reported late by at most one slot."""
+"""The number of timing-wheel slots per timeout period. A timeout is at most one slot late."""
 
 
 class Timed:
-    """A delivered entry, and a bitmap of its unsettled messages.
+    """A delivered entry, and a bitmap of its messages whose acknowledgement timeout is running.
 
-    `entry` is cleared once all are settled, so that its bytes are not kept until the slot is due.
+    `entry` is set to None once the bitmap is empty, which frees the entry's bytes early.
     """
 
     __slots__ = ("entry", "unsettled")
@@ -39,7 +39,7 @@ class AcknowledgementTimeouts:
         self._of_position: dict[Position, list[Timed]] = {}
 
     def __len__(self) -> int:
-        """Return the number of entries with unsettled messages."""
+        """Return the number of entries that have messages with a running timeout."""
         return len(self._of_position)
 
     def handed_out(self, entry: ReceivedEntry, bits: int, now_s: float) -> None:
@@ -58,13 +58,18 @@ class AcknowledgementTimeouts:
         slot[timed] = slot.get(timed, 0) | bits
 
     def settled(self, position: Position, bits: int | None) -> None:
-        """Stop the timeout of settled messages. `bits` of None means the whole entry."""
+        """Stop the timeout of messages that were acknowledged or negatively acknowledged.
+
+        `bits` is a bitmap of batch indexes, or None for the whole entry.
+        """
         for timed in list(self._of_position.get(position, ())):
             self._settle(position, timed, timed.unsettled if bits is None else bits)
 
     def settled_up_to(self, position: Position, index: int) -> None:
-        """Stop the timeout of all messages up to and including this one (-1 means the whole
-        entry)."""
+        """Stop the timeouts of all messages that a cumulative acknowledgement covers.
+
+        An `index` of -1 includes the whole entry at `position`.
+        """
         for known in [known for known in self._of_position if known <= position]:
             whole = known < position or index < 0
             self.settled(known, None if whole else (2 << index) - 1)
@@ -80,11 +85,11 @@ class AcknowledgementTimeouts:
 
     @property
     def next_due_s(self) -> float | None:
-        """The time at which to call `overdue` next, or None if no slot is pending."""
+        """The time at which to call `overdue` next, or None if there is nothing to check."""
         return self._slots[0][0] if self._slots else None
 
     def overdue(self, now_s: float) -> list[tuple[ReceivedEntry, int]]:
-        """Remove and return the messages that were not settled in time."""
+        """Remove and return the messages whose timeout has expired, as (entry, bitmap) pairs."""
         found: list[tuple[ReceivedEntry, int]] = []
         while self._slots and self._slots[0][0] <= now_s:
             for timed, bits in self._slots.popleft()[1].items():

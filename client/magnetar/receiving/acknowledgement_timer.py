@@ -1,4 +1,4 @@
-"""Reports received messages that were not acknowledged or given back in time."""
+"""The timer that reports messages whose acknowledgement timeout has expired."""
 
 from __future__ import annotations
 

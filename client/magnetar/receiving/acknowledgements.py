@@ -35,14 +35,16 @@ class Acknowledgement:
         self.ids: dict[Position, int | None] = {}
         self.cumulative: MessageId | None = None
         self.epoch: int | None = None
-        """The seek epoch of the group's messages. The broker ignores the group after a later seek.
+        """The epoch in which the acknowledged messages were delivered.
+
+        Each seek starts a new epoch, and the broker ignores acknowledgements from earlier epochs.
 
         :meta private:
         """
         self.done = False
         """Whether the acknowledgements are durable or have failed."""
         self.error: MagnetarError | None = None
-        """The error with which they failed, or None."""
+        """The error with which the acknowledgements failed, or None."""
         self._future: asyncio.Future[None] | None = None
 
     def __await__(self) -> Generator[object, None, None]:
@@ -105,10 +107,10 @@ class Acknowledgement:
 
 
 def dropped() -> Acknowledgement:
-    """Return a completed acknowledgement, for a message from a site that the client has left.
+    """Return a completed acknowledgement that is never sent.
 
-    Nothing is sent. The new site redelivers the message, as it does when an acknowledgement was not
-    replicated in time.
+    It is used for a message that was received before a failover to another cluster, where the
+    message's id is invalid. The new cluster redelivers the message.
     """
     group = Acknowledgement()
     group.finish(None)
@@ -212,7 +214,7 @@ class Acknowledger:
 
     @property
     def newest(self) -> Acknowledgement | None:
-        """The last group that is not settled."""
+        """The newest group of acknowledgements that the broker has not confirmed, or None."""
         return self._open or self._in_flight
 
     def next_request(self, request_id: int) -> pb.Acknowledge | None:
@@ -230,7 +232,10 @@ class Acknowledger:
         return None if self._in_flight is None else self._request(request_id)
 
     def settled(self, request_id: int, error: MagnetarError | None) -> bool:
-        """Handle the broker's response. Return False if it is not for the group in flight."""
+        """Complete the group of acknowledgements in flight with the broker's response.
+
+        Returns False, and does nothing, if `request_id` belongs to another request.
+        """
         group = self._in_flight
         if group is None or request_id != self._request_id:
             return False
@@ -244,7 +249,10 @@ class Acknowledger:
         return True
 
     def fail(self, error: MagnetarError | None) -> None:
-        """Complete all groups with this outcome, without sending them."""
+        """Complete all pending acknowledgements without sending them.
+
+        They fail with `error`, or succeed if it is None.
+        """
         for group in (self._in_flight, *self._full, self._open):
             if group is not None:
                 group.finish(error)

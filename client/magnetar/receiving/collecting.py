@@ -10,10 +10,10 @@ from magnetar.runtime.clock import Clock
 
 
 class AcknowledgementGrouper:
-    """Keeps one consumer's acknowledgement requests `interval_s` apart.
+    """Delays one consumer's acknowledgements, to send at most one request per `interval_s`.
 
-    Each request costs the broker a write to its bookies. `flush` is called when the held
-    acknowledgements must be sent.
+    This saves work, because each request costs the broker a write to its bookies. The `flush`
+    callback is called when the delayed acknowledgements must be sent.
     """
 
     def __init__(self, clock: Clock, interval_s: float, flush: Callable[[], None]) -> None:
@@ -25,11 +25,14 @@ class AcknowledgementGrouper:
 
     @property
     def holds(self) -> bool:
-        """Whether acknowledgements are being held."""
+        """Whether acknowledgements are being delayed until the grouping interval ends."""
         return self._timer is not None
 
     def hold(self) -> bool:
-        """Hold acknowledgements until `flush` is called. Return False if they must be sent now."""
+        """Delay acknowledgements until the grouping interval ends, and call `flush` then.
+
+        Returns False if the interval has already ended, so that the caller must send them now.
+        """
         if self._timer is None:
             left_s = self._sent_s + self._interval_s - self._clock.monotonic_s()
             if left_s <= 0:
@@ -38,12 +41,12 @@ class AcknowledgementGrouper:
         return True
 
     def sent(self) -> None:
-        """Record that all acknowledgements, including held ones, were just sent."""
+        """Record that all pending acknowledgements were just sent, which starts a new interval."""
         self.stop()
         self._sent_s = self._clock.monotonic_s()
 
     def stop(self) -> None:
-        """Stop holding acknowledgements, without calling `flush`."""
+        """Cancel the grouping timer, without calling `flush`."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

@@ -46,7 +46,7 @@ from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import to_exception
 
 CLOSE_GRACE_S = 1.0
-"""The time allowed for sending the close request on a new connection, if the last one was lost."""
+"""How long `close` waits for a reconnect, if it cannot send its request on the current stream."""
 TIMED_OUT = "acknowledgement timeout"
 
 _log = logging.getLogger(__name__)
@@ -71,8 +71,11 @@ class TopicConsumer(ConsumerLink, Consumer):
             connections.clock, options.ack_grouping_time_ms / 1000, self._wake
         )
         self._reported_unacknowledged: dict[Position, int] = {}
-        """The unacknowledged messages that were reported on reconnecting. The broker does not
-        redeliver them."""
+        """The messages that the application had received but not acknowledged at the last
+        reconnect.
+
+        The consumer reported them to the broker, so that the broker does not redeliver them.
+        """
         timeout_ms = options.unacked_messages_timeout_ms
         self._timeouts = (
             AcknowledgementTimer(
@@ -129,8 +132,10 @@ class TopicConsumer(ConsumerLink, Consumer):
         return await super()._receive_many(max_messages, timeout_millis, max_bytes)
 
     async def begin(self, messages: Iterable[Message]) -> None:
-        """Report that the application is about to receive these messages, and await the
-        response."""
+        """Tell the broker that the application is about to receive these possible poison messages.
+
+        Waits for the broker's response, so that a crash from now on counts against the messages.
+        """
         bits: dict[Position, int] = {}
         for message in messages:
             position = message.entry.position
@@ -188,7 +193,9 @@ class TopicConsumer(ConsumerLink, Consumer):
             self._wake()
 
     def give_back_prefetched(self) -> None:
-        """Give back prefetched messages, for other consumers."""
+        """Return all prefetched messages to the broker, so that other consumers can receive
+        them.
+        """
         self._give_back_queued()
 
     async def batch_receive(self, policy: BatchReceivePolicy | None = None) -> list[Message]:
@@ -349,7 +356,10 @@ class TopicConsumer(ConsumerLink, Consumer):
             await self._stop()
 
     async def _send_close(self) -> None:
-        """Send the close request if possible. Without it, the broker waits for a reconnect."""
+        """Tell the broker that the consumer is closing, on a best-effort basis.
+
+        Otherwise the broker assumes a lost connection, and waits for the consumer to reconnect.
+        """
         if await self._send_last_frame(self._put_close):
             return
         with suppress(MagnetarError, TimeoutError):
@@ -473,7 +483,7 @@ class TopicConsumer(ConsumerLink, Consumer):
         self._set_active(False)
 
     def _return(self, position: Position, bits: int | None) -> None:
-        """Update the consumer's state after messages were given back for redelivery."""
+        """Update the consumer's state after messages were negatively acknowledged or returned."""
         if self.poison_guard.needed:
             self.poison_guard.settled.wake()
         self._at_end_of_topic = False
@@ -527,7 +537,10 @@ class _Topic:
 
 
 def _place(message: Message | MessageId) -> tuple[Position, int | None]:
-    """Return a message's entry position and its bit, or None as the bit for a whole entry."""
+    """Return the position of a message's entry, and a bitmap with the message's batch index set.
+
+    The bitmap is None if the id refers to a whole entry.
+    """
     if isinstance(message, Message):
         return message.entry.position, 1 << message.index
     found = stored_id(message)

@@ -32,10 +32,14 @@ from magnetar.wire.errors import RETRYABLE, to_exception
 from magnetar.wire.frames import Delivered, decode_deliveries
 
 RETRYABLE_LATER = (*RETRYABLE, ConsumerBusy)
-"""Errors to retry on reconnecting, when the broker may still count the old connection as open."""
+"""The errors that are retried when a consumer reconnects.
+
+ConsumerBusy is included because the broker may not have noticed yet that the consumer's old
+connection is gone.
+"""
 
 MIN_SHARED_WINDOW = 16
-"""Minimum number of messages to prefetch for each of many topics."""
+"""The minimum number of messages to prefetch per topic when a consumer has several topics."""
 DAMAGED_ENTRIES = 1_000
 """Maximum number of damaged entries to remember."""
 
@@ -74,14 +78,14 @@ class ConsumerLink(KeptLink):
         """Whether the broker currently allows acknowledgements to be delayed for grouping."""
         self._skipped = 0
         self._held_up = ""
-        """The reason why the broker cannot read the next messages, if any."""
+        """The reason that the broker gave for being unable to read the next messages, or ""."""
         self.must_exist = False
         """Whether a missing topic is an error instead of being created.
 
         :meta private:
         """
         self.on_ready: Callable[[], None] | None = None
-        """Called when `take` may have a message or an error.
+        """A callback that is called when a message or an error may have become available to `take`.
 
         :meta private:
         """
@@ -103,7 +107,9 @@ class ConsumerLink(KeptLink):
 
     @abstractmethod
     def _on_request_done(self, done: pb.RequestDone) -> None:
-        """Handle the response to a request that was not made with `_request`."""
+        """Handle the broker's response to a request that no caller awaits, such as an
+        acknowledgement.
+        """
 
     def _moved(self, error: SiteChanged) -> None:
         """Prepare for a stream to another cluster, or raise `error` to end the consumer."""
@@ -119,12 +125,12 @@ class ConsumerLink(KeptLink):
 
     @property
     def _more_to_fill(self) -> bool:
-        """Whether more pending data must be sent before the next request."""
+        """Whether `_fill` has more data, which must be sent before any queued request."""
         return False
 
     @property
     def _returning(self) -> bool:
-        """Whether messages were given back that the broker has not confirmed yet."""
+        """Whether any negative acknowledgements are still waiting for the broker's confirmation."""
         return False
 
     def _active_changed(self, active: bool) -> None:
@@ -162,7 +168,7 @@ class ConsumerLink(KeptLink):
 
     @property
     def queue_full(self) -> bool:
-        """Whether messages must be taken before more can arrive.
+        """Whether the receive queue is so full that the broker may send no more messages.
 
         :meta private:
         """
@@ -182,7 +188,7 @@ class ConsumerLink(KeptLink):
 
     @property
     def on_last_chance(self) -> bool:
-        """Whether the next message is on its last chance; see `PoisonGuard`.
+        """Whether one more consumer crash would dead-letter the next message; see `PoisonGuard`.
 
         :meta private:
         """
@@ -190,7 +196,7 @@ class ConsumerLink(KeptLink):
 
     @property
     def has_suspects(self) -> bool:
-        """Whether any suspects are queued; see `PoisonGuard`.
+        """Whether any queued message may have crashed an earlier consumer; see `PoisonGuard`.
 
         :meta private:
         """
@@ -198,7 +204,8 @@ class ConsumerLink(KeptLink):
 
     @property
     def anything_in_hand(self) -> bool:
-        """Whether the application has messages that are neither acknowledged nor given back.
+        """Whether the application has received messages that it has not yet acknowledged or
+        returned.
 
         :meta private:
         """
@@ -220,7 +227,7 @@ class ConsumerLink(KeptLink):
         raise error
 
     def share_window(self, links: int) -> None:
-        """Share the prefetch window among this many topics.
+        """Shrink the prefetch window to an equal share, for a consumer that has `links` topics.
 
         :meta private:
         """
@@ -322,14 +329,17 @@ class ConsumerLink(KeptLink):
         return self._last_request_id
 
     def _is_foreign(self, message: Message | MessageId) -> bool:
-        """Return whether a message may be from another cluster, so that its id is invalid here."""
+        """Return whether a message may have been received before a failover to another cluster.
+
+        The id of such a message is invalid in the current cluster.
+        """
         return bool(self._cluster) and cluster_of(message) != self._cluster
 
     def _refuse_foreign(self, where: object) -> None:
         is_end = where in (MessageId.earliest, MessageId.latest)
         if isinstance(where, MessageId) and not is_end and self._is_foreign(where):
             raise SiteChanged(
-                f"{self.topic} has moved to another cluster, and {where} was not received there;"
+                f"{self.topic} has moved to another cluster, where message id {where} is invalid;"
                 " seek to a time, or use a client for the site that issued this id"
             )
 
@@ -482,10 +492,10 @@ class ConsumerLink(KeptLink):
                 self._wake()
 
     def _take(self, delivered: Delivered) -> None:
-        """Queue a delivery.
+        """Add a delivered entry to the receive queue.
 
-        The first time that an entry is damaged, reconnect to get it again. If it is still damaged,
-        skip it and report the error to the application once.
+        If the entry is damaged, reconnect so that the broker sends it again. If the second copy is
+        damaged too, skip the entry and report the error to the application once.
         """
         try:
             self._queue.add(delivered, self._skip_through())

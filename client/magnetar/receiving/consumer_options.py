@@ -19,7 +19,7 @@ from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
 
 SHARED_QUEUE_SIZE = 1000
-"""Messages to prefetch if other consumers could receive them instead."""
+"""The default number of messages to prefetch in a subscription that several consumers share."""
 MAX_ACK_GROUPING_MS = 3_600_000
 NEXT_IS_PAUSED: ContextVar[bool] = ContextVar("magnetar next consumer is paused", default=False)
 """Makes the next call of `Client.subscribe` create a paused consumer."""
@@ -56,11 +56,17 @@ class ConsumerOptions:
     ack_grouping_time_ms: int = 50
     replicated: bool = False
     whole_topic: bool = False
-    """Whether the consumer takes all partitions of its topic."""
+    """Whether the consumer subscribes to all partitions of its topic, including future ones."""
     reconnecting: bool = False
-    """Whether the consumer is already attached to the subscription in other partitions."""
+    """Whether the consumer has already joined the subscription in other partitions.
+
+    If so, the broker neither creates nor changes the subscription.
+    """
     subscribed_ms: int = 0
-    """The time when the pattern subscription was created, or 0."""
+    """The creation time of the pattern subscription, or 0 if there is none.
+
+    Topics that were created after this time are consumed from their first message.
+    """
     paused: bool = False
     """Whether the consumer starts paused."""
 
@@ -90,7 +96,9 @@ class ConsumerOptions:
 
     @property
     def holds_keys(self) -> bool:
-        """Whether later messages of a key wait for a failed one."""
+        """Whether a failed message blocks later messages with the same key until it is
+        redelivered.
+        """
         if self.hold_failed_keys is None:
             return self.consumer_type is ConsumerType.KeyShared
         return self.hold_failed_keys

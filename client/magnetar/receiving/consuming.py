@@ -20,11 +20,11 @@ class Consumer(Closable):
     """Receives the messages of a subscription. Create it with `Client.subscribe`.
 
     Each message is delivered at least once. After a lost connection the consumer reconnects, and
-    does not repeat messages that you have received and not given back. Use it in the same event
-    loop as its client. `async for` yields messages until the end of a terminated topic.
+    does not repeat messages that you are still processing. Use it in the same event loop as its
+    client. `async for` yields messages until the end of a terminated topic.
 
-    Once the consumer has ended, methods that receive or settle messages raise the error that ended
-    it, or `AlreadyClosed` after `close`.
+    After a permanent error, the methods that receive or acknowledge messages raise that error.
+    After `close`, they raise `AlreadyClosed`.
 
     With several topics or partitions, messages are ordered only within each of them. If one topic
     fails, `receive` raises its error once and then continues with the others.
@@ -78,7 +78,10 @@ class Consumer(Closable):
     @property
     @abstractmethod
     def closed(self) -> bool:
-        """Whether the consumer has ended. Messages that have arrived can still be received."""
+        """Whether the consumer was closed, or stopped by a permanent error.
+
+        Messages that have already arrived can still be received.
+        """
 
     @property
     @abstractmethod
@@ -155,7 +158,8 @@ class Consumer(Closable):
 
     @abstractmethod
     def _start_handling(self, message: Message) -> Message | None:
-        """Start a message's acknowledgement timeout and run the interceptors, before its handler.
+        """Prepare a message for its handler: start the acknowledgement timeout and run
+        interceptors.
 
         Returns the message to handle, or None if its topic is no longer consumed.
         """
@@ -163,8 +167,9 @@ class Consumer(Closable):
     @property
     @abstractmethod
     def _skipped_messages(self) -> int:
-        """The number of stored messages that the subscription skipped, if this consumer created
-        it."""
+        """The number of existing messages that were skipped when this consumer created the
+        subscription.
+        """
 
     # Settling.
 
@@ -238,9 +243,9 @@ class Consumer(Closable):
 
     @abstractmethod
     def give_back(self, messages: Iterable[Message]) -> None:
-        """Give back unprocessed messages without counting a failure.
+        """Return unprocessed messages to the broker for redelivery, in their original order.
 
-        They are redelivered in their original order.
+        Unlike `negative_acknowledge`, this does not count as a failure.
 
         Args:
             messages: Messages that this consumer has received.
@@ -274,12 +279,12 @@ class Consumer(Closable):
         """Move the subscription to another position. This affects all its consumers.
 
         Messages after the new position are delivered even if they were acknowledged, and messages
-        before it count as acknowledged. With several topics or partitions, a time or an end applies
-        to all of them, and a message id only to its own.
+        before it count as acknowledged. With several topics or partitions, a publish time or an
+        `InitialPosition` applies to all of them. A message id applies only to its own partition.
 
         Args:
-            where: A message id, a publish time in milliseconds since the epoch, or an end of the
-                topic.
+            where: A message id, a publish time in milliseconds since the epoch, or an
+                `InitialPosition` for the start or the end of the topic.
             start_message_id_inclusive: Whether the message with the given id is delivered too.
 
         Raises:
@@ -324,9 +329,10 @@ class Consumer(Closable):
 
     @abstractmethod
     async def close(self) -> None:
-        """Send pending acknowledgements, give back prefetched messages, and disconnect.
+        """Send pending acknowledgements, return prefetched messages to the broker, and disconnect.
 
-        Messages that were received but not settled count as failed. It is safe to call this twice.
+        Messages that the application has received but not acknowledged count as failed. It is safe
+        to call this twice.
 
         Raises:
             OperationTimeout: The broker did not confirm the acknowledgements in time.

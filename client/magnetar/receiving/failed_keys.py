@@ -1,8 +1,9 @@
-"""Blocks the key of a failed message until the broker has confirmed the failure.
+"""Blocks the key of a failed message until the broker has confirmed the negative acknowledgement.
 
-The broker holds back the key as soon as it learns of the failure, but messages that it sent earlier
-may still arrive. The consumer gives those back, so that they are redelivered after the failed
-message. The broker's confirmation arrives after all such messages.
+Once the broker learns of the failure, it stops sending messages with that key. But such messages
+may already be on their way. The consumer returns them to the broker, so that they are redelivered
+after the failed message. The block can end with the broker's confirmation, which arrives after all
+of them.
 """
 
 from __future__ import annotations
@@ -35,7 +36,9 @@ class FailedKeys:
             self._sent[request_id], self._unsent = self._unsent, []
 
     def confirmed(self, request_id: int) -> None:
-        """Forget the failures that this request reported, since the broker now holds their keys."""
+        """Forget the failures that this request reported. From now on, the broker blocks their
+        keys.
+        """
         for key, place in self._sent.pop(request_id, ()):
             self._forget(key, place)
 

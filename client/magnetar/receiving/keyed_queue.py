@@ -23,7 +23,7 @@ def key_of(view: EntryView, index: int) -> str | None:
 
 
 class KeyedQueue(ReceiveQueue):
-    """A ReceiveQueue that can withdraw the queued messages of one key."""
+    """A ReceiveQueue that can remove the queued messages of one key."""
 
     def __init__(self, topic_name: str, partition: int, *, fixed_window: int | None = None) -> None:
         super().__init__(topic_name, partition, fixed_window=fixed_window)
@@ -75,7 +75,10 @@ class KeyedQueue(ReceiveQueue):
                 self._of_key.setdefault(key, deque()).append((entry, index))
 
     def _forget(self, message: Message) -> None:
-        """Remove a popped message from the key index, where it is the first of its key."""
+        """Remove a message that has left the queue from the index by key.
+
+        It must be the oldest indexed message with its key.
+        """
         key = key_of(message.entry.view, message.index)
         if key is not None:
             waiting = self._of_key[key]

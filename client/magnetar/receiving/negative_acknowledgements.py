@@ -13,7 +13,10 @@ from magnetar.wire import broker_pb2 as pb
 
 MAX_REASONS_PER_REQUEST = 1000
 KEPT_ENTRIES = 10_000
-"""The maximum number of entries to remember across a reconnect. Older ones lose their delay."""
+"""The maximum number of entries whose unsent negative acknowledgements survive a reconnect.
+
+Messages of older entries are redelivered at once, without the requested delay.
+"""
 
 _log = logging.getLogger(__name__)
 
@@ -30,10 +33,10 @@ UNPROCESSED = Terms(uncounted=True)
 
 
 class NegativeAcknowledger:
-    """Collects the messages that one consumer gives back.
+    """Queues one consumer's negative acknowledgements until they are sent.
 
-    Negative acknowledgements that were unsent when the connection was lost are kept. When the next
-    connection redelivers those messages, they are given back on the same terms instead of being
+    If the connection is lost first, they are kept. The next connection redelivers the messages.
+    They are then negatively acknowledged with the original delay and reason, instead of being
     passed to the application.
     """
 
@@ -43,15 +46,18 @@ class NegativeAcknowledger:
         self._kept: dict[Position, list[tuple[Terms, int | None]]] = {}
 
     def add(self, position: Position, bits: int | None, terms: Terms) -> None:
-        """Give back messages of one entry. `bits` of None means the whole entry."""
+        """Queue a negative acknowledgement for messages of one entry.
+
+        `bits` is a bitmap of batch indexes, or None for the whole entry.
+        """
         group = self._groups.setdefault(terms, {})
         before = group.get(position, 0)
         group[position] = None if bits is None or before is None else before | bits
 
     def fill(self, request: pb.ConsumeRequest, request_id: int) -> None:
-        """Move as many pending messages into the request as fit. At least one must be pending.
+        """Move as many pending negative acknowledgements into the request as fit.
 
-        The response to `request_id` confirms all of them.
+        At least one must be pending. The response to `request_id` confirms all that were moved.
         """
         capacity = MAX_POSITIONS_PER_REQUEST
         for terms in list(islice(self._groups, MAX_REASONS_PER_REQUEST)):
@@ -73,10 +79,11 @@ class NegativeAcknowledger:
         return bool(self._groups)
 
     def link_lost(self, not_redelivered: Mapping[Position, int]) -> None:
-        """Keep the unsent negative acknowledgements until their messages are redelivered.
+        """Sort out the unsent negative acknowledgements after a reconnect.
 
-        Those for the messages in `not_redelivered` stay pending, and are sent on the new
-        connection.
+        Most are kept until the broker redelivers their messages. The messages in `not_redelivered`
+        will not come again, so their negative acknowledgements are sent on the new connection right
+        away.
         """
         groups, self._groups = self._groups, {}
         dropped = 0
@@ -104,11 +111,14 @@ class NegativeAcknowledger:
 
     @property
     def keeps(self) -> bool:
-        """Whether any negative acknowledgements are kept from a lost connection."""
+        """Whether any negative acknowledgements were left unsent by a lost connection."""
         return bool(self._kept)
 
     def take_kept(self, position: Position, bits: int) -> Iterator[tuple[Terms, int]]:
-        """Remove and yield the kept negative acknowledgements for these redelivered messages."""
+        """Remove and yield the unsent negative acknowledgements for these redelivered messages.
+
+        They date from before the last reconnect.
+        """
         for terms, kept in self._kept.pop(position, ()):
             found = bits if kept is None else bits & kept
             if found:

@@ -1,11 +1,12 @@
-"""Isolates suspects, which are messages that a worker held when it crashed.
+"""Isolates possible poison messages, so that only a real one is dead-lettered.
 
-The consumer notifies the broker before the application receives a suspect. If this process crashes
-too, that message then counts as delivered, but prefetched messages do not.
+A suspect is a message that a consumer had when it crashed. This consumer notifies the broker before
+it passes a suspect to the application. If this process crashes too, the crash counts against that
+message, but not against messages that were only prefetched.
 
-A suspect is on its last chance if one more crash would send it to the dead-letter topic. It is
-handed out alone: all earlier messages are settled first, and no message follows until it is
-settled. So only a message that really crashes its worker is dead-lettered.
+A suspect is on its last chance if one more crash would send it to the dead-letter topic. Such a
+message is processed alone. The application receives it only after acknowledging or returning all
+earlier messages, and receives nothing else until it has done the same for this one.
 """
 
 from __future__ import annotations
@@ -20,8 +21,12 @@ from magnetar.message import Message
 from magnetar.runtime.clock import Clock
 
 ISOLATION_TIMEOUT_S: Final = 30.0
-"""The longest wait for messages to be settled before or after a last-chance message. After that,
-isolation is turned off, since the application seems to collect messages before it settles any."""
+"""The longest wait for the application's acknowledgements while a poison message is isolated.
+
+A possible poison message is processed alone, so `receive` waits until earlier messages are
+acknowledged. An application that collects several messages before it acknowledges any would wait
+forever. Isolation is therefore turned off after this timeout.
+"""
 
 
 class Source(Protocol):
@@ -32,15 +37,17 @@ class Source(Protocol):
 
     @property
     def on_last_chance(self) -> bool:
-        """Whether the next message is on its last chance."""
+        """Whether one more consumer crash would send the next message to the dead-letter topic."""
 
     @property
     def has_suspects(self) -> bool:
-        """Whether any suspects are queued."""
+        """Whether any queued message may have crashed an earlier consumer."""
 
     @property
     def has_unacknowledged(self) -> bool:
-        """Whether the application has messages that are not durably settled."""
+        """Whether the application has messages that are neither durably acknowledged nor
+        returned.
+        """
 
     def pop_many(self, max_messages: int, max_bytes: int | None) -> list[Message]: ...
 
@@ -51,25 +58,38 @@ class Source(Protocol):
 
 
 class PoisonGuard:
-    """Controls how one consumer hands out suspects, over all its topics."""
+    """Isolates messages that may have crashed an earlier consumer (possible poison messages).
+
+    If one more crash would send such a message to the dead-letter topic, the application processes
+    it alone. One guard covers all topics of a consumer.
+    """
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._lock = asyncio.Lock()
         self._isolating = self._isolation_disabled = False
         self._waits_since_s: float | None = None
-        """The start of the wait for messages to be settled, which can span several timed-out
-        calls."""
+        """When `receive` began to wait for the application to acknowledge its messages.
+
+        It is kept across calls, so that `ISOLATION_TIMEOUT_S` also expires if each call times out
+        sooner.
+        """
         self.needed = False
-        """Whether suspects are queued, or the application holds a message on its last chance."""
+        """Whether messages must be received through this guard.
+
+        That is the case while a possible poison message is queued, or is being processed alone.
+        """
         self.for_handlers = False
-        """Whether the consumer feeds a handler. Suspects are then handed out one by one, and
-        timeouts and interceptors are deferred to `Consumer._start_handling`."""
+        """Whether the consumer's messages go to a message handler.
+
+        If so, possible poison messages are returned one at a time. Acknowledgement timeouts and
+        interceptors also start later, in `Consumer._start_handling`.
+        """
         self.settled = Waiters()
-        """Woken when a message is settled."""
+        """The tasks to wake when a message is acknowledged or negatively acknowledged."""
 
     def on_suspects(self) -> None:
-        """Record that suspects have arrived."""
+        """Record that messages have arrived which may have crashed an earlier consumer."""
         self.needed = True
 
     async def receive(
@@ -79,8 +99,11 @@ class PoisonGuard:
         timeout_millis: int | None,
         max_bytes: int | None = None,
     ) -> list[Message]:
-        """Wait for at least one message. Raises OperationTimeout or the source's pending error. No
-        message is lost if this is cancelled."""
+        """Wait for at least one message, isolating any possible poison message.
+
+        No message is lost if the call is cancelled. Raises OperationTimeout, or an error from
+        `source`.
+        """
         try:
             async with (
                 asyncio.timeout(None if timeout_millis is None else timeout_millis / 1000) as limit,

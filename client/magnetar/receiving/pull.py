@@ -1,7 +1,7 @@
-"""The pull consumer, which requests messages on demand and leases them until they are settled.
+"""The pull consumer, which requests messages on demand and leases them for a limited time.
 
-It keeps no stream and prefetches nothing between calls. Another process may settle the messages,
-even after the one that pulled them has exited.
+It keeps no stream and prefetches nothing between calls. Another process may acknowledge the
+messages, even after the process that pulled them has exited.
 """
 
 from __future__ import annotations
@@ -35,8 +35,9 @@ AddMessage = Callable[[Settlement, Message | MessageId], None]
 class PullConsumer(Closable):
     """Pulls messages from a subscription on demand. Create it with `Client.create_puller`.
 
-    A message that is not settled within its lease is redelivered, and this counts as a failure.
-    After `close`, the other methods raise `AlreadyClosed`.
+    Each pulled message is leased for a limited time. If the lease expires before the message is
+    acknowledged, the message is redelivered, and this counts as a failure. After `close`, the other
+    methods raise `AlreadyClosed`.
 
     Example::
 
@@ -77,7 +78,9 @@ class PullConsumer(Closable):
 
     @property
     def consumer_name(self) -> str:
-        """The name that holds the leases; pullers with the same name share them."""
+        """The consumer name under which messages are leased. Pullers with the same name share
+        leases.
+        """
         return self._options.consumer_name
 
     @property
@@ -88,7 +91,8 @@ class PullConsumer(Closable):
     async def open(self, deadline_s: float) -> None:
         """Find the partitions and create the subscription if it is missing. The client calls this.
 
-        The subscription must exist now to keep messages published before the first pull.
+        The subscription is created now, so that it retains messages published before the first
+        pull.
 
         :meta private:
         """
@@ -231,9 +235,9 @@ class PullConsumer(Closable):
         await self._settle(messages, add)
 
     async def give_back(self, messages: Messages) -> None:
-        """Give back unprocessed messages without counting a failure.
+        """Return unprocessed messages to the broker for redelivery, in their original order.
 
-        They are redelivered in their original order.
+        Unlike `negative_acknowledge`, this does not count as a failure.
 
         Args:
             messages: A message or id, or a sequence of them.
@@ -266,9 +270,9 @@ class PullConsumer(Closable):
 
     @in_own_loop
     async def close(self) -> None:
-        """Cancel waiting pulls, and give back unsettled messages without counting a failure.
+        """Cancel waiting pulls, and release all leases so that their messages are redelivered.
 
-        It is safe to call this twice.
+        This does not count as a failure of those messages. It is safe to call this twice.
         """
         if self._closed:
             return
@@ -317,10 +321,12 @@ class PullConsumer(Closable):
     async def _wait_for_any(
         self, logs: list[PullLog], max_messages: int, max_bytes: int, wait_ms: int
     ) -> tuple[list[Message], list[PullLog]]:
-        """Wait on all partitions. Return any messages, and the partitions that have messages.
+        """Wait until any partition has messages. Return (messages, partitions that have messages).
 
-        The calls lease nothing, because all but one are cancelled, and messages in a cancelled
-        response would count as failed. Only brokers of an earlier release return messages here.
+        One call waits on each partition, and the rest are cancelled when the first returns.
+        Messages leased by a cancelled call would be lost and count as failed, so the calls only
+        wait and lease nothing. The list of messages is therefore empty, unless an older broker
+        ignores `wait_only`.
         """
         waiting = {
             asyncio.ensure_future(

@@ -44,13 +44,16 @@ class Settlement:
 
 @dataclass(slots=True)
 class Subscribed:
-    """The cluster in which a puller last used its subscription; see `Sites.cluster_of`."""
+    """The cluster from which a pull consumer last pulled, as numbered by `Sites.cluster_of`.
+
+    It lets the consumer tell the broker whether it is reconnecting or has failed over.
+    """
 
     cluster: int | None = None
 
 
 class PullLog:
-    """Pulls and settles the messages of one partition or non-partitioned topic."""
+    """Pulls and acknowledges the messages of one partition or non-partitioned topic."""
 
     def __init__(
         self,
@@ -80,8 +83,8 @@ class PullLog:
     async def subscribe(self) -> None:
         """Create the subscription if it is missing.
 
-        Refusals are ignored. The first pull raises the same error, unless the refusal came from an
-        older broker that does not support this call.
+        ConsumerBusy, InvalidArgument and Unauthorized are ignored, because an older broker that
+        does not support this call also refuses it. If the error is real, the first pull raises it.
         """
         opening = self._options.open_request()
         opening.topic = self._topic.full
@@ -183,7 +186,10 @@ class PullLog:
         return [Message(entry, index) for index in indexes]
 
     async def settle(self, settlement: Settlement) -> None:
-        """Settle messages, and wait until the acknowledgements are durable."""
+        """Send acknowledgements, negative acknowledgements and lease renewals in one call.
+
+        Returns once the acknowledgements are durable.
+        """
         try:
             await self._calls.call(
                 "Settle",
@@ -198,7 +204,7 @@ class PullLog:
                 raise
 
     def _settle_request(self, settlement: Settlement, relay: bool) -> bytes:
-        """Build the Settle request, omitting ids from other clusters, which are invalid here."""
+        """Build the Settle request. Message ids from before a cluster failover are left out."""
         cluster = self._connections.sites.cluster_of(self._topic.full)
 
         def positions(message_ids: list[MessageId]) -> list[pb.Position]:
@@ -226,7 +232,10 @@ class PullLog:
         return request.SerializeToString()
 
     async def leave(self) -> None:
-        """Give back unsettled messages, ignoring a deleted subscription or a revoked permission."""
+        """Release this consumer's leases, so that their messages are redelivered.
+
+        Errors for a deleted subscription or a revoked permission are ignored.
+        """
         if self._pulled:
             try:
                 await self.settle(Settlement(close=True))

@@ -166,9 +166,10 @@ class Reader(ConsumerLink, Closable):
         return found >= start if self._start_inclusive else found > start
 
     async def _is_since(self, message_id: MessageId, time_ms: int) -> bool:
-        """Return whether a message was stored at or after `time_ms`.
+        """Return whether a message was stored at or after `time_ms`, or any message is prefetched.
 
-        This compares times because the response to a seek by time contains no position.
+        After a seek by time, the reader does not know its position. It therefore compares times to
+        find out whether a message is still unread.
         """
         from magnetar.admin.any_broker import AnyBroker
         from magnetar.admin.messages import Messages
@@ -185,12 +186,12 @@ class Reader(ConsumerLink, Closable):
     ) -> None:
         """Continue reading at another position.
 
-        In a partitioned topic, a time or an end applies to all partitions, and a message id only to
-        its own.
+        In a partitioned topic, a publish time or an `InitialPosition` applies to all partitions. A
+        message id applies only to its own partition.
 
         Args:
-            where: A message id, a publish time in milliseconds since the epoch, or an end of the
-                topic.
+            where: A message id, a publish time in milliseconds since the epoch, or an
+                `InitialPosition` for the start or the end of the topic.
             start_message_id_inclusive: Whether the message with the given id is read too.
 
         Raises:
@@ -229,7 +230,11 @@ class Reader(ConsumerLink, Closable):
             raise StopAsyncIteration from None
 
     def _begin_after(self, last: MessageId | None) -> None:
-        """Remember where to start after reconnecting, if nothing has been read by then."""
+        """Pin the start position just after `last`, the topic's last message.
+
+        The reader resumes there if it reconnects before it has read anything. If the broker has
+        already delivered a message at or before `last`, the reader resumes at that message instead.
+        """
         first = self._queue.first_delivered
         if first is not None and (last is None or first <= (last.ledger_id, last.entry_id)):
             self._start, self._start_inclusive = MessageId(-1, *first, -1), True

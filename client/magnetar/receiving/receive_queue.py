@@ -27,12 +27,18 @@ FIRST_WINDOW = 1_000
 WINDOW_BYTES = 8 << 20
 MAX_WINDOW = 50_000
 SHARED_WINDOW_BYTES = 64 << 10
-"""Minimum prefetch size of each of many queues that share a window."""
+"""The minimum number of bytes to prefetch per topic when a consumer has several topics."""
 SHARED_WINDOW = 256
-"""The lower bound for the message limit of each of many queues that share a window."""
+"""The minimum cap on prefetched messages per topic when a consumer has several topics.
+
+Each topic's cap is its share of `MAX_WINDOW`, but never less than this.
+"""
 HELD_ENTRIES = 100_000
-"""Maximum number of entries to remember. Messages of older ones may be received twice after a
-reconnect."""
+"""The maximum number of unacknowledged entries for which the queue tracks received messages.
+
+Beyond that, the oldest entries are forgotten, and the application may receive their messages again
+after a reconnect.
+"""
 MAX_PERMITS = (1 << 31) - 1
 """Maximum number of permits that a broker accepts."""
 
@@ -40,12 +46,15 @@ MAX_PERMITS = (1 << 31) - 1
 Indexes = list[int] | range
 """Batch indexes in ascending order."""
 Refuse = Callable[[Position, EntryView, Indexes], Indexes]
-"""Called with each delivery; returns the messages that may be handed out."""
+"""A filter for each delivered entry. It returns the batch indexes that the application may get."""
 
 
 @dataclass(slots=True)
 class Held:
-    """The state of an entry's messages, as bitmaps over their batch indexes."""
+    """The state of the messages of an entry that is not fully acknowledged yet.
+
+    Each field is a bitmap over the entry's batch indexes.
+    """
 
     indexes: int
     handed_out: int = 0
@@ -110,19 +119,21 @@ class ReceiveQueue:
         self.refuse: Refuse | None = None
         self._held: dict[Position, Held] = {}
         self._out: dict[Position, None] = {}
-        """The held entries from which the application has received messages."""
+        """The unacknowledged entries from which the application has received messages."""
         self.on_suspects: Callable[[], None] = _ignore
         self.wall_ms: Callable[[], int] = lambda: 0
         self._last_suspects: ReceivedEntry | None = None
-        """The last queued entry that contains suspects."""
+        """The last queued entry with messages that may have crashed an earlier consumer."""
         self.cluster = 0
-        """The cluster that delivers the messages; see `Sites.cluster_of`."""
+        """The number that identifies the delivering cluster; see `Sites.cluster_of`."""
         self.paused = False
         """Whether the application has paused prefetching."""
         self.held_back = False
-        """Whether prefetching is suspended because the consumer's other queues have enough."""
+        """Whether prefetching is suspended because the consumer's limit for all topics is
+        reached.
+        """
         self._granted = 0
-        """Permits that the broker has left on this connection."""
+        """The permits that were granted to the broker on this connection and are not used yet."""
         self.epoch = 0
         self._new_link = True
         self.count = 0
@@ -186,9 +197,10 @@ class ReceiveQueue:
         self.queued_bytes += entry.view.header.uncompressed_bytes
 
     def skip_damaged(self, delivered: Delivered) -> None:
-        """Account for the permits that an unreadable entry used.
+        """Deduct the permits that the broker used to send a damaged entry.
 
-        If even its header is unreadable, assume that it used all of them.
+        If the entry's header is unreadable, its message count is unknown, so assume that it used
+        all remaining permits.
         """
         try:
             count = parse_header(parse_prefix(delivered.entry)[1]).count
@@ -273,7 +285,10 @@ class ReceiveQueue:
         return found
 
     def withdraw_through(self, position: Position, index: int) -> None:
-        """Drop the queued messages up to and including this one, which the broker has skipped."""
+        """Drop the queued messages up to and including the given one.
+
+        The broker requests this when the subscription has skipped those messages.
+        """
         for entry in self._entries:
             if entry.position <= position:
                 bits = self.withdraw(entry, -1 if entry.position < position else (2 << index) - 1)
@@ -283,9 +298,11 @@ class ReceiveQueue:
         self._drop(lambda entry: entry.next_index == len(entry.indexes))
 
     def unacknowledged(self) -> dict[Position, int]:
-        """Return the messages that were handed out but not durably acknowledged or given back.
+        """Return the messages that the application has received, but not durably acknowledged or
+        returned.
 
-        The result is complete only after all queued messages were withdrawn.
+        The result has a bitmap per entry. Call `withdraw_all` first, or the messages of a partly
+        received entry may be missing.
         """
         return {
             position: bits
@@ -295,12 +312,14 @@ class ReceiveQueue:
 
     @property
     def on_last_chance(self) -> bool:
-        """Whether the next message is on its last chance."""
+        """Whether one more consumer crash would send the next message to the dead-letter topic."""
         return self.count > 0 and self._first().last_chance
 
     @property
     def has_unacknowledged(self) -> bool:
-        """Whether the user has messages that are neither durably acknowledged nor given back."""
+        """Whether the application has messages that are neither durably acknowledged nor
+        returned.
+        """
         if self._entries:
             self._mark_handed_out(self._entries[0])
         while self._out:
@@ -312,8 +331,10 @@ class ReceiveQueue:
         return False
 
     def share_window(self, queues: int, min_window: int) -> None:
-        """Shrink the window to one of `queues` equal shares, but not below `min_window`
-        messages."""
+        """Shrink the prefetch window to an equal share, for a consumer that has `queues` topics.
+
+        The window does not shrink below `min_window` messages.
+        """
         if self._fixed_window is not None:
             self._window = max(self._fixed_window // queues, min(min_window, self._fixed_window))
         elif queues > self._queues:
@@ -321,7 +342,10 @@ class ReceiveQueue:
         self._queues = queues
 
     def due_permits(self) -> int:
-        """Return the permits to send now and count them as granted, or 0 if too few are due."""
+        """Return the number of flow permits to send to the broker now, and count them as granted.
+
+        Returns 0 until a quarter of the prefetch window is free, so that permits are sent in bulk.
+        """
         if self.paused or self.held_back:
             return 0
         due = self._window - self._granted - self.count
@@ -337,7 +361,10 @@ class ReceiveQueue:
 
     @property
     def full_at(self) -> int:
-        """The number of queued messages at which the broker may have no permits left."""
+        """The number of queued messages at which the queue counts as full.
+
+        Above this number no new flow permits are sent, so the broker may be unable to deliver more.
+        """
         return max(self._window * 3 // 4, 1)
 
     def acknowledged(self, position: Position, bits: int | None) -> None:
@@ -357,13 +384,13 @@ class ReceiveQueue:
             self.acknowledged(held_position, None if whole else (2 << index) - 1)
 
     def given_back(self, position: Position, bits: int) -> None:
-        """Record that the user has given back these messages."""
+        """Record that these messages were returned to the broker for redelivery."""
         held = self._held.get(position)
         if held is not None:
             held.given_back |= bits
 
     def begin_epoch(self, epoch: int) -> None:
-        """Drop all messages delivered before a seek."""
+        """Start the new delivery epoch that follows a seek, and drop messages of earlier epochs."""
         if epoch > self.epoch or self._new_link:
             self.epoch, self._new_link = epoch, False
             self._drop(lambda entry: entry.epoch < epoch)
@@ -393,8 +420,10 @@ class ReceiveQueue:
 
     @property
     def resume_after(self) -> tuple[int, int, int] | None:
-        """The last message that was handed out, even from a partly read entry. Readers resume
-        here."""
+        """The (ledger, entry, batch index) of the last message that the application received.
+
+        A reader resumes after this message when it reconnects.
+        """
         if self._entries and self._entries[0].next_index:
             entry = self._entries[0]
             return (*entry.position, entry.indexes[entry.next_index - 1])
@@ -427,7 +456,7 @@ class ReceiveQueue:
 
     @property
     def has_suspects(self) -> bool:
-        """Whether any suspects are queued."""
+        """Whether any queued message may have crashed an earlier consumer."""
         return self._last_suspects is not None
 
     def _hand_out_rest(self, entry: ReceivedEntry) -> None:
@@ -460,7 +489,10 @@ def _ignore() -> None:
 def _fitting(
     entry: ReceivedEntry, at: int, stop: int, max_bytes: int, at_least_one: bool
 ) -> tuple[int, int]:
-    """Return the end of the messages from `at` to `stop` that fit, and the bytes that remain."""
+    """Find how many of the entry's messages from `at` to `stop` fit into `max_bytes`.
+
+    Returns the index after the last message that fits, and the number of bytes left over.
+    """
     for place in range(at, stop):
         size = entry.view.message_bytes(entry.indexes[place])
         if size > max_bytes and not (at_least_one and place == at):

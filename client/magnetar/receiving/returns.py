@@ -1,7 +1,8 @@
-"""Tracks the messages that a consumer gives back, until the broker has confirmed them.
+"""Tracks the messages that a consumer returns for redelivery, until the broker confirms them.
 
-Until then the broker may still deliver messages that must wait for them. Those are given back too,
-before the application sees them.
+Before it confirms a failed message, the broker may still deliver later messages with the same key.
+Those must not overtake the failed message, so they are returned too, before the application sees
+them.
 """
 
 from __future__ import annotations
@@ -18,8 +19,10 @@ from magnetar.wire import broker_pb2 as pb
 
 
 class Returns:
-    """The messages that one consumer gives back, without I/O. `added` is called for each
-    addition."""
+    """Tracks the messages that one consumer returns to the broker for redelivery. It does no I/O.
+
+    The `added` callback is called each time that `add` records such messages.
+    """
 
     def __init__(
         self, topic: str, queue: ReceiveQueue, added: Callable[[Position, int | None], None]
@@ -39,22 +42,27 @@ class Returns:
 
     @property
     def pending(self) -> bool:
-        """Whether any messages were given back that the broker has not confirmed yet."""
+        """Whether any negative acknowledgements are unsent, or not yet confirmed by the broker."""
         return self._negatives.sendable or self._last_known < self._last_sent
 
     def add(self, position: Position, bits: int | None, terms: Terms) -> None:
-        """Give back messages of one entry. `bits` of None means the whole entry."""
+        """Queue a negative acknowledgement for messages of one entry.
+
+        `bits` is a bitmap of batch indexes, or None for the whole entry.
+        """
         self._negatives.add(position, bits, terms)
         self._queue.given_back(position, -1 if bits is None else bits)
         self._added(position, bits)
 
     def add_queued(self) -> None:
-        """Give back all messages that the user has not received."""
+        """Return all prefetched messages to the broker, without counting a failure."""
         self._add_withdrawn(self._queue.withdraw_all())
 
     def hold_key_of(self, message: Message) -> None:
-        """Give back the later messages of a failed message's key, so that they do not overtake
-        it."""
+        """Block the key of a failed message, so that later messages cannot overtake it.
+
+        Prefetched messages with the same key are returned to the broker.
+        """
         if self._keyed_queue is None:
             return
         key = key_of(message.entry.view, message.index)
@@ -79,11 +87,14 @@ class Returns:
             self._update_filter()
 
     def link_lost(self) -> None:
-        """Stop expecting a response to the last request."""
+        """Handle a lost connection: stop waiting for the broker to confirm the last request."""
         self._last_known = self._last_sent
 
     def send_again(self, not_redelivered: Mapping[Position, int]) -> None:
-        """Prepare for a new connection, which redelivers all messages except `not_redelivered`."""
+        """Prepare to send the unsent negative acknowledgements on a new connection.
+
+        The broker redelivers all unacknowledged messages there, except those in `not_redelivered`.
+        """
         self._negatives.link_lost(not_redelivered)
         self._failed_keys.clear()
         self._update_filter()
@@ -99,7 +110,11 @@ class Returns:
             self._negatives.add(position, bits, UNPROCESSED)
 
     def _refuse(self, position: Position, view: EntryView, indexes: Indexes) -> Indexes:
-        """Select the messages of a delivery that the user may receive; give back the others."""
+        """Return the batch indexes of a delivered entry that the application may receive.
+
+        The other messages go back to the broker. They were either negatively acknowledged before a
+        reconnect, or must wait for a failed message with the same key.
+        """
         kept = dict[int, Terms]()
         for terms, bits in self._negatives.take_kept(position, bits_of(indexes)):
             kept |= {index: terms for index in indexes if bits >> index & 1}

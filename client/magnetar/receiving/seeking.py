@@ -25,7 +25,7 @@ def put_seek(request: pb.ConsumeRequest, request_id: int, seek: pb.Seek) -> None
 
 
 def seek_request(where: MessageId | int | InitialPosition, inclusive: bool) -> pb.Seek:
-    """Build the request to seek to a message, a time, or an end of the topic."""
+    """Build the request to seek to a message id, a publish time, or the topic's start or end."""
     if isinstance(where, InitialPosition):
         return pb.Seek(initial_position=initial_position_of(where))
     if isinstance(where, int):

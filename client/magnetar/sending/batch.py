@@ -23,7 +23,7 @@ from magnetar.scheduled_id import ScheduledId
 from magnetar.sending.failures import Failure
 
 OVERHEAD_BYTES = 32
-"""Added to the size of each message, so that even empty messages fill the queue."""
+"""The bytes added to each message's size, so that empty messages count towards the queue limit."""
 
 
 class Options(NamedTuple):
@@ -34,7 +34,11 @@ class Options(NamedTuple):
     ordering_key: str | None = None
     event_time_ms: int | None = None
     deliver_at_ms: int | None = None
-    """The delivery time. For a delay, it is the negated due time on the monotonic clock."""
+    """The delivery time of a delayed message, in milliseconds.
+
+    A positive value comes from `deliver_at`, and is a time since the epoch. A negative value comes
+    from `deliver_after`, and its absolute value is the due time on the monotonic clock.
+    """
     tag: str | None = None
     time_to_live_ms: int | None = None
     size_bytes: int = 0
@@ -42,7 +46,10 @@ class Options(NamedTuple):
 
 
 class StoredPart(NamedTuple):
-    """An entry that already holds resent messages, with consecutive sequence ids."""
+    """The location of resent messages that the broker had already stored.
+
+    The messages are in one entry, and have consecutive sequence ids.
+    """
 
     first_sequence_id: int
     messages: int
@@ -84,8 +91,10 @@ class Batch:
         """Whether the messages are delayed. A batch never mixes delayed and ordinary messages,
         because the topic stores them separately."""
         self.due_ms: list[int] | None = None
-        """The `deliver_at_ms` of each message. It is set on encoding, and only if one is a
-        delay."""
+        """The `Options.deliver_at_ms` of each message, kept to recompute delays for a resend.
+
+        It is set when the batch is encoded, and only if a message uses `deliver_after`.
+        """
         self.payloads: list[bytes] = []
         self.options: list[tuple[int, Options]] = []
         self.sequence_ids: list[int] | None = None
@@ -95,7 +104,7 @@ class Batch:
         self.encoded: bytes | None = None
         self.outcome: tuple[int, int] | MagnetarError | None = None
         self.failure: Failure | None = None
-        """The counter of unreported failures that includes this batch, once it has failed."""
+        """The `Failure` that counts this batch's messages, or None if the batch has not failed."""
         self.reported = 0
         """A bitmap of the messages whose tickets have raised the error."""
         self.already_stored = 0
@@ -114,7 +123,7 @@ class Batch:
 
     @property
     def waiting_sequence_id(self) -> int:
-        """The first sequence id that the next receipt covers."""
+        """The first sequence id that still needs a receipt. Known duplicates are skipped."""
         if self.sequence_ids is not None:
             return self.sequence_ids[self.already_stored]
         return self.first_sequence_id + self.already_stored
@@ -132,10 +141,11 @@ class Batch:
     def encode(
         self, producer_name: str, codec: Codec, clock: Clock, *, counts_delays: bool
     ) -> bytes:
-        """Return the bytes to send. They are the same on every resend, except that delays shrink.
+        """Return the bytes to send. A resend has the same bytes, except for updated delays.
 
-        If the broker `counts_delays` by its own clock, each delay is sent as its remaining time.
-        Otherwise it is sent as a delivery time by this machine's clock.
+        `counts_delays` says that the broker accepts relative delays. Each `deliver_after` is then
+        sent as the time that remains. Otherwise it is converted to an absolute time with this
+        machine's clock.
         """
         if self.encoded is None:
             payloads, self.payloads = self.payloads, []
@@ -159,7 +169,11 @@ class Batch:
         return self.encoded
 
     def _delivery_times_ms(self, clock: Clock, counts_delays: bool) -> list[int]:
-        """Return the delivery times to send. A negative value is a remaining delay."""
+        """Return the delivery times to send.
+
+        A positive value is a time since the epoch. A negative value is the remaining delay,
+        negated.
+        """
         assert self.due_ms is not None
         monotonic_ms = clock.monotonic_s() * 1000
         wall_ms = clock.wall_ms()
@@ -201,7 +215,7 @@ class Batch:
             )
 
     def message_id(self, partition: int, index: int) -> MessageId | ScheduledId:
-        """Return the id of one message of a settled batch, or raise the batch's error."""
+        """Return the id of one message, or raise the batch's error. The outcome must be known."""
         outcome = self.outcome
         if isinstance(outcome, tuple):
             kind = ScheduledId if self.delayed else MessageId

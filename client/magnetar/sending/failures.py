@@ -6,7 +6,10 @@ from magnetar.errors import MagnetarError
 
 
 class Failure:
-    """An error, and the number of messages whose failure with that error type is unreported."""
+    """An error, and the number of failed messages that the application has not been told about.
+
+    It counts all messages that failed with an error of the same type.
+    """
 
     __slots__ = ("error", "unreported")
 
@@ -16,18 +19,21 @@ class Failure:
 
 
 class Failures:
-    """Keeps one entry per error type, however many messages fail."""
+    """A producer's unreported failures. To bound memory, only one error of each type is kept."""
 
     def __init__(self) -> None:
         self._by_type: dict[type[MagnetarError], Failure] = {}
 
     @property
     def first(self) -> MagnetarError | None:
-        """The oldest error that was not reported."""
+        """The oldest error that the application has not seen, or None."""
         return next((one.error for one in self._by_type.values() if one.unreported), None)
 
     def add(self, error: MagnetarError, messages: int) -> Failure:
-        """Count failed messages. Callers decrement the result's count when they report one."""
+        """Record that this many messages failed, and return the `Failure` that counts them.
+
+        The caller decrements its `unreported` count when the application sees a message's error.
+        """
         failure = self._by_type.get(type(error))
         if failure is None or not failure.unreported:
             self._by_type.pop(type(error), None)

@@ -37,7 +37,7 @@ from magnetar.topic import TopicName
 
 MAX_CONCURRENT_OPENS: Final = 16
 PIECE_BYTES: Final = 1 << 20
-"""Bytes that `send_many` queues before it checks again how much is pending."""
+"""The most bytes that `send_many` queues before it checks for free queue space again."""
 
 _log = logging.getLogger(__name__)
 
@@ -52,11 +52,17 @@ class Routing:
     hashing: HashingScheme = HashingScheme.Murmur3_32Hash
     router: MessageRouter | None = None
     repeatable: bool = False
-    """Whether resent messages must go to the same partitions, because their sequence ids repeat."""
+    """Whether routing must be deterministic, because the application may send messages again.
+
+    Duplicates are detected per partition, so a repeated message must go to the same partition.
+    """
     batching: bool = True
     exclusive: bool = False
-    """Whether to open the first partition before the others, because it decides exclusive
-    access."""
+    """Whether the producer asks for exclusive access.
+
+    If so, it opens the first partition before the others. Competing producers then all contend for
+    that partition, and cannot each win some of the partitions.
+    """
 
 
 class PartitionedProducer(Closable):
@@ -65,10 +71,10 @@ class PartitionedProducer(Closable):
     Its methods take the same arguments as those of `Producer`. Order and sequence ids apply within
     a partition, so messages with the same partition key stay in order.
 
-    When the topic grows, the producer starts to use the new partitions within seconds, and keys may
-    move to other partitions. Duplicates are recognised only within a partition, however. So a named
-    producer that sets sequence ids or an `initial_sequence_id` keeps to the partitions that the
-    topic had when its name was first used.
+    When partitions are added, the producer starts to use them within seconds, and keys may move to
+    other partitions. The exception is a named producer that sets sequence ids or an
+    `initial_sequence_id`. It uses only the partitions that existed when its name was first used,
+    because a message that is resent to another partition is not detected as a duplicate.
     """
 
     def __init__(
@@ -96,7 +102,11 @@ class PartitionedProducer(Closable):
         self._name = producer_name
         self._repeatable = routing.repeatable
         self._kept_partitions = 0
-        """The number of partitions for messages that may be resent; 0 for an unnamed producer."""
+        """The topic's partition count when this producer name was first used; 0 without a name.
+
+        Messages with explicit sequence ids use only these partitions, so that duplicates are
+        detected.
+        """
         self._warned = False
         self._round_robin: RoundRobin | None = None
         self._single = -1
@@ -154,7 +164,9 @@ class PartitionedProducer(Closable):
 
     @property
     def topic_epoch(self) -> int:
-        """The epoch in the first partition of an exclusive producer; 0 for a shared one."""
+        """The first partition's `Producer.topic_epoch`, which is 0 unless the producer is
+        exclusive.
+        """
         return self._producers[0].topic_epoch if self._producers else 0
 
     @property
@@ -307,8 +319,8 @@ class PartitionedProducer(Closable):
     ) -> Tickets:
         """Queue several messages and return their tickets; see `Producer.send_many`.
 
-        With round-robin routing and no key, the messages are split into runs, and each run goes to
-        the next partition.
+        With round-robin routing and no key, the list is split into chunks of consecutive messages,
+        and each chunk goes to the next partition.
         """
         properties = with_clusters(properties, replication_clusters)
         if self._end is not None:

@@ -78,7 +78,10 @@ class Producer(KeptLink, Closable):
         self._access_mode = access_mode
         self._topic_epoch = 0
         self._topic_partitions = self._first_partitions = 0
-        """The protocol fields `partitions` (sent) and `first_partitions` (received)."""
+        """The topic's partition count now, and its count when this producer name was first used.
+
+        The producer sends the former when it connects, and the broker replies with the latter.
+        """
         self._busy: ProducerBusy | None = None
         """The error with which the broker refused the last attempt to reconnect."""
         self._held_up: NotEnoughBookies | None = None
@@ -87,7 +90,7 @@ class Producer(KeptLink, Closable):
         self._failures = Failures()
         self._close_requested = self._close_sent = False
         self.on_settled: Callable[[], None] | None = None
-        """Called when messages were settled, which may have freed queue space.
+        """Called when messages have become durable or have failed, which may free queue space.
 
         :meta private:
         """

@@ -1,13 +1,13 @@
 """The logic of a producer, without I/O: order, resends, receipts and limits.
 
-A message moves from the open batch to the send queue, is then in flight, and is finally settled.
-Batches leave each stage in the order of their sequence ids. When a connection is lost, the batches
-in flight return to the head of the queue with the same bytes, so that the broker recognises
-duplicates.
+A message is first added to the open batch, which is the one still being filled. The batch then
+waits in the send queue, is sent, and finally becomes durable or fails. Batches leave each stage in
+the order of their sequence ids. When a connection is lost, the batches in flight return to the
+front of the queue with the same bytes, so that the broker recognises duplicates.
 
 The caller calls `opened` when a connection is ready, sends `next_batches()` until it is empty,
-passes every receipt to `receipt`, and calls `disconnected` when the connection is lost. Batches
-that are returned as settled have their `outcome` set.
+passes every receipt to `receipt`, and calls `disconnected` when the connection is lost. Methods
+that complete batches return them with their `outcome` set.
 """
 
 from __future__ import annotations
@@ -44,7 +44,10 @@ LINK_ERRORS = (ConnectionFailed, NotOwner, OperationTimeout)
 READY_FRACTION = 0.5
 """A full queue counts as having space again once at most this fraction of it is in use."""
 PACED_BATCHES_PER_S = 10
-"""Under a publish rate, batches are kept small enough for this many to pass in a second."""
+"""The minimum number of batches per second under a publish rate limit.
+
+Batches are kept small enough that this many fit into one second's quota.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,11 +64,15 @@ class ProducerLimits:
     """A batch that is not full is sent only while fewer than this many batches are in flight.
 
     On a busy machine, many small batches in flight delay each other. At 1,000 messages/s on 2
-    cores, the median latency was 4.2 ms with 2 and 2.9 ms with 1 (medians of 3 alternating runs).
+    cores, the median latency was 2.9 ms with a value of 1, and 4.2 ms with a value of 2 (medians of
+    3 alternating runs).
     """
     eager_bytes: int = 16 * 1024
-    """A batch of this size may exceed `eager_batches` by one, since waiting is costly at high
-    rates."""
+    """The size at which a batch that is not full is sent earlier.
+
+    Such a batch may be sent even if `eager_batches` batches are already in flight, because waiting
+    for a receipt is costly at high rates. Only one extra batch is allowed.
+    """
     batching: bool = True
 
 
@@ -86,8 +93,10 @@ class ProducerCore:
         self._codec = codec
         self._initial_sequence_id = initial_sequence_id
         self._user_numbers = initial_sequence_id is not None
-        """Whether the application chooses sequence ids. If so, they are never shifted for a new
-        site."""
+        """Whether the application chooses the sequence ids.
+
+        If so, the producer does not renumber messages after a failover to another cluster.
+        """
         self._moved = False
         self.send_timeout_s = send_timeout_s
         self._open: Batch | None = None
@@ -98,27 +107,42 @@ class ProducerCore:
         self._last_added = -1
         self._last_acknowledged = -1
         self._last_timed_out = -1
-        """The highest sequence id that timed out. Messages up to it may be stored, so their ids are
-        reused only if the application gives them explicitly."""
+        """The highest sequence id of a message that timed out.
+
+        A message that timed out may still have been stored, and a new message with its id would be
+        dropped as a duplicate. Automatic sequence ids therefore continue above this one.
+        """
         self._stored_before = -1
         self.producer_name = ""
         self.producer_epoch = 0
         self.counts_delays = False
-        """Whether the connected broker accepts delays and counts them by its own clock."""
+        """Whether the connected broker accepts relative delays, and not only absolute delivery
+        times.
+        """
         self.max_message_bytes = 5 << 20
         self._batch_bytes = self.limits.batch_bytes
         """The maximum size of a batch. The topic's message size limit applies to batches too."""
         self._batch_messages = self.limits.batch_messages
         self.publish_rate = 0, 0
         self._throttled_until_s = -math.inf
-        """The earliest time from which the send timeout counts; infinite while throttled."""
+        """When the broker last stopped throttling this producer; infinity while it throttles.
+
+        The send timeout starts no earlier than this, so throttled messages do not time out.
+        """
         self.pending_bytes = 0
         self._refused_bytes = 0
         self._free_bytes = 0
-        """Messages without options up to this size join the open batch without further checks."""
+        """The space in the current batch for the fast path of `add`.
+
+        A message without options that fits into this space is appended without further checks.
+        """
         self.joined = False
-        """Whether the last message took the fast path, in which case nothing new is ready to
-        send."""
+        """Whether the last message was just appended to the current batch by the fast path of
+        `add`.
+
+        In that case no batch has become ready to send, so the caller need not wake the sending
+        task.
+        """
         self.acknowledged_messages = 0
         self.last_sequence_id = -1
         """The highest sequence id known to be durable, or -1 if there is none."""
@@ -301,7 +325,10 @@ class ProducerCore:
 
     @property
     def has_space(self) -> bool:
-        """Whether enough of the queue is free, including space for the last refused message."""
+        """Whether a sender that got ProducerQueueFull may continue.
+
+        At most `READY_FRACTION` of the queue may be in use, and the refused message must fit.
+        """
         return not self.pending_bytes or (
             self.pending_bytes <= self.limits.queue_bytes * READY_FRACTION
             and self.pending_bytes + self._refused_bytes <= self.limits.queue_bytes
@@ -309,7 +336,7 @@ class ProducerCore:
 
     @property
     def last_batch(self) -> Batch | None:
-        """The newest batch that is not settled."""
+        """The newest batch that is still pending, or None."""
         if self._open is not None:
             return self._open
         return self._queue[-1] if self._queue else self._in_flight[-1] if self._in_flight else None
@@ -319,7 +346,7 @@ class ProducerCore:
     def opened(
         self, producer_name: str, producer_epoch: int, last_sequence_id: int, max_message_bytes: int
     ) -> None:
-        """Handle a new connection, on which all unsettled batches are resent, oldest first."""
+        """Handle a new connection, on which all pending batches are resent, oldest first."""
         self._back_to_queue()
         self._linked = True
         self.producer_name, self.producer_epoch = producer_name, producer_epoch
@@ -338,10 +365,10 @@ class ProducerCore:
         self._moved, self.producer_epoch = True, 0
 
     def _continue_after(self, last_sequence_id: int) -> None:
-        """Shift automatic sequence ids past the last one that the new cluster has stored.
+        """After a failover, renumber pending messages to follow the new cluster's last sequence id.
 
-        An earlier producer with this name may have used the same ids there, and the cluster would
-        then drop our messages as duplicates.
+        An earlier producer with this name may have used the same ids in that cluster, which would
+        then drop our messages as duplicates. Ids that the application chose are not changed.
         """
         self._moved, self._stored_before = False, -1
         if self._next_sequence_id is None:
@@ -355,7 +382,11 @@ class ProducerCore:
         self._last_added += shift
 
     def paced(self, messages_per_s: int, bytes_per_s: int, *, throttled: bool) -> None:
-        """Apply the topic's publish rate (0 means no limit), and record whether it throttles us."""
+        """Size batches for the topic's publish rate limit, where 0 means no limit.
+
+        `throttled` says whether the broker is throttling this producer, which suspends the send
+        timeout.
+        """
         capacity_bytes = self.max_message_bytes - HEADER.size - len(self.producer_name.encode())
         # Use half, because a message with all columns takes more than OVERHEAD_BYTES.
         self._batch_bytes = paced_size(
@@ -417,11 +448,13 @@ class ProducerCore:
         error: MagnetarError | None = None,
         parts: Sequence[StoredPart] = (),
     ) -> Batch | None:
-        """Handle a receipt. Return the settled batch, or None for a duplicate receipt.
+        """Handle a receipt. Return the batch that it completes, or None for a duplicate receipt.
 
-        Raises InvalidFrame if the receipt is not for the oldest batch. Raises `error` in two cases:
-        when the connection must be replaced, because the outcome is unknown or the batch was partly
-        stored; and when the error applies to all later batches too, which ends the producer.
+        Raises InvalidFrame if the receipt is not for the oldest batch in flight.
+
+        Raises `error` if the batch's outcome is unknown or the batch was only partly stored. The
+        caller must then reconnect. It also raises `error` if the topic is terminated or the
+        producer is fenced, which ends the producer.
         """
         if not self._in_flight:
             self._check_duplicate_receipt(first_sequence_id)
@@ -439,7 +472,8 @@ class ProducerCore:
         if isinstance(error, SequenceOverlap):
             if error.last_sequence_id < batch.waiting_sequence_id:
                 raise InvalidFrame(
-                    "invalid receipt: the reported overlap ends before the batch begins"
+                    "invalid receipt: it reports duplicates, but their sequence ids are all below"
+                    " those of the batch"
                 )
             if batch.skip_stored(error.last_sequence_id):
                 raise error
@@ -451,7 +485,10 @@ class ProducerCore:
     # Timeouts and failures.
 
     def seconds_to_expiry(self) -> float | None:
-        """Return the seconds until the oldest message times out, or None if no message can."""
+        """Return the seconds until the oldest message reaches the send timeout.
+
+        Returns None if no message is pending, or if there is no send timeout.
+        """
         oldest = self._oldest()
         if oldest is None or self.send_timeout_s <= 0:
             return None
@@ -459,10 +496,13 @@ class ProducerCore:
         return since_s + self.send_timeout_s - self._clock.monotonic_s()
 
     def expire(self, reason: MagnetarError | None = None) -> list[Batch]:
-        """Fail all messages if the oldest has timed out, since skipping it would break their order.
+        """Fail all pending messages if the oldest has reached the send timeout.
 
-        `reason` explains why there is no connection, or why nothing is being stored. If any batches
-        are returned, the connection must be replaced, and their sequence ids may be used again.
+        Failing only the oldest message would leave a gap in the order. `reason` is the likely
+        cause, which is added to the error.
+
+        Returns the failed batches. If there are any, the caller must reconnect, and the application
+        may resend the messages with the same sequence ids.
         """
         left = self.seconds_to_expiry()
         if left is None or left > 0:
@@ -557,7 +597,10 @@ class ProducerCore:
 
 
 def paced_size(limit: int, per_s: int) -> int:
-    """Return the batch limit (messages or bytes) under a publish rate. A rate of 0 is unlimited."""
+    """Reduce a batch size limit (messages or bytes) to suit a publish rate of `per_s`.
+
+    A rate of 0 means no rate limit, and leaves `limit` unchanged.
+    """
     return min(limit, math.ceil(per_s / PACED_BATCHES_PER_S)) if per_s else limit
 
 

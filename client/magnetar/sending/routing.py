@@ -1,8 +1,8 @@
 """Chooses the partition of a message.
 
 A key always maps to the same partition, as long as the number of partitions and the hashing scheme
-stay the same. Messages without a key go to one partition in a run, and then to the next, so that
-partitions fill evenly and batches still form.
+stay the same. Messages without a key are routed round robin, but several consecutive messages go to
+each partition. Partitions thus fill evenly, and messages can still be batched.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from magnetar.outgoing_message import OutgoingMessage
 from magnetar.sending.ticket import Ticket
 
 RUN_MESSAGES: Final = 128
-"""Messages without a key that go to one partition before the next partition is chosen."""
+"""The number of consecutive keyless messages that go to one partition before the next is chosen."""
 RUN_BYTES: Final = 128 * 1024
 
 
@@ -50,8 +50,10 @@ def route(router: MessageRouter, message: OutgoingMessage, partitions: int) -> i
 def first_partitions(stored: Sequence[int]) -> int:
     """Return the number of partitions that the topic had when a producer name was first used.
 
-    `stored` has the count that each partition recorded for the name. Earlier releases recorded 0,
-    and their producers opened every partition, so any partitions with a count were added later.
+    `stored` has, for each partition, the partition count that it recorded when it first saw the
+    name. Normally the first partition's count is the answer. Older releases recorded no count (0),
+    but their producers opened every partition. In that case the original partitions are those up to
+    the last one with a 0.
     """
     if stored[0]:
         return min(stored[0], len(stored))
@@ -59,11 +61,11 @@ def first_partitions(stored: Sequence[int]) -> int:
 
 
 class RoundRobin:
-    """Chooses partitions in turn for messages without a key.
+    """Routes keyless messages round robin, sending a run of consecutive messages to each partition.
 
-    A run ends early once its batch has been sent, so a slow producer changes the partition with
-    every message. With `even`, only the message count ends a run, so that resending the same
-    messages routes them to the same partitions.
+    A run ends at a message or byte limit, or as soon as its batch has been sent. A slow producer
+    therefore changes the partition with every message. With `even`, only the message limit ends a
+    run. Routing is then deterministic, so messages that are sent again reach the same partitions.
     """
 
     __slots__ = ("_even", "_left", "_left_bytes", "_number", "_ticket", "run_messages")
@@ -95,9 +97,9 @@ class RoundRobin:
         self._ticket = ticket
 
     def begin_many(self, count: int, partitions: int) -> int:
-        """Prepare to route `count` messages, and return the run length to use.
+        """Prepare to route `count` messages. Return how many consecutive ones go to each partition.
 
-        The length is chosen so that each partition gets its share in one run.
+        For a large `count`, this is an equal share, so that each partition is visited only once.
         """
         share = -(-count // partitions)
         if self._even or share <= self.run_messages:
@@ -106,7 +108,7 @@ class RoundRobin:
         return share
 
     def run(self, run_messages: int, partitions: int) -> tuple[int, int]:
-        """Return the current partition, and the number of messages left in its run."""
+        """Return the current partition, and how many more messages go to it before the next one."""
         if self._left <= 0:
             self._begin(run_messages)
         return self._number % partitions, self._left

@@ -29,7 +29,10 @@ def options_of(
 ) -> Options:
     """Convert the arguments of `Producer.send`. Raises InvalidArgument if one is invalid."""
     if tag is not None and not _is_tag(tag):
-        raise InvalidArgument(f"{quoted(tag)} is not a valid tag: use text without spaces, | and *")
+        raise InvalidArgument(
+            f"{quoted(tag)} is not a valid tag: it must be a non-empty string, must not contain"
+            " white space or '|', and must not be '*'"
+        )
     copied = dict(properties) if properties else None
     size_bytes = 0
     for text in (partition_key, ordering_key, tag):
@@ -58,7 +61,10 @@ def options_of(
 def _delivery_time_ms(
     clock: Clock, deliver_at: int | None, deliver_after: timedelta | float | None
 ) -> int | None:
-    """Return the value for `Options.deliver_at_ms`, which is negative for a delay."""
+    """Return the value for `Options.deliver_at_ms`.
+
+    For `deliver_after`, this is the due time on the monotonic clock, negated.
+    """
     by_this_clock_ms = due_ms(clock, deliver_at, deliver_after)
     if deliver_after is None:
         return by_this_clock_ms

@@ -58,13 +58,15 @@ class Ticket:
 
     @property
     def collecting(self) -> bool:
-        """Whether the message's batch has not been sent yet."""
+        """Whether the message's batch is still collecting messages, and has not been sent yet."""
         return not self._batch.count and self._batch.outcome is None
 
     @property
     def error(self) -> MagnetarError | None:
-        """The error if the message failed, or None. Reading it does not stop `flush` from raising
-        it."""
+        """The error with which the message failed, or None.
+
+        Reading this property does not count as handling the error, so `flush` still raises it.
+        """
         outcome = self._batch.outcome
         return outcome if isinstance(outcome, MagnetarError) else None
 
@@ -121,7 +123,10 @@ class Tickets:
 
     @property
     def error(self) -> MagnetarError | None:
-        """The first error so far, or None. Reading it does not stop `flush` from raising it."""
+        """The error of the first message that has failed so far, or None.
+
+        Reading this property does not count as handling the error, so `flush` still raises it.
+        """
         outcomes = (batch.outcome for batch, _, _, _ in self._located())
         return next((one for one in outcomes if isinstance(one, MagnetarError)), None)
 

@@ -16,8 +16,10 @@ if TYPE_CHECKING:
 
 
 class TopicSchedule:
-    """Cancels and reschedules the delayed messages of a topic or its partitions, through any
-    broker."""
+    """Cancels and reschedules the delayed messages of a topic, including those in its partitions.
+
+    Its requests can go to any broker.
+    """
 
     def __init__(self, connections: Connections, topic: str) -> None:
         self._connections = connections

@@ -455,7 +455,7 @@ async def test_a_reader_of_one_partition_and_refusals(here: Place) -> None:
 
     with pytest.raises(InvalidArgument, match="give a list"):
         await here.client.create_reader("orders", ids[0])
-    with pytest.raises(InvalidArgument, match="at most one id for each"):
+    with pytest.raises(InvalidArgument, match="each partition may have at most one id"):
         await here.client.create_reader("orders", [ids[0], ids[0]])
     with pytest.raises(InvalidArgument, match="non-partitioned topic"):
         await here.client.create_reader(partition(0), ids[:2])
