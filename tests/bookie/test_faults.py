@@ -1,4 +1,4 @@
-"""What crashes, rot, full and failing disks do, and do not do."""
+"""The effects of crashes, corruption, and full or failing disks on a bookie's storage."""
 
 from __future__ import annotations
 
@@ -309,7 +309,7 @@ async def test_below_the_threshold_recovery_adds_and_fences_still_pass() -> None
         assert (await it.read(5, fence=True)).status is Status.NO_ENTRY
 
 
-async def test_a_failed_sync_ends_the_bookie_and_answers_nothing_but_unknown() -> None:
+async def test_a_failed_sync_ends_the_bookie_and_returns_nothing_but_unknown() -> None:
     async with harness() as it:
         await it.fill(2)
         it.disk.gate.clear()
@@ -384,7 +384,7 @@ async def test_a_torn_tail_stays_a_tail_when_its_rescue_is_cut_short() -> None:
         assert len(await it.bodies(0, 6)) == 6
 
 
-async def test_damage_is_told_and_denied_to_recovery_only_once_it_is_accepted() -> None:
+async def test_damage_is_reported_and_denied_to_recovery_only_once_it_is_accepted() -> None:
     async with harness(SMALL_FILES) as it:
         await it.fill(6)
         await it.indexed()

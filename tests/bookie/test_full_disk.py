@@ -1,4 +1,4 @@
-"""A full disk can be emptied: what consuming and deleting need keeps its space (I25)."""
+"""A full disk can be emptied, because space is reserved for consuming and deleting (I25)."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ async def test_a_message_too_many_in_one_commit_takes_no_acknowledgement_with_it
         ]
 
 
-async def test_deleting_what_was_consumed_makes_room_though_the_file_in_use_holds_it() -> None:
+async def test_deleting_what_was_consumed_frees_space_though_the_file_in_use_holds_it() -> None:
     limits = dataclasses.replace(SMALL_DISK, file_bytes=1 << 30)
     async with harness(limits, MemoryDisk(40 * MEGABYTE)) as it:
         it.storage.log._limits = limits  # as long a file as an earlier release has begun
@@ -94,7 +94,7 @@ async def test_a_bookie_set_read_only_by_an_operator_takes_no_state_either() -> 
         assert await it.add(state(0)) is Status.OK
 
 
-async def test_the_file_in_use_goes_on_when_a_new_one_has_no_room() -> None:
+async def test_the_file_in_use_goes_on_when_a_new_one_has_no_space() -> None:
     async with harness(dataclasses.replace(LIMITS, file_bytes=1000, cache_bytes=0)) as it:
         real = it.disk.create
 

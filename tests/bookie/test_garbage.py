@@ -1,4 +1,4 @@
-"""Deleting and compacting: nothing living is lost, nothing dead comes back."""
+"""Garbage collection and compaction keep all live data and never bring deleted data back."""
 
 from __future__ import annotations
 
@@ -91,7 +91,7 @@ async def test_R19_a_list_that_lacks_a_ledger_deletes_nothing() -> None:
         assert metadata.checked == [1, 2]
 
 
-async def test_ledgers_that_are_listed_are_not_asked_for_one_by_one() -> None:
+async def test_ledgers_that_are_listed_are_not_checked_one_by_one() -> None:
     async with harness() as it:
         for ledger in range(50):
             await it.fill(1, ledger=ledger)
@@ -104,7 +104,7 @@ async def test_ledgers_that_are_listed_are_not_asked_for_one_by_one() -> None:
         assert (metadata.lists_read, metadata.checked) == (1, [49])
 
 
-async def test_scattered_ledgers_are_looked_at_in_turn_the_newest_each_time(
+async def test_scattered_ledgers_are_checked_in_turn_the_newest_each_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("bookie.garbage.NEWEST_LISTS", 2)
@@ -305,7 +305,7 @@ async def test_a_repaired_entry_wins_over_its_damaged_copy_in_a_run() -> None:
         assert len(await it.bodies(0, 100, ledger=2)) == 60
 
 
-async def test_a_full_disk_is_compacted_as_far_as_there_is_room() -> None:
+async def test_a_full_disk_is_compacted_as_far_as_there_is_space() -> None:
     async with harness(SMALL_FILES, MemoryDisk(capacity_bytes=200_000)) as it:
         await two_ledgers(it)
         before = it.storage.files.total_bytes()
@@ -323,7 +323,7 @@ async def test_a_full_disk_is_compacted_as_far_as_there_is_room() -> None:
         assert await it.bodies(0, 100, ledger=2) == [request(n, ledger=2).body for n in range(60)]
 
 
-async def test_files_in_which_nothing_lives_go_without_any_room() -> None:
+async def test_files_in_which_nothing_lives_go_without_any_space() -> None:
     async with harness(SMALL_FILES, MemoryDisk(capacity_bytes=200_000)) as it:
         for start in range(0, 100, 10):
             await it.fill(10, ledger=1, first=start)
@@ -433,7 +433,7 @@ async def test_a_list_of_files_made_before_a_new_file_began_does_not_unlink_it()
 
 @pytest.mark.parametrize("seed", range(30))
 @pytest.mark.parametrize("by_index", [False, True])
-async def test_crashes_between_many_rounds_lose_neither_entries_nor_fences(
+async def test_crashes_between_many_compactions_lose_neither_entries_nor_fences(
     seed: int, by_index: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Files that are dead, half dead and alive, of before and after the last start."""

@@ -1,4 +1,4 @@
-"""Both indexes give the same answers; RocksDB's loses at most what was not flushed."""
+"""Both indexes return the same results, and the RocksDB index loses only unflushed writes."""
 
 from __future__ import annotations
 
@@ -172,7 +172,7 @@ def test_R16_a_part_that_cannot_be_read_is_no_end(tmp_path: Path) -> None:
     index.close()
 
 
-def test_damage_is_told_from_what_passes(tmp_path: Path) -> None:
+def test_damage_is_distinguished_from_what_passes(tmp_path: Path) -> None:
     """The folder's name says nothing, whatever is in it."""
     folder = tmp_path / "While lock file, Too many open files" / "index"
     index = RocksIndex(folder)
@@ -246,7 +246,7 @@ async def test_an_index_that_could_not_be_flushed_takes_writes_again(tmp_path: P
     it.index.close()
 
 
-def test_an_index_answers_nothing_while_it_lacks_what_the_log_has(tmp_path: Path) -> None:
+def test_an_index_returns_nothing_while_it_lacks_what_the_log_has(tmp_path: Path) -> None:
     index, reached = RocksIndex(tmp_path / "index"), LogPosition(FileId(2), 300_000)
     index.reopen(reached)
     with pytest.raises(CorruptRecord, match="try again soon"):

@@ -118,7 +118,7 @@ async def test_an_accepted_loss_leaves_new_ledgers_open(place: Place) -> None:
     assert await add(node, node.storage.states.node_state.fence_ceiling + 1) is Status.OK
 
 
-async def test_health_is_told_while_the_log_is_read(place: Place) -> None:
+async def test_health_is_reported_while_the_log_is_read(place: Place) -> None:
     """A watcher that hears nothing ends the process, which then begins anew, for ever."""
     place.disk.gate.clear()  # the start has something to write once the log is read
     starting = asyncio.create_task(place.node())

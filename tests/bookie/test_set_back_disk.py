@@ -1,4 +1,4 @@
-"""A disk that is set back to an earlier moment is found out at the next start (R17)."""
+"""A disk that was restored to an earlier state is detected at the next start (R17)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Metadata that are set back to an earlier moment, as by a backup, are found out (R1, R19)."""
+"""Bookies detect metadata that were restored from a backup (R1, R19)."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ async def test_ids_leap_and_newer_ledgers_are_kept_until_an_operator_drops_them(
     assert await status_of(node, newer) is Status.OK
 
 
-async def test_a_disk_of_a_release_without_marks_tells_by_its_ledgers(place: Place) -> None:
+async def test_a_disk_of_a_release_without_marks_is_checked_by_its_ledgers(place: Place) -> None:
     backup = await copy_of(place.session)
     node = await place.node()
     (newer,) = await allocate(place, 1)

@@ -99,7 +99,7 @@ async def test_I3_another_body_is_a_conflict_pending_cached_or_stored() -> None:
         assert await it.bodies(0, 1) == [b"one"]
 
 
-async def test_R9_a_fence_refuses_adds_from_its_arrival_and_answers_after_its_commit() -> None:
+async def test_R9_a_fence_refuses_adds_from_its_arrival_and_responds_after_its_commit() -> None:
     async with harness() as it:
         await it.fill(2)
         it.disk.gate.clear()
@@ -163,7 +163,7 @@ async def test_I13_a_fence_survives_restarts_and_the_loss_of_the_index() -> None
             assert await it.bodies(0, 1) == [request(0).body]
 
 
-async def test_a_fence_that_is_not_durable_is_answered_unknown() -> None:
+async def test_a_fence_that_is_not_durable_returns_unknown() -> None:
     async with harness() as it:
         it.disk.gate.clear()
         fencing = asyncio.create_task(it.read(0, fence=True))
@@ -247,7 +247,7 @@ async def test_stop_and_start_keep_everything() -> None:
     await it.storage.stop()
 
 
-async def test_stopping_answers_what_was_accepted() -> None:
+async def test_stopping_completes_what_was_accepted() -> None:
     it = Harness()
     await it.storage.start()
     futures = [it.add_nowait(request(entry)) for entry in range(5)]

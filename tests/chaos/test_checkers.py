@@ -1,4 +1,4 @@
-"""Each checker finds its own violation, and none objects to what is allowed."""
+"""Each checker finds its own violation, and accepts valid histories."""
 
 import pytest
 

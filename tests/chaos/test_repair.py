@@ -1,4 +1,4 @@
-"""Real bookies lose disks, rot, die and retire; the copies come back, and then suffice alone."""
+"""Repair restores the copies of real bookies that lose data, die or are decommissioned."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""What is no such choice or place is refused in words, and never taken for another."""
+"""Invalid choices and positions are refused with a clear error, and never reinterpreted."""
 
 from __future__ import annotations
 

@@ -97,7 +97,7 @@ def data_of(message: Message | MessageId) -> bytes:
     return message.data if isinstance(message, Message) else b"id"
 
 
-async def test_producers_tell_of_each_message_and_of_its_end(cluster: MemoryCluster) -> None:
+async def test_producers_report_each_message_and_its_end(cluster: MemoryCluster) -> None:
     first, second = Stamp("a"), Stamp("b")
     async with Client(cluster.url, interceptors=[first]) as client:
         async with await client.create_producer("t", interceptors=[second]) as producer:
@@ -114,7 +114,7 @@ async def test_producers_tell_of_each_message_and_of_its_end(cluster: MemoryClus
     assert first.calls == second.calls
 
 
-async def test_a_message_that_failed_is_told_and_flush_still_raises(
+async def test_a_message_that_failed_is_reported_and_flush_still_raises(
     client: Client, cluster: MemoryCluster
 ) -> None:
     stamp = Stamp("a")
@@ -130,7 +130,7 @@ async def test_a_message_that_failed_is_told_and_flush_still_raises(
     assert isinstance(error, OperationTimeout)
 
 
-async def test_what_cannot_be_sent_is_told_to_the_caller_alone(
+async def test_what_cannot_be_sent_is_reported_to_the_caller_alone(
     client: Client, cluster: MemoryCluster
 ) -> None:
     cluster.max_message_bytes = 100
@@ -143,7 +143,7 @@ async def test_what_cannot_be_sent_is_told_to_the_caller_alone(
     assert stamp.calls == []
 
 
-async def test_consumers_tell_what_becomes_of_messages(client: Client) -> None:
+async def test_consumers_report_what_becomes_of_messages(client: Client) -> None:
     stamp = Stamp("a")
     async with await client.create_producer("t") as producer:
         await producer.send_many([b"%d" % number for number in range(8)])

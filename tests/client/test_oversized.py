@@ -21,7 +21,7 @@ async def test_too_many_properties_fail_only_their_message(client):
     assert await earlier < await producer.send(b"after")
 
 
-async def test_an_encoded_batch_is_judged_by_its_largest_message_before_compression(client):
+async def test_an_encoded_batch_is_checked_by_its_largest_message_before_compression(client):
     producer = await client.create_producer("t", "p")
     limit = producer.max_message_size_bytes
 
@@ -83,7 +83,7 @@ def test_a_request_above_the_frame_size_is_not_sent(url, monkeypatch):
         client.create_producer("t").send(b"x")
 
 
-def test_a_refused_consumer_waits_for_no_goodbye(url, monkeypatch):
+def test_a_refused_consumer_waits_for_no_close_response(url, monkeypatch):
     goodbyes = []
 
     async def send_close(consumer):

@@ -1,4 +1,4 @@
-"""Golden fixtures for the gRPC schema, and for the formats that have none in their own room."""
+"""Golden fixtures for the gRPC schema, and for formats that have none in their own package."""
 
 import json
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Programs, scripts and dashboards written for a release find what they use."""
+"""Programs, scripts and dashboards written for a release still find every name they use."""
 
 from __future__ import annotations
 

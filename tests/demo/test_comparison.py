@@ -1,4 +1,4 @@
-"""What the demonstration calls lost, duplicated and out of order."""
+"""The demonstration's check for lost, duplicated and reordered messages."""
 
 from __future__ import annotations
 

@@ -16,7 +16,7 @@ def test_rows_keep_their_line_their_key_and_their_number() -> None:
     assert (second.number, second.tail_number) == (1, "NA")
 
 
-def test_a_payload_tells_its_row() -> None:
+def test_a_payload_names_its_row() -> None:
     assert [row_number(flight.payload) for flight in parse(TABLE)] == [0, 1]
 
 

@@ -1,4 +1,4 @@
-"""Which alerts fire in which situation, as promtool evaluates the shipped rules."""
+"""The alerts that fire in each situation, as promtool evaluates the shipped rules."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What docker-compose.yml says, as far as it can be judged without an engine."""
+"""Checks of docker-compose.yml that need no engine."""
 
 from __future__ import annotations
 

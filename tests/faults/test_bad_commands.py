@@ -1,4 +1,4 @@
-"""Bad orders on the command line: one clear line, an exit status, and nothing half done."""
+"""An invalid command gives one clear line and an exit status, and leaves nothing half done."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def taken_port() -> Iterator[int]:
     ],
     ids=lambda value: " ".join(value[:3]) if isinstance(value, tuple) else None,
 )
-def test_a_bad_order_is_told_in_words(
+def test_a_bad_command_gets_a_clear_error(
     order: tuple[str, ...],
     expected: str,
     tmp_path: Path,

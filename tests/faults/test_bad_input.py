@@ -1,4 +1,4 @@
-"""Bad input at every port: a clear error to who sent it, nothing lost, nobody else disturbed."""
+"""Bad input at any port gives its sender a clear error, and disturbs no other client."""
 
 from __future__ import annotations
 
@@ -104,7 +104,7 @@ async def test_a_link_cut_in_the_middle_of_a_frame_leaves_nothing() -> None:
 
 
 @pytest.mark.parametrize("kind", ["bookie", "metadata"])
-async def test_a_client_at_a_wrong_port_is_told_which(kind: str) -> None:
+async def test_a_client_at_a_wrong_port_gets_an_error_that_names_it(kind: str) -> None:
     async with undisturbed() as made:
         address = made.port_of(kind)
         async with Client(
@@ -325,7 +325,7 @@ async def test_impossible_topic_names_are_invalid_topic_names_on_both_ways() -> 
                 assert found.error.code == pb.INVALID_TOPIC_NAME, name
 
 
-async def test_a_payload_that_cannot_be_opened_is_told_and_the_rest_is_delivered() -> None:
+async def test_a_payload_that_cannot_be_opened_is_reported_and_the_rest_is_delivered() -> None:
     """The broker does not decompress, so the consumer meets it; it must not block the topic."""
     lie = with_header(
         encode_batch("bad", 0, [b"a" * 500] * 2, publish_time_ms=1, codec=Codec.ZSTD),

@@ -1,4 +1,4 @@
-"""Several topics into one consumer, one topic to many, and new topics within 2 s."""
+"""Several topics into one consumer, one topic to many, and new topics that match a pattern."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ async def test_a_new_topic_that_matches_is_consumed_before_the_next_periodic_lis
                 assert (await consumer.receive(wait_ms)).data == b"%d" % number
 
 
-async def test_deleted_topics_are_let_go_and_do_not_come_back_by_themselves(
+async def test_deleted_topics_are_dropped_and_do_not_come_back_by_themselves(
     cluster: FeatureCluster, topic: str
 ) -> None:
     async with client_of(cluster) as client:

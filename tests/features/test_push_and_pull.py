@@ -10,7 +10,7 @@ from tests.features.cluster import FeatureCluster, client_of
 MESSAGES, WAIT_MS = 1_000, 700
 
 
-async def test_push_sends_no_more_than_was_asked_for(cluster: FeatureCluster, topic: str) -> None:
+async def test_push_sends_no_more_than_was_requested(cluster: FeatureCluster, topic: str) -> None:
     async with client_of(cluster) as client:
         slow = await client.subscribe(
             topic,

@@ -1,7 +1,7 @@
-"""What is kept by policy is kept, and the space of the rest is really freed on bookies.
+"""Retention keeps data as the policy says, and the bookies free the space of the rest.
 
-Within a minute of consumption the ledgers that live on the bookies are down to what policy asks
-for plus one ledger, and the bookies' files to 1.3 times that plus one file.
+After consumption, the live ledgers shrink to the retained size plus one ledger, and the bookies'
+files to 1.3 times that plus one file.
 """
 
 from __future__ import annotations

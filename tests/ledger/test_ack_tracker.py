@@ -1,4 +1,4 @@
-"""R5: what is confirmed, against a model that counts naively."""
+"""The tracker of confirmed entries, against a model that counts naively (R5)."""
 
 from __future__ import annotations
 
@@ -50,14 +50,14 @@ def test_nothing_is_confirmed_while_frozen() -> None:
     assert acks.advance() == 0
 
 
-def test_answers_from_outside_the_write_set_do_not_count() -> None:
+def test_responses_from_outside_the_write_set_do_not_count() -> None:
     acks = tracker(1, Quorums(5, 3, 2))
     acks.acknowledge(0, 0)
     acks.acknowledge(4, 0)
     assert acks.advance() == -1
 
 
-def test_answers_of_a_replaced_bookie_are_dropped_above_the_lac() -> None:
+def test_responses_of_a_replaced_bookie_are_dropped_above_the_lac() -> None:
     acks = tracker(2)
     for slot, entry in ((0, 0), (1, 0), (1, 1)):
         acks.acknowledge(slot, entry)

@@ -70,7 +70,7 @@ def candidates(*names: str, racks: tuple[str, ...] = ()) -> list[Candidate]:
     return [Candidate(BookieId(name), racks[at] if racks else "") for at, name in enumerate(names)]
 
 
-def test_ensembles_go_round() -> None:
+def test_ensembles_rotate() -> None:
     placement = Placement(random.Random(1))
     chosen = [placement.ensemble(candidates("a", "b", "c", "d"), 2) for _ in range(4)]
     counts = {name: sum(name in ensemble for ensemble in chosen) for name in "abcd"}

@@ -283,7 +283,7 @@ async def test_a_record_that_cannot_be_read_stops_the_writer_instead_of_hanging_
                 await writer.close()
 
 
-async def test_bookies_without_room_are_not_failed_but_asked_again() -> None:
+async def test_bookies_without_space_are_not_failed_but_tried_again() -> None:
     async with cluster("k1", "k2", "k3") as made:
         writer = await made.store.create(THREE)
         await fill(writer, 1)
@@ -303,7 +303,7 @@ async def test_bookies_without_room_are_not_failed_but_asked_again() -> None:
         await writer.close()
 
 
-async def test_a_bookie_without_room_for_too_long_is_replaced() -> None:
+async def test_a_bookie_without_space_for_too_long_is_replaced() -> None:
     async with cluster("k1", "k2", "k3", "k4") as made:
         made.store = made.new_store(limits=replace(LIMITS, overload_timeout_s=0.01))
         writer = await made.store.create(THREE)

@@ -169,7 +169,7 @@ async def test_adds_and_reads_pass_over_one_link() -> None:
     await calls.close()
 
 
-async def test_one_reply_answers_a_range_of_adds_in_order() -> None:
+async def test_one_reply_covers_a_range_of_adds_in_order() -> None:
     bookie = ScriptedBookie()
     bookie.coalesce = True
     calls = client(bookie)
@@ -264,7 +264,7 @@ async def test_a_link_that_was_heard_of_just_now_need_not_prove_itself() -> None
     await calls.close()
 
 
-async def test_a_lost_link_answers_all_and_is_opened_again() -> None:
+async def test_a_lost_link_completes_all_calls_and_is_opened_again() -> None:
     bookie = ScriptedBookie()
     calls = client(bookie, FAST)
     assert await calls.add(K1, add(0)) is Status.OK

@@ -1,4 +1,4 @@
-"""Opening a link: who does not know the cluster key gets no further."""
+"""The handshake of a link rejects peers that do not know the cluster key."""
 
 from __future__ import annotations
 

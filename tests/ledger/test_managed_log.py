@@ -355,7 +355,7 @@ async def test_closing_stores_what_was_appended() -> None:
         assert await again.state.replay() == [b"state"]
 
 
-async def test_too_few_bookies_at_takeover_is_told_and_can_be_tried_again() -> None:
+async def test_too_few_bookies_at_takeover_is_reported_and_can_be_tried_again() -> None:
     async with cluster("k1", "k2", "k3") as made:
         await made.create_topic()
         log, _ = await made.open_log("b1")
@@ -411,7 +411,7 @@ async def test_publishing_goes_on_while_metadata_is_silent() -> None:
         assert await read_all(log) == numbered(4) and not fenced
 
 
-async def test_a_ledger_whose_recording_was_applied_but_not_answered_is_not_deleted() -> None:
+async def test_a_ledger_whose_recording_was_applied_but_not_confirmed_is_not_deleted() -> None:
     async with cluster("k1", "k2", "k3") as made:
         await made.create_topic()
         log, fenced = await made.open_log()
@@ -469,7 +469,7 @@ async def test_a_record_whose_writer_was_cancelled_is_still_ours(applied: bool) 
         assert record.properties == (named if applied else ())
 
 
-async def test_giving_up_from_within_an_answer_tells_every_append_once() -> None:
+async def test_giving_up_from_within_a_callback_completes_every_append_once() -> None:
     async with cluster("k1", "k2", "k3") as made:
         await made.create_topic()
         log, _ = await made.open_log()

@@ -1,4 +1,4 @@
-"""Range reads: failover, striping, and what counts as certain (R15, R16)."""
+"""Range reads: failover, striping, and which responses count as certain (R15, R16)."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def test_a_silent_bookie_is_passed_over() -> None:
     assert numbers(core) == [0, 1, 2, 3]
 
 
-def test_suspects_are_asked_last() -> None:
+def test_suspects_are_tried_last() -> None:
     (run_read,) = read(0, 3).begin()
     (other,) = read(0, 3, suspects=(run_read.bookie,)).begin()
     assert other.bookie != run_read.bookie
@@ -80,7 +80,7 @@ def test_denied_by_the_whole_write_set_is_not_found() -> None:
         core.result()
 
 
-def test_one_uncertain_answer_leaves_it_unknown() -> None:
+def test_one_uncertain_response_leaves_it_unknown() -> None:
     core = read(0, 0)
     run_reads = core.begin()
     for status in (Status.NO_ENTRY, Status.UNKNOWN, Status.NO_LEDGER):
@@ -89,14 +89,14 @@ def test_one_uncertain_answer_leaves_it_unknown() -> None:
         core.result()
 
 
-def test_a_short_answer_is_a_short_result() -> None:
+def test_a_short_response_is_a_short_result() -> None:
     core = read(0, 9)
     (run_read,) = core.begin()
     core.on_reply(run_read.run, found(run_read, 4))
     assert core.finished and numbers(core) == [0, 1, 2, 3]
 
 
-def test_entries_are_looked_for_in_their_own_fragment() -> None:
+def test_entries_are_read_in_their_own_fragment() -> None:
     fragments = (
         Fragment(EntryId(0), bookies("a", "b", "c")),
         Fragment(EntryId(5), bookies("d", "e", "f")),
@@ -108,7 +108,7 @@ def test_entries_are_looked_for_in_their_own_fragment() -> None:
     assert late.bookie in ("d", "e", "f")
 
 
-def test_a_striped_range_is_asked_in_runs_side_by_side() -> None:
+def test_a_striped_range_is_read_in_runs_side_by_side() -> None:
     record = metadata("a", "b", "c", "d", "e", sizes=Quorums(5, 2, 2))
     core = read(0, 6, record=record)
     run_reads = core.begin()

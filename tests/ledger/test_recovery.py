@@ -50,7 +50,7 @@ def test_fencing_goes_on_with_coverage_and_not_before() -> None:
     assert len(run.new(SendRead)) == 3
 
 
-def test_silence_is_no_answer_to_the_fence() -> None:
+def test_silence_is_no_response_to_the_fence() -> None:
     run = RecoveryRun()
     run.fenced(OK_LAC, SILENT_LAC, SILENT_LAC)
     assert run.aborted()
@@ -87,7 +87,7 @@ def test_one_copy_is_enough_and_is_copied_to_the_ack_quorum_before_the_end() -> 
     assert run.win().last_entry == 0
 
 
-def test_a_range_brings_later_entries_without_asking_again() -> None:
+def test_a_range_brings_later_entries_without_another_request() -> None:
     run = RecoveryRun()
     run.fenced(OK_LAC, OK_LAC)
     run.read(0, found(0, 1, 2))
@@ -96,7 +96,7 @@ def test_a_range_brings_later_entries_without_asking_again() -> None:
     assert run.win().last_entry == 2
 
 
-def test_too_few_certain_answers_abort_and_never_close() -> None:
+def test_too_few_certain_responses_abort_and_never_close() -> None:
     run = RecoveryRun()
     run.fenced(OK_LAC, OK_LAC)
     run.read(0, NO_ENTRY, SILENT, SILENT)
@@ -208,7 +208,7 @@ def test_terminal_states_have_no_way_out() -> None:
     assert leaving.isdisjoint({RecoveryState.CLOSED, RecoveryState.ABORTED})
 
 
-def test_recovered_entries_do_not_tell_a_lac_that_only_this_recovery_knows() -> None:
+def test_recovered_entries_do_not_report_a_lac_that_only_this_recovery_knows() -> None:
     """b and c are replaced in memory only. Told LAC 0, the next recovery would begin at entry 1
     and leave entry 0 with a single copy in the ensemble that the record names."""
     run = RecoveryRun(spare=("d", "e"))

@@ -37,7 +37,7 @@ async def test_ids_that_bookies_know_are_not_given_again() -> None:
         assert (await Restorations(made.session).read()).may_lack(writer.ledger_id)
 
 
-async def test_no_ledger_is_made_before_a_bookie_has_answered() -> None:
+async def test_no_ledger_is_made_before_a_bookie_has_responded() -> None:
     """Those registered may be so only in the backup."""
     async with cluster("k1", "k2", "k3") as made:
         for name in made.names:

@@ -1,4 +1,4 @@
-"""The bookie plane's frames: what is encoded is decoded, and nothing else passes."""
+"""The bookie protocol's frames round-trip, and malformed ones are rejected."""
 
 from __future__ import annotations
 
@@ -110,7 +110,7 @@ def test_a_read_reply_comes_back(status: Status, first: EntryId, bodies: list[by
 
 
 @given(STATUSES, st.integers(1, 2**32 - 1))
-def test_an_add_reply_answers_a_range(status: Status, count: int) -> None:
+def test_an_add_reply_covers_a_range(status: Status, count: int) -> None:
     frame = wire.encode_add_reply(100, status, count)
     assert wire.peek(memoryview(frame)) == (wire.Kind.ADD_REPLY, 100)
     assert wire.decode_add_reply(memoryview(frame)) == AddReply(status, count)

@@ -88,7 +88,7 @@ def test_a_fragment_without_entries_is_replaced_not_followed() -> None:
     assert write.metadata.fragments == (Fragment(EntryId(0), bookies("a", "b", "d")),)
 
 
-def test_answers_of_the_replaced_bookie_count_no_more() -> None:
+def test_responses_of_the_replaced_bookie_count_no_more() -> None:
     made = failed_slot(entries=1)
     made.reply(0, 0)
     old_generation = made.generation(2)
@@ -216,7 +216,7 @@ def test_a_lost_cas_against_a_closed_ledger_stops_the_writer() -> None:
     assert made.stopped is not None and isinstance(made.stopped.error, LedgerFenced)
 
 
-def test_a_cas_whose_answer_was_lost_counts_when_it_applied() -> None:
+def test_a_cas_whose_response_was_lost_counts_when_it_applied() -> None:
     made = failed_slot(entries=1)
     made.reply(0, 0)
     write = made.repair("a", "b", "d")

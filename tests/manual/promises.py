@@ -12,7 +12,7 @@ STORED_ONCE = (
 )
 UNPARTITIONED = "manual/producing::namespace_policies_partition_neither_ordered_nor_memory_topics"
 REPLICATED = "manual/producing::publishing_goes_on_without_the_peer_and_each_message_arrives_once"
-PULLED = "manual/consuming::a_pull_brings_one_message_at_least_and_no_more_than_asked"
+PULLED = "manual/consuming::a_pull_brings_one_message_at_least_and_no_more_than_requested"
 MEMBER_AWAY = "manual/consuming::a_broadcast_member_that_is_away_keeps_its_backlog"
 CERTAIN = "manual/producing::cancelled_and_moved_are_certain"
 NO_PROMISE = ""
@@ -133,7 +133,7 @@ PROMISES: dict[str, dict[str, str]] = {
         ),
         "never more than they asked for": (
             f"{PULLED}"
-            " broker/dispatch/shared_dispatch::a_batch_is_split_by_what_consumers_asked_for"
+            " broker/dispatch/shared_dispatch::a_batch_is_split_by_what_consumers_requested"
         ),
         "two keys never wait for each other because of equal hashes": (
             "manual/consuming::a_key_does_not_wait_for_another_with_the_same_hash"

@@ -1,4 +1,4 @@
-"""What the manual promises consumers, on a partitioned topic and across a restart."""
+"""The manual's promises to consumers, on a partitioned topic and across a restart."""
 
 from __future__ import annotations
 
@@ -147,7 +147,7 @@ async def test_a_listener_stops_without_losing_a_message(server: Server, client:
     assert sorted(handled) == [*range(300)]
 
 
-async def test_a_pull_brings_one_message_at_least_and_no_more_than_asked(
+async def test_a_pull_brings_one_message_at_least_and_no_more_than_requested(
     server: Server, client: Client
 ):
     puller = await client.create_puller(TOPIC, "s", initial_position=InitialPosition.Earliest)

@@ -1,4 +1,4 @@
-"""What the manual promises of dead letters, on a partitioned topic and across a restart."""
+"""The manual's promises about dead letters, on a partitioned topic and across a restart."""
 
 from __future__ import annotations
 

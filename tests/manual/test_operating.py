@@ -1,4 +1,4 @@
-"""What the manual promises operators."""
+"""The manual's promises to operators."""
 
 from __future__ import annotations
 

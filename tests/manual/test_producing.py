@@ -1,4 +1,4 @@
-"""What the manual promises producers, on a partitioned topic and across a restart."""
+"""The manual's promises to producers, on a partitioned topic and across a restart."""
 
 from __future__ import annotations
 

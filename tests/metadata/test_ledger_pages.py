@@ -163,7 +163,7 @@ async def test_who_reads_no_pages_is_refused_rather_than_misled() -> None:
     assert b'"v":2' in (await store.get(paths.topic(NAME))).value
 
 
-async def test_a_look_at_a_record_reads_no_page_and_cannot_be_written() -> None:
+async def test_a_shallow_read_of_a_record_reads_no_page_and_cannot_be_written() -> None:
     session = EmbeddedStore.open(None).open_session()
     topics, record, version = await created(session, 20)
     for name in await pages(session):
@@ -218,7 +218,7 @@ async def test_a_reader_that_meets_a_deleted_page_reads_the_newer_record() -> No
     assert await reading == (trimmed, version)
 
 
-async def test_a_lost_page_is_told_and_never_taken_for_trimmed() -> None:
+async def test_a_lost_page_is_reported_and_never_taken_for_trimmed() -> None:
     store = EmbeddedStore.open(None).open_session()
     topics, _, _ = await created(store, 20)
     await store.delete(paths.ledger_page(NAME, (await topics.peek(NAME)).pages[1].name))

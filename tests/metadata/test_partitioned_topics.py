@@ -49,7 +49,7 @@ async def test_a_topic_grows_and_never_shrinks(open_session: OpenSession) -> Non
         await topics.grow(OTHER, 5)
 
 
-async def test_growing_at_once_ends_with_the_most(open_session: OpenSession) -> None:
+async def test_growing_at_once_ends_with_the_largest_count(open_session: OpenSession) -> None:
     repositories = [PartitionedTopicRepository(await open_session()) for _ in range(3)]
     await repositories[0].create(PartitionedTopicRecord(NAME, 1))
 
@@ -167,7 +167,7 @@ async def test_a_deletion_seen_late_does_not_hide_a_half_made_topic() -> None:
 
 
 @pytest.mark.parametrize("fault", [Fault.REQUEST_LOST, Fault.RESPONSE_LOST])
-async def test_lost_answers_are_settled(fault: Fault) -> None:
+async def test_lost_responses_are_settled(fault: Fault) -> None:
     store = FaultyStore(EmbeddedStore.open(None))
     topics = PartitionedTopicRepository(store)
     store.faults[:] = [fault] * 2
@@ -183,7 +183,7 @@ async def test_lost_answers_are_settled(fault: Fault) -> None:
     assert await topics.list("public", "default") == {}
 
 
-async def test_an_index_entry_without_its_topic_is_told_apart(open_session: OpenSession) -> None:
+async def test_an_index_entry_without_its_topic_is_distinguished(open_session: OpenSession) -> None:
     store = await open_session()
     topics = PartitionedTopicRepository(store)
     await store.create(paths.partitioned_topic(NAME), b'{"v":1}')
@@ -194,7 +194,9 @@ async def test_an_index_entry_without_its_topic_is_told_apart(open_session: Open
     assert found == {NAME: None, OTHER: PartitionedTopicRecord(OTHER, 1)}
 
 
-async def test_watchers_of_a_generation_are_told_of_every_change(open_session: OpenSession) -> None:
+async def test_watchers_of_a_generation_are_notified_of_every_change(
+    open_session: OpenSession,
+) -> None:
     ours, theirs = [TopicGenerations(await open_session()) for _ in range(2)]
     seen, elsewhere = Signal(), Signal()
     ours.watch("public", "default", seen)

@@ -1,4 +1,4 @@
-"""Repositories, and the settling of writes whose answers were lost."""
+"""Repositories, and the outcome of writes whose responses were lost."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ async def test_every_writing_is_settled_whatever_is_lost(
         await faulty.get("/a")
 
 
-async def test_a_lost_answer_is_settled_through_lost_readings(faulty: FaultyStore) -> None:
+async def test_a_lost_response_is_settled_through_lost_readings(faulty: FaultyStore) -> None:
     await faulty.create("/a", b"zero")
     faulty.faults[:] = [RESPONSE_LOST]
     faulty.read_faults[:] = [RESPONSE_LOST, REQUEST_LOST]
@@ -116,7 +116,7 @@ async def test_another_writer_is_never_taken_for_us(
     assert (await faulty.get("/a")).value == b"theirs"
 
 
-async def test_ours_overwritten_before_we_could_look_is_a_changed_node(
+async def test_ours_overwritten_before_we_could_read_it_is_a_changed_node(
     embedded: EmbeddedStore, faulty: FaultyStore
 ) -> None:
     other = embedded.open_session()
@@ -189,7 +189,7 @@ async def test_a_ledger_lives_under_compare_and_set(faulty: FaultyStore) -> None
     await watcher.fired()
 
 
-async def test_one_list_tells_of_all_neighbours_of_a_ledger(faulty: FaultyStore) -> None:
+async def test_one_list_covers_all_neighbours_of_a_ledger(faulty: FaultyStore) -> None:
     ledgers = LedgerRepository(faulty)
     for ledger_id in (4095, 4096, 4097, 8191, 8192):
         await ledgers.create(_ledger(ledger_id))
@@ -372,7 +372,7 @@ async def test_a_bookie_directory_follows(embedded: EmbeddedStore) -> None:
     await directory.stop()
 
 
-async def test_a_directory_tells_once_however_often_its_watches_fire(
+async def test_a_directory_notifies_once_however_often_its_watches_fire(
     embedded: EmbeddedStore,
 ) -> None:
     session, watching = embedded.open_session(), embedded.open_session()

@@ -260,7 +260,7 @@ async def test_calls_of_one_session_are_applied_in_order(store: MetadataStore) -
     assert (await store.get("/a")).value == b"49"
 
 
-async def test_a_watch_tells_of_creation_change_and_deletion(open_session: OpenSession) -> None:
+async def test_a_watch_reports_creation_change_and_deletion(open_session: OpenSession) -> None:
     watching, writing = await open_session(), await open_session()
     watcher = Watcher()
     watching.watch("/a/b", watcher)
@@ -279,7 +279,7 @@ async def test_a_watch_tells_of_creation_change_and_deletion(open_session: OpenS
         await watching.get("/a/b")
 
 
-async def test_a_watch_tells_of_changes_of_the_child_list(open_session: OpenSession) -> None:
+async def test_a_watch_reports_changes_of_the_child_list(open_session: OpenSession) -> None:
     watching, writing = await open_session(), await open_session()
     watcher = Watcher()
     watching.watch("/folder", watcher)

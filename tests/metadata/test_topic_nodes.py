@@ -1,4 +1,4 @@
-"""Topics that are deleted and made again: nobody writes to the new one what he read of the old."""
+"""A write based on a deleted topic's record never changes a new topic of the same name."""
 
 from __future__ import annotations
 
@@ -118,7 +118,7 @@ async def test_a_change_and_the_end_of_another_topic_at_once_is_a_change(
 
 
 @pytest.mark.parametrize("fault", [Fault.REQUEST_LOST, Fault.RESPONSE_LOST])
-async def test_lost_answers_are_settled(fault: Fault) -> None:
+async def test_lost_responses_are_settled(fault: Fault) -> None:
     store = FaultyStore(EmbeddedStore.open(None))
     topics = TopicRepository(store)
     store.faults[:] = [fault]

@@ -1,4 +1,4 @@
-"""What a process tells others about where it is."""
+"""The address that a process advertises."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def test_one_interface_needs_no_other_address() -> None:
         ("127.0.0.1", "0.0.0.0:6650", Address("192.0.2.7", 6650)),
     ],
 )
-def test_nobody_is_told_to_connect_to_all_interfaces(
+def test_no_client_is_sent_to_all_interfaces(
     host: str, advertised: str, expected: Address, caplog: pytest.LogCaptureFixture
 ) -> None:
     with caplog.at_level(logging.INFO):
@@ -48,7 +48,7 @@ def test_nobody_is_told_to_connect_to_all_interfaces(
         ("[2001:db8::1]:17000", Address("2001:db8::1", 17000)),
     ],
 )
-def test_an_advertised_address_is_told_as_it_is(advertised: str, expected: Address) -> None:
+def test_an_advertised_address_is_published_as_it_is(advertised: str, expected: Address) -> None:
     assert advertised_address("0.0.0.0", advertised, of_this_machine) == expected
 
 

@@ -1,4 +1,4 @@
-"""Settings of servers: each can be set, and a wrong one is refused with where it stands."""
+"""Every server setting can be set, and the error for a wrong one names its source."""
 
 from __future__ import annotations
 
@@ -286,7 +286,7 @@ def test_values_that_do_not_fit_together_are_named_with_their_lines(file: Path) 
 
 
 @pytest.mark.parametrize("command", [["broker"], ["config", "show", "broker"]])
-def test_a_wrong_option_in_a_file_is_told_with_its_line(command: list[str], file: Path) -> None:
+def test_a_wrong_option_in_a_file_is_reported_with_its_line(command: list[str], file: Path) -> None:
     file.write_text('[broker]\nmetadata = "x"\nport = 70000\n')
     output = CliRunner().invoke(app, [*command, "--config", str(file)]).output
 

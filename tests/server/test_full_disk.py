@@ -49,7 +49,7 @@ async def test_a_full_disk_is_emptied_by_consuming_and_publishing_goes_on(tmp_pa
             standalone.kill()
 
 
-async def test_one_moment_without_any_room_leaves_nothing_behind(tmp_path: Path) -> None:
+async def test_one_moment_without_any_space_leaves_nothing_behind(tmp_path: Path) -> None:
     """Something else fills the disk to the last byte, then is deleted."""
     with small_disk(tmp_path / "disk", 48) as disk:
         standalone = Standalone(disk / "data")

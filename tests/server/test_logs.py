@@ -1,4 +1,4 @@
-"""What servers write to stderr."""
+"""The log output of servers."""
 
 from __future__ import annotations
 

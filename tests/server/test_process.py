@@ -1,4 +1,4 @@
-"""What a server process does around its parts."""
+"""The work of a server process around starting and stopping its parts."""
 
 from __future__ import annotations
 
@@ -15,7 +15,9 @@ from server.process import raise_file_limit
 from tests.bookie.memory_disk import MemoryDisk
 
 
-def test_all_descriptors_are_taken_and_few_are_told_of(caplog: pytest.LogCaptureFixture) -> None:
+def test_all_descriptors_are_taken_and_few_errors_are_logged(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     taken: list[tuple[int, int]] = []
     with pytest.MonkeyPatch.context() as patched, caplog.at_level(logging.WARNING):

@@ -23,7 +23,7 @@ TIMEOUT_S = 60.0
 HANDLED_SIGNALS = "SigCgt:"
 
 
-async def test_a_start_is_broken_off_and_gives_back_what_it_took(
+async def test_a_start_is_broken_off_and_releases_its_resources(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     given_back = asyncio.Event()

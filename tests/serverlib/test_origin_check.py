@@ -1,4 +1,4 @@
-"""What pages of other sites make a browser send is refused; people and programs are served."""
+"""Cross-site requests from browsers are refused, while users and programs are served."""
 
 from __future__ import annotations
 

@@ -83,7 +83,7 @@ def test_a_paused_queue_runs_its_timers_in_a_burst_and_a_killed_one_never() -> N
     assert seen == [("paused", 5.0), ("paused finally", 5.0)]
 
 
-def test_a_hang_and_a_spin_are_told_apart_from_progress() -> None:
+def test_a_hang_and_a_spin_are_distinguished_from_progress() -> None:
     with pytest.raises(Deadlock):
         make_loop().run_until_complete(asyncio.Event().wait())
 
@@ -267,7 +267,7 @@ def test_rot_stays_before_the_newest_append() -> None:
     loop.run_until_complete(scenario())
 
 
-def test_a_store_loses_answers_of_applied_writes_and_sessions_unnoticed() -> None:
+def test_a_store_loses_responses_of_applied_writes_and_sessions_unnoticed() -> None:
     loop = make_loop()
     fabric = make_fabric(loop)
     service = MetadataService(

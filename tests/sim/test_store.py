@@ -22,7 +22,7 @@ def attempt(call):  # type: ignore[no-untyped-def]
 
 
 @pytest.mark.parametrize("seed", range(12))
-async def test_the_tree_answers_as_the_embedded_store(seed: int) -> None:
+async def test_the_tree_behaves_like_the_embedded_store(seed: int) -> None:
     chance = random.Random(seed)
     embedded = EmbeddedStore.open(None)
     session = embedded.open_session()

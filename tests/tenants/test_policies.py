@@ -1,4 +1,4 @@
-"""The table of settings: defaults, bounds, levels, and what an error says."""
+"""The table of policies: defaults, bounds, levels and error messages."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What is set at a level, and what holds, with its source."""
+"""The policies set at a level, and the effective values with their source."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ async def test_each_level_shows_what_is_set_on_it(session: EmbeddedSession) -> N
         await view.of_namespace("shop", "x")
 
 
-async def test_what_holds_tells_where_it_comes_from(session: EmbeddedSession) -> None:
+async def test_what_holds_reports_where_it_comes_from(session: EmbeddedSession) -> None:
     view = PolicyView(session, defaults=TopicPolicies(ensemble_size=7))
 
     found = {one.name: one for one in await view.effective(topic=TOPIC)}

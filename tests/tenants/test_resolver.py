@@ -1,4 +1,4 @@
-"""Which policies hold for a topic, how changes arrive, and what bad stored values do."""
+"""The resolution of a topic's policies, their updates, and invalid stored values."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Clusters that change their settings apart end with the same ones."""
+"""Clusters that change their settings independently converge on the same ones."""
 
 from __future__ import annotations
 

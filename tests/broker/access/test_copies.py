@@ -1,4 +1,4 @@
-"""Who may write copies of another cluster's messages."""
+"""The permission to write copies of another cluster's messages."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Every way to ask something of a broker has a rule, and the rules say who may."""
+"""Every call of a broker has an authorization rule, and the rules admit the right roles."""
 
 from __future__ import annotations
 

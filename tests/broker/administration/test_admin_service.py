@@ -128,7 +128,7 @@ async def test_a_seek_by_an_administrator_reaches_the_consumer() -> None:
         assert again == [b"1", b"2"]
 
 
-async def test_any_broker_answers_any_call() -> None:
+async def test_any_broker_serves_any_call() -> None:
     async with (
         world() as made,
         admin_served(made, "b1") as one,
@@ -183,7 +183,7 @@ async def test_what_was_passed_on_is_not_passed_on_again() -> None:
             await raw(two, "TopicStats", request, pb.TopicStatsReply)
 
 
-async def test_bad_requests_are_answered_in_words() -> None:
+async def test_bad_requests_get_clear_errors() -> None:
     async with world() as made, admin_served(made) as broker:
         with pytest.raises(InvalidFrame, match="TopicStats"):
             await raw(broker, "TopicStats", b"\xff\xff", pb.TopicStatsReply)

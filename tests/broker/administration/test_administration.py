@@ -109,7 +109,7 @@ async def test_a_list_is_sorted_filtered_and_paged() -> None:
             await admin.topics.list("public/nothing")
 
 
-async def test_stats_tell_rates_producers_and_backlogs() -> None:
+async def test_stats_report_rates_producers_and_backlogs() -> None:
     async with one_broker() as (node, admin):
         publisher = await Publisher.open(node, "p")
         subscriber = await Subscriber.open(node, "s", shared=True, permits=3)
@@ -154,7 +154,7 @@ async def test_rates_are_those_of_the_last_minute() -> None:
 
 
 @pytest.mark.parametrize("where", ["earliest", "latest", "id", "time"])
-async def test_a_subscription_begins_where_it_is_told(where: str) -> None:
+async def test_a_subscription_begins_where_it_is_configured_to(where: str) -> None:
     async with one_broker() as (node, admin):
         publisher = await Publisher.open(node, "p")
         await publisher.publish(b"0")
@@ -238,7 +238,7 @@ async def test_peeking_shows_what_the_filter_wants() -> None:
         assert [(message.data, message.tag) for message in found] == [(b"0", "red")]
 
 
-async def test_peeking_tells_where_it_stopped_looking(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_peeking_reports_where_it_stopped_scanning(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(stored_messages, "PEEK_ENTRIES", 5)
     async with one_broker() as (node, admin):
         publisher = await Publisher.open(node, "p")
@@ -261,7 +261,7 @@ async def test_peeking_tells_where_it_stopped_looking(monkeypatch: pytest.Monkey
         assert to_the_end.stopped_at == ()
 
 
-async def test_peeking_tells_that_an_answer_took_no_more(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_peeking_reports_that_a_response_was_full(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(stored_messages, "PEEK_BYTES", 2)
     async with one_broker() as (node, admin):
         await Subscriber.open(node, "s", permits=0)

@@ -1,4 +1,4 @@
-"""Administration of what is not a plain subscription of a plain topic."""
+"""Administration of special kinds of topics and subscriptions."""
 
 from __future__ import annotations
 
@@ -125,7 +125,7 @@ async def test_members_on_several_partitions_are_joined() -> None:
         assert [(one.name, one.backlog_messages) for one in group.members] == [("a", 2)]
 
 
-async def test_it_is_told_what_blocks_whom() -> None:
+async def test_the_reasons_for_blocking_are_reported() -> None:
     async with world() as made:
         node = await made.broker()
         admin = DirectPeers().add(node).topics
@@ -226,7 +226,7 @@ async def test_a_groups_deletion_that_nobody_waits_for_any_more_ends_every_membe
         await until(lambda: not topic.state.subscriptions)
 
 
-async def test_a_group_of_which_a_part_was_skipped_is_not_told_as_untouched() -> None:
+async def test_a_group_of_which_a_part_was_skipped_is_not_reported_as_untouched() -> None:
     async with world() as made:
         node = await made.broker()
         admin = await group_of_two(node)

@@ -1,4 +1,4 @@
-"""Why a topic takes the space it takes, and what its stats say about backlogs and schedules."""
+"""A topic's space report, and its statistics of backlogs and schedules."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ EARLIEST = InitialPosition.Earliest
 PARTITIONED = "persistent://public/default/parts"
 
 
-async def test_what_keeps_each_ledger_is_told_through_another_broker() -> None:
+async def test_what_keeps_each_ledger_is_reported_through_another_broker() -> None:
     async with world() as made:
         between = DirectPeers()
         owner = await made.broker("b1", policies=TopicPolicies(retention_minutes=60))
@@ -60,7 +60,7 @@ async def test_space_of_partitions_is_summed() -> None:
         assert report.storage_bytes == report.partitions[1].storage_bytes > 0
 
 
-async def test_the_backlog_and_its_quota_are_told() -> None:
+async def test_the_backlog_and_its_quota_are_reported() -> None:
     async with world() as made:
         node = await made.broker(policies=TopicPolicies(backlog_quota_bytes=100))
         admin = DirectPeers().add(node).topics

@@ -1,4 +1,4 @@
-"""Topics in memory are listed beside those with a record, from every broker that has some."""
+"""Listings include the non-persistent topics of every broker."""
 
 from __future__ import annotations
 
@@ -94,7 +94,7 @@ class Unreachable(DirectPeers):
         raise ConnectionFailed(f"the owner at {address} cannot be reached")
 
 
-async def test_it_is_said_which_brokers_could_not_be_asked() -> None:
+async def test_unreachable_brokers_are_named() -> None:
     async with world() as made:
         nodes = [await made.broker(name) for name in ("b1", "b2")]
         admin = Unreachable().add(nodes[0]).topics

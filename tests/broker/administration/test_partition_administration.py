@@ -1,4 +1,4 @@
-"""A call on a partitioned topic does all its partitions, wherever each is served."""
+"""A call on a partitioned topic covers all its partitions, on every broker."""
 
 from __future__ import annotations
 
@@ -145,7 +145,7 @@ async def test_partitions_beyond_the_last_do_not_exist() -> None:
                 await admin.topics.stats(name)
 
 
-async def test_during_an_upgrade_an_error_tells_how_far_the_call_came(monkeypatch) -> None:
+async def test_during_an_upgrade_an_error_reports_how_far_the_call_came(monkeypatch) -> None:
     monkeypatch.setattr(TopicSubscriptions, "supported", False)
     async with two_brokers() as (nodes, admin):
         topic = nodes[0].broker.registry.get(PARTITIONS[0])
@@ -206,7 +206,7 @@ async def test_a_partitioned_topic_is_deleted_as_one() -> None:
         assert await PolicyView(nodes[0].session).of_topic(TopicName.parse(TOPIC)) == {}
 
 
-async def test_a_deletion_goes_on_when_it_is_asked_for_again() -> None:
+async def test_a_deletion_goes_on_when_it_is_requested_again() -> None:
     async with two_brokers() as (nodes, admin):
         lifecycle = nodes[0].broker.lifecycle
         delete = lifecycle.delete
@@ -285,7 +285,7 @@ async def test_a_topic_that_is_being_deleted_does_not_grow() -> None:
             await admin.topics.grow(TOPIC, 5)
 
 
-async def test_what_is_done_in_part_is_not_told_as_not_done(monkeypatch) -> None:
+async def test_what_is_done_in_part_is_not_reported_as_not_done(monkeypatch) -> None:
     monkeypatch.setattr(TopicSubscriptions, "supported", False)  # as during an upgrade
     async with two_brokers() as (nodes, admin):
         await admin.subscriptions.create(TOPIC, "s", EARLIEST)

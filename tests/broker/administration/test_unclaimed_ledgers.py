@@ -1,4 +1,4 @@
-"""An operator restores the metadata from a backup, and finds again what was stored since (R19)."""
+"""After a metadata restore, an operator finds the ledgers written since the backup (R19)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which topics the leader moves, and when."""
+"""The leader's choice of which topics to move, and when."""
 
 from __future__ import annotations
 

@@ -16,7 +16,7 @@ from magnetar.errors import ResourceNotFound
 from tests.broker.machine import machine
 from tests.broker.world import until
 
-PATIENT = BrokerLimits(balance=BalanceLimits(settle_s=60, stop_s=60, call_timeout_s=60))
+LONG_TIMEOUTS = BrokerLimits(balance=BalanceLimits(settle_s=60, stop_s=60, call_timeout_s=60))
 
 
 async def acquainted(*nodes: BrokerNode) -> None:
@@ -33,7 +33,7 @@ async def acquainted(*nodes: BrokerNode) -> None:
 async def test_clients_follow_a_stopping_broker_to_one_that_is_not_in_their_url() -> None:
     async with (
         machine() as made,
-        made.broker("b1", limits=PATIENT) as old,
+        made.broker("b1", limits=LONG_TIMEOUTS) as old,
         Client(f"magnetar://{old.address}") as client,
     ):
         consumer = await client.subscribe("orders", "s")
@@ -60,8 +60,8 @@ async def test_nothing_is_repeated_or_counted_as_failed(kind: ConsumerType) -> N
 
     async with (
         machine() as made,
-        made.broker("b1", limits=PATIENT) as one,
-        made.broker("b2", limits=PATIENT) as other,
+        made.broker("b1", limits=LONG_TIMEOUTS) as one,
+        made.broker("b2", limits=LONG_TIMEOUTS) as other,
         Client(f"magnetar://{one.address}") as client,
         asyncio.TaskGroup() as group,
     ):

@@ -1,4 +1,4 @@
-"""After a hand-off, a topic's last ledger is open and empty until somebody publishes."""
+"""After a hand-off, a topic's last ledger is open and empty until the next publish."""
 
 from __future__ import annotations
 

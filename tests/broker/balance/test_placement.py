@@ -1,4 +1,4 @@
-"""Which brokers may serve a namespace."""
+"""The brokers that may serve a namespace."""
 
 from __future__ import annotations
 

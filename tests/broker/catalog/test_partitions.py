@@ -29,7 +29,7 @@ async def names(node: Node, pattern: str = "") -> list[CatalogTopic]:
     return await node.broker.catalog.list_topics("public", "default", pattern)
 
 
-async def test_a_lookup_of_the_base_tells_the_partitions_and_each_has_its_own_log() -> None:
+async def test_a_lookup_of_the_base_returns_the_partitions_and_each_has_its_own_log() -> None:
     async with world() as made:
         node = await made.broker()
         await node.broker.catalog.create_topic(ORDERS, 3)

@@ -306,7 +306,7 @@ async def test_a_topic_in_use_is_not_deleted() -> None:
             await made.ground.topics.get(TOPIC)
 
 
-async def test_deleting_by_force_tells_producers_and_consumers() -> None:
+async def test_deleting_by_force_notifies_producers_and_consumers() -> None:
     async with world() as made:
         node = await made.broker()
         publisher = await Publisher.open(node)
@@ -467,7 +467,7 @@ async def test_who_finishes_a_deletion_late_spares_the_topic_that_was_made_again
         await publisher.publish(b"newer")
 
 
-async def test_an_idle_topic_is_not_let_go_while_it_is_being_deleted() -> None:
+async def test_an_idle_topic_is_not_unloaded_while_it_is_being_deleted() -> None:
     async with world() as made:
         node = await made.broker(limits=BrokerLimits(idle_unload_s=0.0))
         publisher = await Publisher.open(node)

@@ -1,4 +1,4 @@
-"""Patterns over topic names: what they match, and what they may not cost."""
+"""Patterns over topic names: their matches, and the limits on their cost."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A subscription of a partitioned topic is one object, and reconnecting changes none."""
+"""A subscription of a partitioned topic acts as one object, and reconnects do not change it."""
 
 from __future__ import annotations
 

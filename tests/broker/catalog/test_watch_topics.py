@@ -1,4 +1,4 @@
-"""Watching which topics there are: by pattern and by name, at the core and over gRPC."""
+"""Topic watches by pattern and by name, at the core and over gRPC."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ async def test_first_all_there_are_then_every_change() -> None:
         await watching.sees({full("zebras"): 0})
 
 
-async def test_partitions_that_come_into_being_are_no_news() -> None:
+async def test_partitions_that_come_into_being_are_no_change() -> None:
     async with world() as made:
         node = await made.broker(limits=QUICK)
         await node.broker.catalog.create_topic(named("orders"), 2)
@@ -97,7 +97,7 @@ async def test_partitions_that_come_into_being_are_no_news() -> None:
         assert watching.reports == [{ORDERS: 2}]
 
 
-async def test_only_what_matches_is_told() -> None:
+async def test_only_what_matches_is_reported() -> None:
     async with world() as made:
         node = await made.broker(limits=QUICK)
         orders = await Watching.open(node, "persistent://public/default/orders-.*")
@@ -159,7 +159,7 @@ async def test_one_listing_serves_everybody_and_a_burst() -> None:
         assert listings <= 6
 
 
-async def test_a_change_nobody_was_told_of_is_found_by_reading_again() -> None:
+async def test_a_change_without_a_notification_is_found_by_reading_again() -> None:
     async with world() as made:
         node = await made.broker(limits=replace(QUICK, relist_interval_s=0.02))
         watching = await Watching.open(node, ANY)
@@ -278,7 +278,7 @@ def seen(reply: pb.WatchTopicsReply) -> list[tuple[str, int]]:
     return [(topic.name, topic.partitions) for topic in reply.topics]
 
 
-async def test_a_stream_tells_what_there_is_and_leaves_nothing_behind() -> None:
+async def test_a_stream_reports_what_there_is_and_leaves_nothing_behind() -> None:
     async with world() as made, served(made) as broker, channel_to(broker) as channel:
         catalog = broker.node.broker.catalog
         await catalog.create_topic(named("orders"), 2)

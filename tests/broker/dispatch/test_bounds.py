@@ -1,4 +1,4 @@
-"""Where a subscription reaches a limit it says so: in its statistics, the metrics and the log."""
+"""A subscription that reaches a limit reports it in its statistics, the metrics and the log."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ async def publish(publisher: Publisher, count: int) -> None:
         SubscriptionKind.KEY_SHARED,
     ],
 )
-async def test_consumers_at_their_bound_are_told_for_as_long_as_they_are(
+async def test_consumers_at_their_bound_are_notified_for_as_long_as_they_are(
     kind: SubscriptionKind, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with world() as made:
@@ -114,7 +114,7 @@ async def test_a_consumer_that_left_at_its_bound_is_forgotten_while_another_is_a
         assert kept() is None
 
 
-async def test_the_bound_of_a_subscription_is_told_while_nobody_asks_for_more() -> None:
+async def test_the_bound_of_a_subscription_is_reported_without_new_permits() -> None:
     async with world() as made:
         node = await made.broker(policies=FIVE_TOGETHER)
         await Subscriber.open(node, shared=True, permits=5)
@@ -224,7 +224,7 @@ async def test_dispatch_that_waits_for_the_state_says_so(
         assert await bounded(node) == {}
 
 
-async def test_a_consumer_that_outran_the_tracking_is_told(
+async def test_a_consumer_that_outran_the_tracking_is_notified(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async with world() as made:
@@ -248,7 +248,7 @@ async def test_a_consumer_that_outran_the_tracking_is_told(
         assert await bounded(node) == {}
 
 
-async def test_reasons_that_are_cut_short_are_told(
+async def test_reasons_that_are_cut_short_are_reported(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr("broker.state.redelivery.REASONS_BYTES", 3_000)

@@ -1,4 +1,4 @@
-"""What dispatch remembers and hands out stays within its bounds, whatever consumers do."""
+"""The state and the deliveries of dispatch stay bounded, whatever consumers do."""
 
 from __future__ import annotations
 
@@ -113,7 +113,7 @@ async def test_what_failed_and_is_looked_up_is_not_out_twice_when_it_was_deliver
         assert two.payloads == [b"0", b"1", b"2"]
 
 
-async def test_more_failures_at_once_than_may_be_looked_at_are_all_heard() -> None:
+async def test_more_failures_at_once_than_may_be_inspected_are_all_heard() -> None:
     async with world() as made:
         node = await made.broker(limits=BrokerLimits(acknowledge_positions=2))
         one = await Subscriber.open(node, shared=True)
@@ -126,7 +126,7 @@ async def test_more_failures_at_once_than_may_be_looked_at_are_all_heard() -> No
         assert snapshot_of(await subscription_of(node)).delayed == 7
 
 
-async def test_what_expires_while_it_waits_makes_room_at_once() -> None:
+async def test_what_expires_while_it_waits_frees_space_at_once() -> None:
     async with world() as made:
         node = await made.broker(policies=TopicPolicies(max_unacked_messages_per_subscription=2))
         one = await Subscriber.open(node, shared=True)

@@ -79,7 +79,7 @@ async def test_negative_acknowledgements_delay_count_and_give_back() -> None:
         assert [one.redelivery_count for one in consumer.deliveries] == [0, 0, 0, 1]
 
 
-async def test_failover_members_are_told_after_they_are_open() -> None:
+async def test_failover_members_are_notified_after_they_are_open() -> None:
     async with world() as made, served(made) as broker, channel_to(broker) as channel:
         one, two = Consumer(channel), Consumer(channel)
         await one.open(type=pb.FAILOVER, consumer_name="one")
@@ -94,7 +94,7 @@ async def test_failover_members_are_told_after_they_are_open() -> None:
         assert two.actives == [False, True]
 
 
-async def test_the_end_of_a_terminated_topic_is_told_once() -> None:
+async def test_the_end_of_a_terminated_topic_is_reported_once() -> None:
     async with world() as made, served(made) as broker, channel_to(broker) as channel:
         consumer = Consumer(channel)
         await consumer.open()

@@ -1,4 +1,4 @@
-"""Consumers fail messages, come and go, and brokers do: what a model of it all allows happens."""
+"""A model test of failed messages while consumers and brokers join and leave."""
 
 from __future__ import annotations
 

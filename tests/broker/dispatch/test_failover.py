@@ -1,4 +1,4 @@
-"""Who is active, and how that changes hands."""
+"""The choice of a failover subscription's active consumer."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What an owner knew of messages that failed is known to the next one."""
+"""A topic's next owner knows the failed deliveries that the previous one recorded."""
 
 from __future__ import annotations
 
@@ -139,7 +139,7 @@ async def test_a_consumer_that_left_with_a_failed_message_lets_nothing_pass_it()
 
 @pytest.mark.parametrize("compacted", [False, True])
 @pytest.mark.parametrize("given_up", [False, True])
-async def test_a_dead_letter_says_what_an_earlier_owner_was_told(
+async def test_a_dead_letter_has_the_reason_that_an_earlier_owner_received(
     given_up: bool, compacted: bool
 ) -> None:
     """`given_up`: already there, though the dead letter is not stored yet."""

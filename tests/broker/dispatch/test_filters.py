@@ -1,4 +1,4 @@
-"""What a filter keeps from a consumer, and what that leaves of batches, ids and the backlog."""
+"""The effect of filters on deliveries, batches, message ids and the backlog."""
 
 from __future__ import annotations
 

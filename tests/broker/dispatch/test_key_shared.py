@@ -1,4 +1,4 @@
-"""Keys are at one consumer at a time and in order, whoever comes, goes, fails or dawdles."""
+"""Each key stays in order at one consumer, while consumers join, leave, fail or lag."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ async def test_each_key_goes_to_one_consumer_and_consumers_share_the_keys() -> N
         assert all(30 < len(keys) < 75 for keys in owned)
 
 
-async def test_messages_without_a_key_go_to_whoever_has_room() -> None:
+async def test_messages_without_a_key_go_to_a_consumer_with_capacity() -> None:
     async with world() as made:
         node = await made.broker()
         full = await Subscriber.open(node, kind=KEY_SHARED, permits=1)

@@ -1,4 +1,4 @@
-"""Workers that end without a word: what they were given counts, and nothing else does."""
+"""When a worker crashes, only the messages that it was handling count as failed."""
 
 from __future__ import annotations
 

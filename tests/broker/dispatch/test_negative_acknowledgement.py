@@ -1,4 +1,4 @@
-"""Messages that failed: delivered again, later, elsewhere, in order, and not for ever."""
+"""Redelivery of failed messages: delays, order, other consumers and delivery limits."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Who comes next, here or at the next owner, gets what was delivered before in its order."""
+"""Redeliveries keep their order at the next consumer, also under a new owner."""
 
 from __future__ import annotations
 

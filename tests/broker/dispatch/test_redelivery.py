@@ -1,4 +1,4 @@
-"""What is remembered of messages that failed."""
+"""The state that a subscription keeps for failed messages."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def test_what_holds_its_key_goes_on_doing_so_until_it_is_acknowledged() -> None:
     assert counts.split(0, 0b11) == [(0b01, History(2, holds=True)), (0b10, History(2))]
 
 
-def test_changes_are_told_once_and_only_of_what_is_not_acknowledged() -> None:
+def test_changes_are_reported_once_and_only_of_what_is_not_acknowledged() -> None:
     counts = RedeliveryCounts()
     counts.set(0, 0b1, History(1))
     counts.set(0, 0b1, History(2, 9, 9, "b"))

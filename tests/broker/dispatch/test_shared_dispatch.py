@@ -1,4 +1,4 @@
-"""Shared subscriptions: nobody gets more than it asked for, and nobody is passed over."""
+"""Shared subscriptions respect each consumer's permits, and skip no consumer."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.broker.world import Publisher, Subscriber, payloads_of, positions_of,
 EARLIEST = InitialPosition.EARLIEST
 
 
-async def test_a_batch_is_split_by_what_consumers_asked_for() -> None:
+async def test_a_batch_is_split_by_what_consumers_requested() -> None:
     async with world() as made:
         node = await made.broker()
         one = await Subscriber.open(node, shared=True, permits=3)

@@ -1,4 +1,4 @@
-"""Slots are shared out evenly, and no more of them move than must."""
+"""Hash slots are spread evenly, and as few as possible move."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What consumers and subscriptions may have unacknowledged, counted exactly."""
+"""The limits on unacknowledged messages per consumer and per subscription."""
 
 from __future__ import annotations
 
@@ -170,7 +170,7 @@ async def test_counts_stay_exact_whatever_settles_messages() -> None:
         assert subscription.dispatcher.waiting.delivered == 60
 
 
-async def test_metrics_tell_what_is_out_and_which_bound_is_met() -> None:
+async def test_metrics_report_what_is_out_and_which_bound_is_met() -> None:
     async with world() as made:
         node = await made.broker(policies=THREE)
         one = await Subscriber.open(node, permits=100)
@@ -189,7 +189,7 @@ async def test_metrics_tell_what_is_out_and_which_bound_is_met() -> None:
         assert found["bounded_subscriptions{bound}"]["look_ahead"] == 0
 
 
-async def test_the_bound_of_tracked_entries_is_told() -> None:
+async def test_the_bound_of_tracked_entries_is_reported() -> None:
     async with world() as made:
         node = await made.broker(limits=BrokerLimits(in_flight_entries=4))
         one = await Subscriber.open(node, permits=100)

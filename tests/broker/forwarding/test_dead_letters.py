@@ -1,4 +1,4 @@
-"""Messages that a subscription gives up: copied whole, once, and only then acknowledged."""
+"""A dead letter is copied whole and once, and only then acknowledged."""
 
 from __future__ import annotations
 
@@ -307,7 +307,7 @@ async def test_an_owner_killed_before_the_dead_letter_was_stored_loses_nothing()
         assert await dead_payloads(second) == [b"bad"]
 
 
-async def test_a_lost_answer_is_looked_up_not_sent_again() -> None:
+async def test_a_lost_response_is_looked_up_not_sent_again() -> None:
     async with world() as made:
         node = await made.broker()
         publisher = await Publisher.open(node, "p")

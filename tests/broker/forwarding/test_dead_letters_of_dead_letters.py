@@ -1,4 +1,4 @@
-"""A dead letter that fails as one remembers where it came from first, and finds the way back."""
+"""A dead letter that fails again keeps its first origin, and can be redriven there."""
 
 from __future__ import annotations
 

@@ -86,7 +86,7 @@ async def test_a_released_producer_is_used_again_unless_a_fresh_one_is_wanted() 
         assert producers["me"].producer_epoch > epoch
 
 
-async def test_producers_are_bounded_and_those_at_rest_make_room() -> None:
+async def test_producers_are_bounded_and_those_at_rest_are_evicted() -> None:
     limits = ForwarderLimits(max_producers=2)
     async with world() as made, served(made) as broker, forwarder_of(broker, limits) as forwarder:
         busy = await forwarder.open(ELSEWHERE, "one", fresh=True)
@@ -115,7 +115,7 @@ async def test_a_producer_at_rest_for_long_is_closed() -> None:
         await until(lambda: forwarder.open_producers == 0)
 
 
-async def test_what_cannot_be_opened_raises_and_takes_no_room() -> None:
+async def test_what_cannot_be_opened_raises_and_takes_no_slot() -> None:
     async with world() as made, served(made) as broker, forwarder_of(broker) as forwarder:
         with pytest.raises(InvalidTopicName):
             await forwarder.open("a/b", "me", fresh=True)

@@ -1,4 +1,4 @@
-"""Dead letters and redrives while answers get lost and owners die: each message arrives once."""
+"""Dead letters and redriven messages arrive once, despite lost responses and owner crashes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Dead letters that are not written yet: they go out by themselves, and once."""
+"""Pending dead letters are written once, without any client activity."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ async def test_the_next_owner_writes_them_though_nobody_is_attached() -> None:
 
 
 @pytest.mark.parametrize("killed", [False, True])
-async def test_a_topic_that_owes_some_is_loaded_without_anybody_asking(killed: bool) -> None:
+async def test_a_topic_that_owes_some_is_loaded_without_a_request(killed: bool) -> None:
     async with world() as made:
         first = await prepared(made, TopicPolicies())
         await given_up(made, first)

@@ -1,4 +1,4 @@
-"""Where dead letters go: to all partitions of their topic, to another one, to none twice."""
+"""The routing of dead letters to partitions and topics, without duplicates."""
 
 from __future__ import annotations
 
@@ -156,7 +156,7 @@ async def test_what_a_terminated_topic_refused_follows_to_another() -> None:
 
 
 @pytest.mark.parametrize("restarted", [False, True])
-async def test_a_topic_that_never_tells_again_keeps_nothing_back(restarted: bool) -> None:
+async def test_a_topic_that_never_reports_again_keeps_nothing_back(restarted: bool) -> None:
     """Whether it has the messages cannot be found out, so they may be written twice."""
     async with world() as made:
         node = await made.broker()

@@ -1,5 +1,4 @@
-"""Handlers that fail, from the first delivery to the redrive: everything is handled or lies where
-it can be found, and the counts add up exactly."""
+"""Failing handlers, from the first delivery to the redrive, with exact counts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Dead letters go back to where they came from: each once, in order, and counted exactly."""
+"""A redrive returns each dead letter to its origin once and in order, with exact counts."""
 
 from __future__ import annotations
 
@@ -130,7 +130,7 @@ async def test_what_is_no_dead_letter_stays_unless_a_topic_is_named() -> None:
         assert await payloads(node, OTHER) == [b"lost", b"found"]
 
 
-async def test_one_that_cannot_go_is_told_and_does_not_stop_the_others() -> None:
+async def test_one_that_cannot_go_is_reported_and_does_not_stop_the_others() -> None:
     async with world() as made:
         node = await made.broker(policies=TopicPolicies(max_message_size_bytes=8_000))
         await given_up(node, b"large " * 1_000, b"small")

@@ -1,4 +1,4 @@
-"""Redriving over gRPC: the SDK, a relay, and the command line's answers."""
+"""Redrives over gRPC, through the SDK, a relay and the command line."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from tests.broker.world import TOPIC, Publisher, until, world
 DEAD_NAME = "orders-s-dead"
 
 
-async def test_a_client_redrives_and_is_told_what_was_done() -> None:
+async def test_a_client_redrives_and_gets_a_report() -> None:
     async with world() as made, served(made) as broker, Client(broker.url) as client:
         await given_up(broker.node, b"a", b"b", b"c")
 
@@ -87,7 +87,7 @@ async def test_a_topic_that_is_not_there_is_refused_and_not_made() -> None:
             await broker.node.broker.catalog.existing(TopicName.parse("orders-s-daed"))
 
 
-async def test_a_redrive_that_gets_nowhere_tells_why_and_how_much_it_moved() -> None:
+async def test_a_redrive_that_gets_nowhere_reports_why_and_how_much_it_moved() -> None:
     async with world() as made, served(made) as broker, Client(broker.url) as client:
         await given_up(broker.node, b"a")
         made.forwarder.failing[TOPIC] = TopicTerminated("orders takes no more")

@@ -1,4 +1,4 @@
-"""What is lost is named, and holds back nothing but what comes after it until it is given up."""
+"""Lost entries are reported, and block only later messages until they are skipped."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Where ordinals stand in bytes: exact for what was seen, near for what was not."""
+"""The map from ordinals to byte offsets is exact for seen entries and estimated otherwise."""
 
 from __future__ import annotations
 
@@ -106,7 +106,7 @@ def test_a_ledger_of_which_nothing_is_known_counts_whole() -> None:
     assert index.bytes_from(10) == 700
 
 
-def test_entries_told_twice_count_once() -> None:
+def test_entries_reported_twice_count_once() -> None:
     log = Log(LedgerInfo(LedgerId(7)))
     index = index_of(log)
     index.restore_totals(LedgerId(7), 3, 100, 106, 600)
@@ -117,7 +117,7 @@ def test_entries_told_twice_count_once() -> None:
     assert log.noted == {LedgerId(7): 100}
 
 
-def test_a_ledger_seen_from_its_middle_on_tells_nothing_wrong() -> None:
+def test_a_ledger_seen_from_its_middle_on_reports_nothing_wrong() -> None:
     log = Log(LedgerInfo(LedgerId(7), 10, 1_000, 0, 1, 1))
     index = index_of(log)
     index.stored(LedgerId(7), 8, 80, 90, 100)

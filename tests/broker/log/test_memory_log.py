@@ -1,4 +1,4 @@
-"""The log of a non-persistent topic: positions, segments, and what goes first."""
+"""The log of a non-persistent topic: positions, segments and eviction."""
 
 from __future__ import annotations
 

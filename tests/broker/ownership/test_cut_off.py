@@ -32,7 +32,7 @@ async def test_a_broker_gives_its_topics_up_only_if_another_stays_ready():
         node.session.resume()
 
 
-async def test_a_broker_tells_others_whether_it_reaches_the_metadata():
+async def test_a_broker_reports_whether_it_reaches_the_metadata():
     async with world() as made, served(made) as broker:
         address = broker.node.broker.address
         assert await GrpcProbe().is_ready(address, 30)

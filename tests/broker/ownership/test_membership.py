@@ -1,4 +1,4 @@
-"""An id is one broker's, over restarts and against others that have the same."""
+"""A broker id belongs to one broker, across restarts and despite others that claim it."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ async def test_a_broker_that_starts_again_takes_its_id_back_at_once(
 
 
 @pytest.mark.parametrize("address", [THERE, HERE])
-async def test_another_machine_of_the_same_name_is_told_and_ends_nobody(
+async def test_another_machine_of_the_same_name_gets_an_error_and_ends_no_other(
     cluster: Cluster, address: Address
 ) -> None:
     first = cluster.member(HERE, "m1")
@@ -115,7 +115,7 @@ async def test_a_silent_broker_has_its_id_until_its_session_ends(cluster: Cluste
     assert moved.registration is not None
 
 
-async def test_who_comes_back_to_find_its_id_taken_is_told(cluster: Cluster) -> None:
+async def test_a_broker_that_finds_its_id_taken_is_notified(cluster: Cluster) -> None:
     first = cluster.member(HERE, "m1")
     await first.join()
     cluster.sessions[0].expire()
@@ -126,7 +126,7 @@ async def test_who_comes_back_to_find_its_id_taken_is_told(cluster: Cluster) -> 
     assert "--id" in str(cluster.replaced[0])
 
 
-async def test_a_broker_learns_of_its_successor_and_lets_go() -> None:
+async def test_a_broker_learns_of_its_successor_and_releases_the_topic() -> None:
     async with world() as made:
         one = await made.broker("b1")
         publisher = await Publisher.open(one)

@@ -219,7 +219,7 @@ async def test_topics_move_when_brokers_come_and_go() -> None:
 
 
 @pytest.mark.parametrize("result", [ProbeResult.REFUSED, ProbeResult.SILENT])
-async def test_a_broker_that_does_not_answer_is_passed_over(result: ProbeResult) -> None:
+async def test_a_broker_that_does_not_respond_is_skipped(result: ProbeResult) -> None:
     async with world() as made:
         owner, other = await owner_and_other(made)
         address = str(owner.broker.address)

@@ -1,4 +1,4 @@
-"""Who serves a topic, and what happens when brokers come, go, fall silent or lose their session."""
+"""Topic ownership while brokers join, leave, fall silent or lose their session."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ async def test_a_dead_owners_topics_are_taken_at_once() -> None:
         assert subscriber.payloads == []
 
 
-async def test_an_owner_that_answers_the_probe_keeps_its_topic() -> None:
+async def test_an_owner_that_responds_to_the_probe_keeps_its_topic() -> None:
     async with world() as made:
         one, two = await made.broker("b1"), await made.broker("b2")
         await Publisher.open(one)

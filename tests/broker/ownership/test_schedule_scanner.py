@@ -1,4 +1,4 @@
-"""A broker finds and loads a topic whose scheduled messages are due while it is unloaded."""
+"""A broker loads an unloaded topic when its scheduled messages become due."""
 
 from __future__ import annotations
 
@@ -168,7 +168,7 @@ async def test_the_mark_of_a_deleted_topic_goes() -> None:
 
 
 @pytest.mark.parametrize("local", ["orders", "a-b", "0012-x", "é/%2F ü", "x-partition-3"])
-def test_a_mark_tells_its_topic_and_its_ledger(local: str) -> None:
+def test_a_mark_names_its_topic_and_its_ledger(local: str) -> None:
     name = f"persistent://public/default/{local}"
     path = paths.scheduled_topic(name, LedgerId(77))
 

@@ -1,4 +1,4 @@
-"""What goes on and what waits while the metadata service has no quorum (M8)."""
+"""The operations that continue or wait while the metadata service has no quorum (M8)."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""Unused topics are loaded when maintenance is due, and are left alone otherwise."""
+"""Unused topics are loaded for maintenance only when some is due."""
 
 from __future__ import annotations
 
@@ -96,7 +96,7 @@ async def test_a_topic_for_which_nothing_can_be_done_is_not_visited_again_and_ag
         assert await visited(node) == 1
 
 
-async def test_topics_of_a_dead_broker_are_looked_after() -> None:
+async def test_topics_of_a_dead_broker_are_maintained() -> None:
     async with world() as made:
         node = await prepared(made, TopicPolicies(retention_minutes=-1))
         await (await Publisher.open(node)).publish(b"x")
@@ -120,7 +120,7 @@ async def test_loaded_topics_and_those_of_living_brokers_are_left_alone() -> Non
         assert await visited(node) == await visited(other) == 0
 
 
-async def test_an_interrupted_deletion_is_finished_without_anybody_asking() -> None:
+async def test_an_interrupted_deletion_is_finished_without_a_request() -> None:
     async with world() as made:
         node = await prepared(made, TopicPolicies())
         await (await Publisher.open(node)).publish(b"x")
@@ -135,7 +135,7 @@ async def test_an_interrupted_deletion_is_finished_without_anybody_asking() -> N
             await made.ground.topics.get(TOPIC)
 
 
-async def test_each_topic_is_one_brokers_to_look_after() -> None:
+async def test_each_topic_is_one_brokers_to_maintain() -> None:
     async with world() as made:
         node = await prepared(made, TopicPolicies())
         other = await made.broker("b2", limits=FAST)
@@ -222,7 +222,7 @@ async def at_another_than_preferred(made: World, policies: TopicPolicies) -> tup
     return nodes[0], nodes[1]
 
 
-async def test_a_topic_that_failed_is_looked_after_by_the_broker_its_record_names() -> None:
+async def test_a_topic_that_failed_is_maintained_by_the_broker_its_record_names() -> None:
     async with world() as made:
         node, other = await at_another_than_preferred(made, TopicPolicies(message_ttl_ms=60_000))
         await Subscriber.open(node, permits=0)

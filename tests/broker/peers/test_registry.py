@@ -1,4 +1,4 @@
-"""Peers are registered, and their tenants, namespaces and policies come along."""
+"""The registration of peers, and the sharing of tenants, namespaces and policies."""
 
 from __future__ import annotations
 

@@ -127,7 +127,7 @@ async def test_waiting_ends_with_the_topic() -> None:
             await waiter
 
 
-async def test_an_epoch_is_durable_before_it_is_told() -> None:
+async def test_an_epoch_is_durable_before_it_is_reported() -> None:
     async with world() as made:
         node = await made.broker("b1")
         await node.topic()

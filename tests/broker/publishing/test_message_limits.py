@@ -58,7 +58,7 @@ async def test_a_stored_message_above_every_limit_waits_alone(monkeypatch):
         await until(lambda: "skip the message" in source.topic.forward_queues.problems.get("s", ""))
 
 
-async def test_a_message_without_room_for_more_properties_waits_alone():
+async def test_a_message_without_space_for_more_properties_waits_alone():
     async with world() as made:
         node = await made.broker()
         publisher = await Publisher.open(node, "p")

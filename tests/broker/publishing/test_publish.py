@@ -1,4 +1,4 @@
-"""The way of a batch into the log, and its receipt."""
+"""The path of a batch into the log, and its receipt."""
 
 from __future__ import annotations
 
@@ -297,7 +297,7 @@ async def test_what_is_refused_gets_a_receipt_that_says_why(
         assert [one[2] for one in await stored(node)] == [[b"fine"]]
 
 
-async def test_damaged_batches_are_told_from_malformed_ones() -> None:
+async def test_damaged_batches_are_distinguished_from_malformed_ones() -> None:
     async with world() as made:
         node = await made.broker()
         publisher = await Publisher.open(node)
@@ -310,7 +310,7 @@ async def test_damaged_batches_are_told_from_malformed_ones() -> None:
             publisher.session.publish(b"nonsense")
 
 
-async def test_a_fenced_owner_tells_its_producers_that_the_outcome_is_unknown() -> None:
+async def test_a_fenced_owner_notifies_its_producers_that_the_outcome_is_unknown() -> None:
     async with world() as made:
         old, new = await made.broker("b1"), await made.broker("b2")
         publisher = await Publisher.open(old)
@@ -328,7 +328,7 @@ async def test_a_fenced_owner_tells_its_producers_that_the_outcome_is_unknown() 
         assert [one[2] for one in await stored(new)] == [[b"1"]]
 
 
-async def test_stopping_a_broker_settles_what_is_in_flight_and_lets_go() -> None:
+async def test_stopping_a_broker_settles_what_is_in_flight_and_releases_its_topics() -> None:
     async with world() as made:
         node, other = await made.broker("b1"), await made.broker("b2")
         publisher = await Publisher.open(node)

@@ -1,4 +1,4 @@
-"""A producer learns why its messages cannot be stored, instead of waiting in silence."""
+"""Producers are notified of the reason when nothing can be stored."""
 
 from __future__ import annotations
 

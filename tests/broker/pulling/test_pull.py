@@ -1,4 +1,4 @@
-"""Pulling at the broker: exact amounts, leases, and nothing lost with a call that is given up."""
+"""Pulling at the broker: exact amounts, leases, and cancelled calls that lose nothing."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ async def backlog(node: Node) -> int:
     return (await node.topic()).state.subscriptions["s"].backlog_messages
 
 
-async def test_a_pull_brings_what_is_there_and_never_more_than_was_asked_for() -> None:
+async def test_a_pull_brings_what_is_there_and_never_more_than_was_requested() -> None:
     async with world() as made:
         node = await made.broker()
         await filled(node, 25, batch=10)
@@ -229,7 +229,7 @@ async def test_a_call_that_is_given_up_loses_nothing_and_counts_nothing() -> Non
         assert other.counts == [0]
 
 
-async def test_an_answer_that_reached_nobody_is_given_back_uncounted() -> None:
+async def test_a_response_that_was_not_delivered_is_given_back_uncounted() -> None:
     async with world() as made:
         node = await made.broker()
         await filled(node, 2)
@@ -363,7 +363,7 @@ async def test_a_puller_with_a_filter_gets_only_what_it_wants() -> None:
             await Puller(node, tags="b").pull(1)
 
 
-async def test_the_end_of_the_topic_is_told_to_whoever_waits() -> None:
+async def test_the_end_of_the_topic_is_reported_to_waiting_calls() -> None:
     async with world() as made:
         node = await made.broker()
         topic = await node.topic()
@@ -377,7 +377,7 @@ async def test_the_end_of_the_topic_is_told_to_whoever_waits() -> None:
             await waiting
 
 
-async def test_the_last_message_of_a_terminated_topic_is_told() -> None:
+async def test_the_last_message_of_a_terminated_topic_is_reported() -> None:
     async with world() as made:
         node = await made.broker()
         await filled(node, 2)
@@ -463,7 +463,7 @@ async def test_what_leases_end_for_too_often_becomes_a_dead_letter() -> None:
         assert properties["dead_letter.reason"] == "not settled within its lease"
 
 
-async def test_bounds_and_bad_requests_are_told() -> None:
+async def test_bounds_and_bad_requests_are_reported() -> None:
     async with world() as made:
         node = await made.broker()
         await filled(node, 1)

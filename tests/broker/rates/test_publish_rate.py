@@ -1,4 +1,4 @@
-"""A producer above the publish rate is slowed down, and no other client is."""
+"""Only producers above the publish rate are slowed down."""
 
 from __future__ import annotations
 
@@ -139,7 +139,7 @@ async def test_a_producer_that_leaves_takes_its_debt_with_it(limited: Limited) -
     assert limited.node.broker.parts.counters.published_messages == 1
 
 
-async def test_a_producer_is_told_when_it_is_throttled_and_when_no_longer(
+async def test_a_producer_is_notified_when_it_is_throttled_and_when_no_longer(
     limited: Limited, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("broker.publishing.throttle.THROTTLED_S", 0.01)

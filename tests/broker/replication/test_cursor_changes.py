@@ -1,4 +1,4 @@
-"""Which changes of subscriptions a link sends."""
+"""The subscription changes that a replication link sends."""
 
 from broker.replication.cursor_changes import CursorChanges
 from broker.state.replication_records import SubscriptionShared

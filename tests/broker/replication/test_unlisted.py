@@ -80,7 +80,7 @@ async def test_an_unlisted_cluster_sends_messages_and_changes_nothing_else(
             assert await east.backlog("s") == await east.backlog("t") == ["a", "b"]
 
 
-async def test_a_cluster_that_leaves_the_list_tells_its_peer_so_and_nothing_later() -> None:
+async def test_a_cluster_that_leaves_the_list_notifies_its_peer_and_sends_nothing_later() -> None:
     async with clusters("east", "west") as (east, west):
         await share(east, west)
         await east.set(replication_clusters="west")

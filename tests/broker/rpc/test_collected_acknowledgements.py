@@ -1,4 +1,4 @@
-"""Acknowledgements that nobody awaits are collected by the SDK, and keep nobody waiting."""
+"""The SDK groups acknowledgements that are not awaited, without delaying other calls."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ async def test_they_go_together_and_at_once_when_one_is_awaited() -> None:
         assert subscription.backlog_messages == 0
 
 
-async def test_what_else_is_told_the_broker_takes_them_along() -> None:
+async def test_any_other_request_to_the_broker_takes_them_along() -> None:
     async with world() as made, served(made) as broker, Client(broker.url) as client:
         await publish(client, 3)
         one = await subscribe(client)

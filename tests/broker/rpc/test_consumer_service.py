@@ -268,7 +268,7 @@ async def test_handlers_go_on_after_a_restart_without_loss() -> None:
         assert topic.state.subscriptions["s"].backlog_messages == 0
 
 
-async def test_requests_are_answered_over_a_topic_in_memory() -> None:
+async def test_requests_get_replies_over_a_topic_in_memory() -> None:
     async with (
         world() as made,
         served(made) as broker,

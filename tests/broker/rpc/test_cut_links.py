@@ -1,4 +1,4 @@
-"""Consumers whose link is cut: they come back for what they have, and nothing counts."""
+"""A consumer that reconnects after a lost link keeps its messages, and no failure counts."""
 
 from __future__ import annotations
 
@@ -50,7 +50,9 @@ async def come_back(
 
 
 @pytest.mark.parametrize("kind", [SHARED, EXCLUSIVE, FAILOVER, KEY_SHARED])
-async def test_a_consumer_that_comes_back_keeps_what_it_has_in_hand(kind: SubscriptionKind) -> None:
+async def test_a_consumer_that_comes_back_keeps_its_unacknowledged_messages(
+    kind: SubscriptionKind,
+) -> None:
     async with world() as made:
         node = await made.broker(policies=SHORT)
         first = await join(node, kind)

@@ -1,4 +1,4 @@
-"""What a broker sends on streams on which nothing happens."""
+"""The keep-alive frames that a broker sends on idle streams."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ async def test_streams_are_never_idle() -> None:
             assert [await stream.read() for _ in range(3)] == [b""] * 3
 
 
-async def test_a_watch_of_topics_is_never_idle_and_is_told_of_changes_all_the_same() -> None:
+async def test_a_watch_of_topics_is_never_idle_and_is_notified_of_changes_all_the_same() -> None:
     async with (
         world() as made,
         served(made) as broker,
@@ -68,7 +68,7 @@ async def test_a_watch_of_topics_is_never_idle_and_is_told_of_changes_all_the_sa
         call.cancel()
 
 
-async def test_a_producer_that_waits_for_its_turn_is_told_so_again_and_again() -> None:
+async def test_a_producer_that_waits_for_its_turn_is_notified_again_and_again() -> None:
     async with (
         world() as made,
         served(made) as broker,

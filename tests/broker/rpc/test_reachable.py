@@ -1,4 +1,4 @@
-"""Clients that come in by another address than the broker is known by, as behind a port-forward."""
+"""Clients that reach a broker at an address it does not advertise, such as a forwarded port."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ async def test_a_broker_reaches_itself_whatever_it_is_known_by() -> None:
         assert (await buried.read_next(10_000)).data == b"x"
 
 
-async def test_operators_are_told_the_admin_port_on_the_advertised_host() -> None:
+async def test_operators_get_the_admin_port_on_the_advertised_host() -> None:
     async with machine() as made, made.broker("b1", advertised=Address("broker1", 0)) as node:
         session = made.store.open_session()
         registered = await BrokerRepository(session).get(node.settings.broker_id)

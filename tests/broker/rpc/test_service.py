@@ -177,7 +177,7 @@ async def test_a_stopping_broker_sends_its_clients_on() -> None:
         assert producer.acknowledged_messages == 51
 
 
-async def test_probes_tell_refused_from_alive() -> None:
+async def test_probes_distinguish_refused_from_alive() -> None:
     async with world() as made, served(made) as broker:
         probe = GrpcProbe()
         assert await probe.probe(broker.node.broker.address, 2.0) is ProbeResult.ALIVE

@@ -1,4 +1,4 @@
-"""gRPC's health checks and reflection, asked with the libraries' own clients."""
+"""gRPC's health checks and reflection, called with the libraries' own clients."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""TLS at the doors of brokers, and between brokers."""
+"""TLS between clients and brokers, and between brokers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Of a schedule in which nothing waits any more nothing is left on the bookies."""
+"""An empty schedule leaves no data on the bookies."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ async def test_a_run_of_cancelled_messages_is_dropped_though_nothing_fires_behin
         assert record.schedule_runs == () and topic.schedule.count == 0
 
 
-async def test_a_cancellation_that_no_run_knows_is_let_go_when_its_time_has_passed() -> None:
+async def test_a_cancellation_that_no_run_knows_is_dropped_when_its_time_has_passed() -> None:
     async with world() as made:
         node = await made.broker()
         topic = await node.topic()

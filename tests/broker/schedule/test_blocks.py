@@ -1,4 +1,4 @@
-"""Blocks of runs: stored once, read for ever."""
+"""The stored format of the blocks of runs."""
 
 from __future__ import annotations
 
@@ -111,7 +111,7 @@ def test_damaged_blocks_are_refused(name: str) -> None:
             decode(data)
 
 
-def test_a_foot_tells_where_everything_is() -> None:
+def test_a_footer_locates_everything() -> None:
     bodies, footer = build()
 
     run = Run(LedgerId(1), 0, footer, ScheduleMark(-1, -1))

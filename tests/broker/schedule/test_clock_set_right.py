@@ -1,4 +1,4 @@
-"""A clock that was an hour fast is set right: what is due by it now is delivered now."""
+"""After a fast clock is corrected, messages are delivered by the corrected time."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A topic in whose schedule messages wait does not end by the way, and it is said what to do."""
+"""Ending a topic with scheduled messages is refused, with an error that names the remedy."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What is counted as published: what came from producers and is stored, each message once."""
+"""The publish counters count each stored message of a producer once."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The memory that all schedules of a broker take together, and whom it holds back."""
+"""The memory limit that all schedules of a broker share, and its back pressure."""
 
 from __future__ import annotations
 

@@ -1,5 +1,7 @@
-"""A producer that sends some messages at once and delays others: nothing overtakes, so that the
-last sequence id that is stored speaks for all before it."""
+"""A producer's immediate and delayed messages are stored in order of their sequence ids.
+
+So the last stored sequence id implies that all earlier ones are stored.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Records of a schedule's ledgers: stored once, read for ever."""
+"""The stored format of the records of a schedule's ledgers."""
 
 from __future__ import annotations
 

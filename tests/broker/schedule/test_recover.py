@@ -1,4 +1,4 @@
-"""What a new owner of a topic knows of its schedule, and what nobody may do twice."""
+"""A new owner recovers the schedule, and repeats nothing that the old owner did."""
 
 from __future__ import annotations
 
@@ -171,7 +171,7 @@ async def test_a_resend_is_known_after_the_checkpoint_alone() -> None:
         assert len(await until_stored(second, 1)) == 1
 
 
-async def test_a_producer_goes_on_from_the_highest_number_of_both_lanes() -> None:
+async def test_a_producer_goes_on_from_the_highest_number_of_the_log_and_the_schedule() -> None:
     async with world() as made:
         first = await made.broker("b1")
         publisher = await Publisher.open(first, "p")
@@ -204,7 +204,7 @@ async def test_what_fired_counts_for_no_producer() -> None:
         assert source is not None and source.last_stored == -1
 
 
-async def test_a_partly_stored_batch_is_told_so() -> None:
+async def test_a_partly_stored_batch_is_reported_as_such() -> None:
     async with world() as made:
         node = await made.broker("b1")
         publisher = await Publisher.open(node, "p")

@@ -102,7 +102,7 @@ async def test_an_id_that_never_was_is_unknown(place: SchedulePlace) -> None:
         assert topic.schedule.count == 3
 
 
-async def test_a_cancellation_is_answered_when_it_is_durable() -> None:
+async def test_a_cancellation_is_confirmed_when_it_is_durable() -> None:
     async with world() as made:
         node = await made.broker()
         first, _, _ = await three(node)
@@ -124,7 +124,7 @@ async def test_a_cancellation_is_answered_when_it_is_durable() -> None:
         assert [one.payload for one in messages] == [b"2", b"3"]
 
 
-async def test_delivered_is_answered_when_the_log_has_it_durably() -> None:
+async def test_delivered_is_returned_when_the_log_has_it_durably() -> None:
     async with world() as made:
         node = await made.broker()
         first, _, _ = await three(node)
@@ -246,7 +246,7 @@ async def test_changes_survive_the_owner() -> None:
         assert rest == [DELIVERED, CANCELLED, DELIVERED]
 
 
-async def test_a_cancellation_whose_topic_closes_is_unknown_to_who_asked() -> None:
+async def test_a_cancellation_whose_topic_closes_is_unknown_to_the_caller() -> None:
     async with world() as made:
         node = await made.broker()
         first, _, _ = await three(node)
@@ -278,7 +278,7 @@ async def test_what_becomes_due_as_it_is_cancelled_is_not_delivered() -> None:
         assert answers == [CANCELLED] and await stored(node) == []
 
 
-async def test_what_is_moved_as_it_is_cancelled_is_what_both_are_told() -> None:
+async def test_what_is_moved_as_it_is_cancelled_has_one_outcome_for_both() -> None:
     async with world() as made:
         node = await made.broker()
         first, _, _ = await three(node)

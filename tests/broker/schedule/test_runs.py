@@ -1,5 +1,4 @@
-"""A schedule larger than memory: runs on the bookies, merged and dropped, and everything as
-before."""
+"""A schedule larger than memory, whose runs on the bookies are merged and dropped."""
 
 from __future__ import annotations
 
@@ -191,7 +190,7 @@ async def test_what_is_in_runs_is_cancelled_moved_and_listed() -> None:
         assert topic.schedule.count == 0
 
 
-async def test_answers_stay_exact_when_memory_was_flushed_and_the_owner_changed() -> None:
+async def test_results_stay_exact_when_memory_was_flushed_and_the_owner_changed() -> None:
     async with world() as made:
         first = await made.broker("b1")
         places = await fill(first, 60)
@@ -225,7 +224,7 @@ async def test_answers_stay_exact_when_memory_was_flushed_and_the_owner_changed(
         assert topic.schedule.count == 49
 
 
-async def test_what_a_run_takes_over_while_another_is_looked_for_is_still_found() -> None:
+async def test_what_a_run_takes_over_while_another_is_searched_is_still_found() -> None:
     async with world() as made:
         node = await made.broker()
         publisher = await Publisher.open(node, "p")
@@ -357,7 +356,7 @@ async def reasons(topic: Topic) -> dict[str, str]:
     return {one.reason: one.text for one in (await topic_stats(topic, "b1", 0.0)).blocked}
 
 
-async def test_a_run_that_cannot_be_read_is_told_of() -> None:
+async def test_a_run_that_cannot_be_read_is_reported() -> None:
     async with world() as made:
         node = await made.broker(limits=SMALL)
         await fill(node, 100)

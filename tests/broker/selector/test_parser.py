@@ -1,4 +1,4 @@
-"""Filters that are read, filters that are refused with their place, and whatever else is typed."""
+"""The filter parser: valid filters, errors with their position, and arbitrary input."""
 
 from __future__ import annotations
 
@@ -216,7 +216,7 @@ def conditions(draw: st.DrawFn, depth: int = 4) -> str:
 
 @settings(max_examples=300, deadline=None)
 @given(conditions(), VALUES, VALUES)
-def test_not_turns_round_what_is_known_and_nothing_else(
+def test_not_negates_what_is_known_and_nothing_else(
     text: str, one: str | None, other: str | None
 ) -> None:
     fields = GivenFields({"a": one, "b": other})

@@ -1,4 +1,4 @@
-"""The rules for who may publish, without a broker."""
+"""The rules of producer access modes, without a broker."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def test_a_link_lost_may_come_back_until_somebody_else_came() -> None:
         access.enter(ProducerGrant("e", EXCLUSIVE, 1))
 
 
-def test_who_said_goodbye_does_not_come_back() -> None:
+def test_a_consumer_that_closed_does_not_come_back() -> None:
     access = ProducerAccess(10)
     first = entered(access, "e", EXCLUSIVE)
     access.leave(first, permanently=True)
@@ -145,7 +145,7 @@ def test_the_queue_is_bounded() -> None:
         access.enter(ProducerGrant("c", WAIT))
 
 
-class Doors(RuleBasedStateMachine):
+class AccessMachine(RuleBasedStateMachine):
     """Anybody comes and goes in any order, and owners change; what was promised holds."""
 
     def __init__(self) -> None:
@@ -245,5 +245,5 @@ class Doors(RuleBasedStateMachine):
         )
 
 
-Doors.TestCase.settings = settings(max_examples=200, stateful_step_count=40, deadline=None)
-TestDoors = Doors.TestCase
+AccessMachine.TestCase.settings = settings(max_examples=200, stateful_step_count=40, deadline=None)
+TestAccessMachine = AccessMachine.TestCase

@@ -1,4 +1,4 @@
-"""Records of the state ledger: stored once, read for ever."""
+"""The stored format of the records of the state ledger."""
 
 from __future__ import annotations
 

@@ -9,7 +9,7 @@ EARLIEST = InitialPosition.EARLIEST
 END = ConsumerEvent.END_OF_TOPIC
 
 
-async def test_an_exclusive_consumer_and_a_reader_are_told_behind_the_last_message() -> None:
+async def test_an_exclusive_consumer_and_a_reader_are_notified_behind_the_last_message() -> None:
     async with world() as made:
         node = await made.broker()
         one = await Subscriber.open(node, permits=1)
@@ -31,7 +31,7 @@ async def test_an_exclusive_consumer_and_a_reader_are_told_behind_the_last_messa
         assert one.events == [END]
 
 
-async def test_consumers_that_share_are_told_when_everything_is_acknowledged() -> None:
+async def test_consumers_that_share_are_notified_when_everything_is_acknowledged() -> None:
     async with world() as made:
         node = await made.broker()
         one = await Subscriber.open(node, shared=True)
@@ -52,7 +52,7 @@ async def test_consumers_that_share_are_told_when_everything_is_acknowledged() -
         await until(lambda: one.events == [END])
 
 
-async def test_a_consumer_that_comes_late_is_told_and_so_is_one_that_seeks_back() -> None:
+async def test_a_consumer_that_comes_late_is_notified_and_so_is_one_that_seeks_back() -> None:
     async with world() as made:
         node = await made.broker()
         publisher = await Publisher.open(node)

@@ -1,4 +1,4 @@
-"""Messages that have waited too long: passed over, counted, and never one too early."""
+"""Expired messages are skipped and counted, and none expires early."""
 
 from __future__ import annotations
 
@@ -468,7 +468,7 @@ async def test_what_the_last_consumer_leaves_is_dead_lettered_without_maintenanc
         await until(lambda: letters.payloads == [b"1"])
 
 
-async def test_a_seek_judges_anew_what_was_given_up() -> None:
+async def test_a_seek_reconsiders_what_was_given_up() -> None:
     async with world() as made:
         node = await made.broker()
         subscriber = await Subscriber.open(node, permits=0)
@@ -610,7 +610,7 @@ async def test_what_is_at_several_consumers_is_left_out_of_a_range() -> None:
         assert subscription.backlog_messages == 1
 
 
-async def test_a_backlog_that_could_not_be_read_expires_in_a_later_round(
+async def test_a_backlog_that_could_not_be_read_expires_in_a_later_scan(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def unavailable(*_arguments: object) -> None:

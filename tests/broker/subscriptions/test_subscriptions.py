@@ -1,4 +1,4 @@
-"""What consumers get, acknowledge, and get again."""
+"""Delivery, acknowledgement and redelivery in subscriptions."""
 
 from __future__ import annotations
 
@@ -98,7 +98,7 @@ async def test_what_is_acknowledged_beside_no_message_is_acknowledged_all_the_sa
         assert len(last.payloads) == 2
 
 
-async def test_acknowledgements_are_answered_only_when_durable() -> None:
+async def test_acknowledgements_are_confirmed_only_when_durable() -> None:
     async with world() as made:
         node = await made.broker()
         subscriber = await Subscriber.open(node)
@@ -252,7 +252,7 @@ async def test_an_exclusive_consumer_that_outran_the_tracking_starts_over() -> N
         assert await again.receive(7) == [b"0", b"2", b"3", b"4", b"5", b"6", b"7"]
 
 
-async def test_a_shared_subscription_goes_round_and_waits_at_its_limit() -> None:
+async def test_a_shared_subscription_takes_turns_and_waits_at_its_limit() -> None:
     async with world() as made:
         node = await made.broker(limits=BrokerLimits(in_flight_entries=6))
         one = await Subscriber.open(node, shared=True)
@@ -365,7 +365,7 @@ async def test_seek_by_id_time_and_end() -> None:
         assert (await again.receive(12))[0] == b"0a"
 
 
-async def test_readers_start_where_they_are_told_and_leave_nothing_behind() -> None:
+async def test_readers_start_where_they_are_configured_to_and_leave_nothing_behind() -> None:
     async with world() as made:
         node = await made.broker()
         publisher = await Publisher.open(node)

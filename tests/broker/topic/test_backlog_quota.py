@@ -88,7 +88,7 @@ async def test_a_rejected_batch_leaves_no_trace_and_can_be_sent_again() -> None:
         assert publisher.session.source.last_stored == refused
 
 
-async def test_a_batch_stored_before_is_answered_however_large_the_backlog() -> None:
+async def test_a_batch_stored_before_gets_a_receipt_however_large_the_backlog() -> None:
     async with world() as made:
         node = await made.broker(policies=REJECTING)
         await Subscriber.open(node)
@@ -259,7 +259,7 @@ async def test_a_new_owner_knows_the_backlog_it_takes_over() -> None:
 
 
 @pytest.mark.parametrize("subscriptions", [1, 50])
-async def test_publishing_does_not_look_at_the_backlog_each_time(subscriptions: int) -> None:
+async def test_publishing_does_not_check_the_backlog_each_time(subscriptions: int) -> None:
     async with world() as made:
         node = await made.broker(policies=TopicPolicies(backlog_quota_bytes=1_000_000))
         for number in range(subscriptions):

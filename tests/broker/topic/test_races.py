@@ -1,4 +1,4 @@
-"""What happens at the same time as something else: opens, seeks, deletions, trims, failed loads."""
+"""Races between opens, seeks, deletions, trims and failed loads."""
 
 from __future__ import annotations
 
@@ -264,7 +264,7 @@ async def test_a_failed_load_leaves_no_log_behind(monkeypatch: pytest.MonkeyPatc
             await opened[0].update_record(lambda record: record)
 
 
-async def test_whoever_waits_for_a_load_that_is_given_up_is_told(
+async def test_an_abandoned_load_fails_its_waiters(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async with world() as made:

@@ -1,4 +1,4 @@
-"""When ledgers go."""
+"""The conditions under which a topic's ledgers are deleted."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Why space is not freed: the true holder of each ledger."""
+"""The space report names the reason for which each ledger is kept."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ async def test_the_subscription_that_holds_a_ledger_is_named() -> None:
         assert all(one.size_bytes > 0 for one in ledgers)
 
 
-async def test_retention_and_the_lack_of_subscriptions_are_told() -> None:
+async def test_retention_and_the_lack_of_subscriptions_are_reported() -> None:
     async with world() as made:
         node, _ = await three_ledgers(made, TopicPolicies())
         await checkpointed(node)
@@ -75,7 +75,7 @@ async def test_retention_and_the_lack_of_subscriptions_are_told() -> None:
         ]
 
 
-async def test_a_checkpoint_that_is_due_is_told() -> None:
+async def test_a_checkpoint_that_is_due_is_reported() -> None:
     async with world() as made:
         node, _ = await three_ledgers(made, TopicPolicies(retention_minutes=10))
         node.clock.wall_offset_ms = 11 * 60_000

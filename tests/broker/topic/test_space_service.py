@@ -1,4 +1,4 @@
-"""What the SDK makes of topics that are full, terminated or deleted, over gRPC."""
+"""The SDK's behaviour with topics that are full, terminated or deleted, over gRPC."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Values of administration and their messages say the same."""
+"""The values of the admin API round-trip through their protobuf messages."""
 
 from __future__ import annotations
 

@@ -149,7 +149,7 @@ def test_topics_from_the_first_to_the_last_day(shell: Shell, url: str) -> None:
     assert isinstance(shell.error("topics get orders"), TopicNotFound)
 
 
-def test_a_peek_tells_where_it_stopped_looking(
+def test_a_peek_reports_where_it_stopped_scanning(
     shell: Shell, url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(stored_messages, "PEEK_ENTRIES", 1)

@@ -1,4 +1,4 @@
-"""Settings files of the command line: keys as the options are typed, and none passed over."""
+"""Settings files of the command line: keys are spelt like options, and none is ignored."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ def test_an_unreachable_server_is_one_clear_line_and_what_to_do() -> None:
     assert "Traceback" not in done.stderr
 
 
-def test_a_broker_that_answered_is_not_said_to_be_missing(
+def test_a_broker_that_responded_is_not_reported_as_missing(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def refused() -> None:
@@ -93,7 +93,7 @@ def test_a_broker_that_answered_is_not_said_to_be_missing(
     assert capsys.readouterr().err == "magnetar: ConnectionFailed: the broker is stopping\n"
 
 
-def test_what_a_command_does_is_told_whole_in_the_list_of_commands() -> None:
+def test_what_a_command_does_is_shown_whole_in_the_list_of_commands() -> None:
     def cut(group: Any, path: str) -> Iterator[str]:
         parts = getattr(group, "commands", {})
         for name, command in parts.items():
@@ -105,5 +105,5 @@ def test_what_a_command_does_is_told_whole_in_the_list_of_commands() -> None:
     assert list(cut(typer.main.get_command(app), "magnetar")) == []
 
 
-def test_a_command_is_not_asked_for_through_the_environment() -> None:
+def test_a_command_is_not_selected_through_the_environment() -> None:
     assert "MAGNETAR__VERSION" not in run("--help").stdout

@@ -1,4 +1,4 @@
-"""Tab in real shells on a terminal, against a standalone with access control."""
+"""Tab completion in real shells, against a standalone server with access control."""
 
 from __future__ import annotations
 

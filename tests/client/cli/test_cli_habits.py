@@ -1,4 +1,4 @@
-"""What people type at a shell: pipes in and out, and words in any spelling."""
+"""The command line with pipes, and with alternative spellings of its arguments."""
 
 from __future__ import annotations
 

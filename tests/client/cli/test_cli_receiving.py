@@ -296,7 +296,7 @@ def test_a_request_prints_its_reply(shell: Shell, url: str) -> None:
     assert isinstance(error, RequestFailed) and str(error) == "KeyError: 'kiwis'"
 
 
-def test_a_request_that_nobody_answers_in_time_is_an_error(shell: Shell) -> None:
+def test_a_request_without_a_reply_in_time_is_an_error(shell: Shell) -> None:
     assert isinstance(
         shell.error("request", "prices", "apples", "--timeout-ms", "1"), OperationTimeout
     )

@@ -1,4 +1,4 @@
-"""What reaches an operator's terminal, and output that cannot be written."""
+"""The command line's output on a terminal, and output that cannot be written."""
 
 from __future__ import annotations
 

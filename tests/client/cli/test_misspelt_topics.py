@@ -1,4 +1,4 @@
-"""Topics that are nearly called what was typed."""
+"""Suggestions for misspelt topic names."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def test_an_error_names_no_topic_that_is_called_otherwise(orders: str, topic: st
         (False, "ordres", ""),
     ],
 )
-def test_a_person_is_told_of_a_topic_made_by_mistake(
+def test_the_user_is_warned_of_a_topic_made_by_mistake(
     orders: str,
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
@@ -72,7 +72,7 @@ def test_a_person_is_told_of_a_topic_made_by_mistake(
     assert capsys.readouterr().err == reported
 
 
-def test_a_person_is_told_how_to_write_a_pattern(
+def test_an_error_explains_how_to_write_a_pattern(
     orders: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(sys.stderr, "isatty", lambda: True)

@@ -72,7 +72,7 @@ def test_what_is_kept_for_a_second_run_says_so(url: str) -> None:
     assert run(KEPT + SECOND_RUN, url) == ["AlreadyClosed"] + ["WrongEventLoop"] * 3
 
 
-def test_another_thread_is_told_to_make_its_own(url: str) -> None:
+def test_another_thread_gets_an_error(url: str) -> None:
     assert run(KEPT + OTHER_THREAD, url) == ["WrongEventLoop"] * 6
 
 

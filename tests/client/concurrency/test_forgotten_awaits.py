@@ -1,4 +1,4 @@
-"""What is said where an `await` was forgotten."""
+"""The warnings and errors for a forgotten `await`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Those who wait for a change."""
+"""The helper with which tasks wait for a change."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Handlers bound to topics: what becomes of their messages, however they end."""
+"""Handlers bound to topics, and the fate of their messages however a call ends."""
 
 from __future__ import annotations
 
@@ -156,7 +156,7 @@ async def test_what_always_fails_is_given_up(client: Client, cluster: MemoryClus
     assert cluster.topic("t-dead").payloads() == [b"a1"]
 
 
-async def test_as_many_at_a_time_as_asked_for(client: Client) -> None:
+async def test_as_many_at_a_time_as_configured(client: Client) -> None:
     seen, go, most = Seen(), asyncio.Event(), 0
 
     @client.on("t", "s", initial_position=EARLIEST, concurrency=4)
@@ -456,7 +456,7 @@ async def test_a_stop_ends_a_start_that_is_under_way(
     await settled(lambda: not cluster.topic("t").sessions)
 
 
-async def test_a_stop_ends_when_no_broker_answers(
+async def test_a_stop_ends_when_no_broker_responds(
     cluster: MemoryCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("magnetar.handlers.listener.ACKNOWLEDGE_TIMEOUT_S", 0.0)

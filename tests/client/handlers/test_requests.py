@@ -1,4 +1,4 @@
-"""Requests and their replies: matched, in time or not, and what failures look like."""
+"""Requests and replies: matching, timeouts and failures."""
 
 from __future__ import annotations
 
@@ -136,7 +136,7 @@ async def test_no_reply_in_time_and_one_that_is_late(client: Client, server: Cli
     assert client.late_replies == 1
 
 
-async def test_a_request_without_anybody_who_answers_leaves_nothing_behind(client: Client) -> None:
+async def test_a_request_without_a_responder_leaves_nothing_behind(client: Client) -> None:
     requests = client._all_requests()
     inbox = await requests._inbox(TopicName.parse("nobody"))
     for _ in range(3):
@@ -165,7 +165,7 @@ async def test_several_share_the_requests(client: Client, cluster: MemoryCluster
     assert {reply.data for reply in replies} == {b"one", b"other"}
 
 
-async def test_a_consumer_can_answer_by_hand(client: Client, server: Client) -> None:
+async def test_a_consumer_can_reply_by_hand(client: Client, server: Client) -> None:
     consumer = await server.subscribe("manual", "s", initial_position=InitialPosition.Earliest)
     asking = asyncio.create_task(client.request("manual", b"ping", partition_key="k"))
     message = await consumer.receive(5000)

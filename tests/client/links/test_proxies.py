@@ -84,7 +84,7 @@ async def test_no_link_goes_through_the_proxy_for_the_web(
 
 
 @pytest.mark.parametrize("scheme", ["http://", ""])
-async def test_a_client_goes_through_the_proxy_that_it_is_told(
+async def test_a_client_goes_through_the_configured_proxy(
     proxy: Proxy, cluster: MemoryCluster, monkeypatch: pytest.MonkeyPatch, scheme: str
 ) -> None:
     monkeypatch.setenv("MAGNETAR_HTTP_PROXY", scheme + proxy.address)

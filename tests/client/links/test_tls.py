@@ -79,7 +79,9 @@ async def test_publish_over_tls(cluster: MemoryCluster, certificate: Path) -> No
     assert cluster.topic("t").payloads() == [b"secret"]
 
 
-async def test_a_stranger_is_told_how_to_name_the_authority(cluster: MemoryCluster) -> None:
+async def test_an_untrusted_certificate_gives_an_error_that_names_the_setting(
+    cluster: MemoryCluster,
+) -> None:
     async with Client(_url(cluster), operation_timeout_seconds=1.5) as stranger:
         with pytest.raises(ConnectionFailed, match="MAGNETAR_TLS_TRUST_CERTS"):
             await stranger.create_producer("t")

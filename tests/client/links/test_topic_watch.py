@@ -87,7 +87,7 @@ async def watched(supported: bool = True) -> AsyncIterator[tuple[WatchedBroker, 
 A, B = TopicName.parse("a"), TopicName.parse("b")
 
 
-async def test_names_share_a_stream_that_is_asked_anew_for_more() -> None:
+async def test_names_share_a_stream_that_is_reopened_for_more() -> None:
     async with watched() as (broker, watches):
         seen: list[tuple[str, int | None]] = []
         watches.by_name(A, lambda count: seen.append(("a", count)))
@@ -107,7 +107,7 @@ async def test_names_share_a_stream_that_is_asked_anew_for_more() -> None:
         await until(lambda: seen[3:] == [("a", 4)])
 
 
-async def test_what_a_stream_was_not_asked_for_is_not_taken_for_deleted() -> None:
+async def test_what_a_stream_does_not_watch_is_not_taken_for_deleted() -> None:
     async with watched() as (broker, watches):
         seen: list[int | None] = []
         watches.by_name(A, lambda _: None)
@@ -120,7 +120,7 @@ async def test_what_a_stream_was_not_asked_for_is_not_taken_for_deleted() -> Non
         assert seen == []
 
 
-async def test_a_lost_stream_is_replaced_and_tells_all_again() -> None:
+async def test_a_lost_stream_is_replaced_and_reports_everything_again() -> None:
     async with watched() as (broker, watches):
         reported: list[dict[str, int]] = []
         watches.by_pattern("public/default", "x", reported.append, lambda _: None)
@@ -135,7 +135,7 @@ async def test_a_lost_stream_is_replaced_and_tells_all_again() -> None:
         await until(lambda: reported == [{A.full: 1}, {B.full: 0}])
 
 
-async def test_an_error_that_may_pass_is_tried_again_another_is_told() -> None:
+async def test_an_error_that_may_pass_is_tried_again_another_is_reported() -> None:
     async with watched() as (broker, watches):
         failed: list[MagnetarError] = []
         watches.by_pattern("public/default", "x", lambda _: None, failed.append)
@@ -168,7 +168,7 @@ async def test_nothing_is_left_of_what_nobody_watches() -> None:
         await until(lambda: broker.open_streams == 1)
 
 
-async def test_a_broker_that_cannot_tell_is_asked_once_a_need(
+async def test_a_broker_that_cannot_notify_is_queried_on_demand(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async with watched(supported=False) as (_broker, watches):

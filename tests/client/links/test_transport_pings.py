@@ -1,4 +1,4 @@
-"""The transport's own pings: what clients send, brokers must put up with."""
+"""Brokers accept the HTTP/2 pings that clients send."""
 
 from __future__ import annotations
 

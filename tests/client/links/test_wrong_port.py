@@ -30,7 +30,7 @@ async def admin_port(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Address]:
     await runner.cleanup()
 
 
-async def test_a_client_at_an_admin_port_is_told_and_costs_a_line(
+async def test_a_client_at_an_admin_port_gets_an_error_and_costs_a_log_line(
     admin_port: Address, caplog: pytest.LogCaptureFixture
 ) -> None:
     for _ in range(3):
@@ -65,7 +65,7 @@ async def test_a_command_at_an_admin_port_does_not_ask_whether_anybody_is_there(
     assert b"--http-port" in reported and b"is it running there" not in reported
 
 
-async def test_a_client_at_a_bookies_port_is_told_and_costs_a_line(
+async def test_a_client_at_a_bookies_port_gets_an_error_and_costs_a_log_line(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(tcp, "_log_throttle", LogThrottle())

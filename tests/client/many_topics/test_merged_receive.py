@@ -1,4 +1,4 @@
-"""The turns of several links: fairness, errors and ends, without any I/O."""
+"""Receiving from several links in turn: fairness, errors and ends, without any I/O."""
 
 from __future__ import annotations
 
@@ -160,7 +160,7 @@ async def test_cancelling_loses_nothing() -> None:
     assert await merged.topics(1) == ["a"]
 
 
-async def test_an_error_is_told_once_and_the_others_go_on() -> None:
+async def test_an_error_is_reported_once_and_the_others_go_on() -> None:
     merged = Merged("a", "b")
     merged.links["a"].fail(ConsumerBusy("a has another"))
     merged.links["b"].give(2)

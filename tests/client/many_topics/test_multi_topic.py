@@ -125,7 +125,7 @@ async def test_a_topic_that_comes_later_is_consumed_from_its_first_message(here:
     assert data(await received(consumer, 100)) == [b"%d" % number for number in range(100)]
 
 
-async def test_a_topic_that_is_deleted_is_let_go_without_an_error(here: Place) -> None:
+async def test_a_topic_that_is_deleted_is_dropped_without_an_error(here: Place) -> None:
     await publish(here, "orders-eu", b"eu")
     await here.create("orders-us", 2)
     consumer = await here.client.subscribe(
@@ -164,7 +164,7 @@ async def test_a_topic_that_is_deleted_and_made_again_is_consumed_from_its_first
 @pytest.mark.parametrize(
     ("asked", "told"), [("is_connected", True), ("is_active", False), ("consumer_name", "c")]
 )
-async def test_it_tells_of_itself_while_topics_come(
+async def test_it_reports_progress_while_topics_come(
     here: Place, monkeypatch: pytest.MonkeyPatch, asked: str, told: object
 ) -> None:
     """The blocking SDK asks from other threads, so anything may change in between."""
@@ -220,7 +220,9 @@ async def test_a_message_of_a_topic_that_is_gone_is_settled_by_that(here: Place)
         await consumer.receive(1)
 
 
-async def test_one_topic_in_trouble_is_told_once_and_does_not_keep_the_others(here: Place) -> None:
+async def test_one_topic_in_trouble_is_reported_once_and_does_not_keep_the_others(
+    here: Place,
+) -> None:
     consumer = await here.client.subscribe(
         subscription_name="s", pattern=ORDERS, initial_position=EARLIEST
     )
@@ -243,7 +245,7 @@ async def test_one_topic_in_trouble_is_told_once_and_does_not_keep_the_others(he
     assert data(await received(consumer, 1)) == [b"b"]
 
 
-async def test_a_member_that_ends_is_told_and_the_others_go_on(here: Place) -> None:
+async def test_a_member_that_ends_is_reported_and_the_others_go_on(here: Place) -> None:
     consumer = await here.client.subscribe(["a", "b"], "s", initial_position=EARLIEST)
 
     await end_sessions(here, "a")

@@ -1,4 +1,4 @@
-"""A small receive queue over many partitions: what waits in it, others could be doing."""
+"""A small receive queue limits the prefetch over all partitions together."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ async def test_a_small_queue_gets_everything_in_the_end() -> None:
             assert sorted(found) == sorted(JOBS)
 
 
-async def test_a_quiet_partition_is_asked_though_others_had_more() -> None:
+async def test_a_quiet_partition_is_polled_though_others_had_more() -> None:
     async with place() as made:
         await made.create("jobs", PARTITIONS)
         consumer = await workers(made.client)

@@ -63,7 +63,7 @@ def test_everything_up_to_a_message_is_settled() -> None:
     assert timeouts.overdue(20) == [(entries[1], 0b110), (entries[2], 0b111)]
 
 
-def test_an_entry_is_let_go_of_when_all_is_settled() -> None:
+def test_an_entry_is_released_when_all_is_settled() -> None:
     timeouts = AcknowledgementTimeouts(16)
     for number in range(10_000):
         handed(timeouts, Entry(number), 0b1, number / 1000)

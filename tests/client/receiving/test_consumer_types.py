@@ -1,4 +1,4 @@
-"""Who gets what by the type of the subscription, and how a consumer learns of it."""
+"""Delivery by subscription type, and the notifications of an active consumer."""
 
 from __future__ import annotations
 

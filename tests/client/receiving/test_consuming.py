@@ -149,7 +149,7 @@ async def test_a_lost_link_brings_nothing_twice(client: Client, cluster: MemoryC
     assert cluster.brokers[0].streams_opened > 6
 
 
-async def test_an_acknowledgement_whose_answer_was_lost_is_sent_again(
+async def test_an_acknowledgement_whose_response_was_lost_is_sent_again(
     client: Client, cluster: MemoryCluster
 ) -> None:
     await publish(client, numbered(3))
@@ -176,7 +176,7 @@ async def test_seek(client: Client) -> None:
         await consumer.receive(20)
 
 
-async def test_a_seek_gives_up_when_no_broker_answers(cluster: MemoryCluster) -> None:
+async def test_a_seek_gives_up_when_no_broker_responds(cluster: MemoryCluster) -> None:
     async with Client(cluster.url) as client:
         await publish(client, numbered(1))
         consumer = await client.subscribe("t", "s", initial_position=EARLIEST)
@@ -258,7 +258,7 @@ async def test_exclusive_and_unsubscribe(client: Client, cluster: MemoryCluster)
 
 
 @pytest.mark.parametrize("end", ["close", "unsubscribe"])
-async def test_a_consumer_that_the_broker_let_go_has_ended_whoever_still_waits_for_it(
+async def test_a_consumer_that_the_broker_released_has_ended_though_calls_still_wait_for_it(
     client: Client, cluster: MemoryCluster, end: str
 ) -> None:
     consumer = await client.subscribe("t", "s")

@@ -1,4 +1,4 @@
-"""Names in filters that look as if something else were meant."""
+"""Names in filters that are probably mistakes."""
 
 from __future__ import annotations
 

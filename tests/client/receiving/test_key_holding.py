@@ -1,4 +1,4 @@
-"""A key whose message failed waits for it, also with what had been fetched ahead."""
+"""Later messages of a key wait for its failed message, even if they were prefetched."""
 
 from __future__ import annotations
 

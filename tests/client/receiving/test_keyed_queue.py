@@ -1,4 +1,4 @@
-"""A queue that lists what waits by key, whatever happens to it."""
+"""The receive queue's index by key stays consistent under every operation."""
 
 from __future__ import annotations
 

@@ -229,7 +229,7 @@ def test_a_steady_backoff_needs_no_count() -> None:
     assert RedeliveryBackoff().delay_ms(10**9) == 60_000
 
 
-def test_what_is_given_back_without_a_link_is_kept_up_to_a_bound_and_told_beyond(
+def test_what_is_given_back_without_a_link_is_kept_up_to_a_bound_and_reported_beyond(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     terms, negatives = Terms(60_000, "no stock"), NegativeAcknowledger("orders")

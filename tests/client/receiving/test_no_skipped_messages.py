@@ -1,4 +1,4 @@
-"""A message is acknowledged or passed only if the application asked for that."""
+"""A message is acknowledged or skipped only at the application's request."""
 
 from __future__ import annotations
 

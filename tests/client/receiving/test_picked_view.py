@@ -1,4 +1,4 @@
-"""Entries cut for a filter: their messages go by the ids they have in the log."""
+"""Messages of a filtered entry keep the ids that they have in the log."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def test_acknowledging_all_of_a_cut_is_not_acknowledging_the_whole() -> None:
     assert group.bitmaps() == {(3, 4): 0b110, (3, 5): None}
 
 
-def test_a_link_lost_brings_back_only_what_is_not_in_hand() -> None:
+def test_a_link_lost_brings_back_only_what_the_application_does_not_hold() -> None:
     queue = ReceiveQueue("t", -1)
     delivered = Delivered(3, 4, PREFIX + cut(0b101100), picked=b"\x2c")
     queue.add(delivered)

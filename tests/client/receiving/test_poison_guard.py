@@ -73,7 +73,7 @@ async def test_the_broker_knows_before_the_application_gets_them() -> None:
     assert queue.begun == [[suspect]]
 
 
-async def test_who_asks_without_patience_gets_suspects_all_the_same() -> None:
+async def test_a_receive_with_timeout_zero_gets_suspects_all_the_same() -> None:
     queue = Queue(message(1))
     queue.broker_responds.clear()
     asyncio.get_running_loop().call_later(0.02, queue.broker_responds.set)
@@ -92,7 +92,7 @@ async def test_what_was_not_begun_when_the_caller_gave_up_is_given_back() -> Non
     assert (len(queue.waiting), queue.unacknowledged) == (1, [])
 
 
-async def test_one_on_its_last_chance_is_alone_in_hand() -> None:
+async def test_one_on_its_last_chance_is_handled_alone() -> None:
     queue = Queue(message(1), message(2, last_chance=True), message(3, suspect=False))
     guard = PoisonGuard(SystemClock())
     [first] = await guard.receive(queue, 1, None)

@@ -1,4 +1,4 @@
-"""Readers that are sent to a time, and whether something lies behind it."""
+"""Readers that seek to a time, and whether they then have a message available."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def test_nothing_is_available_from_a_time_after_the_last_message(url: str) -> No
             assert _read_all(reader) == [b"old", b"new"]
 
 
-def test_partitions_without_news_do_not_keep_a_reader_waiting(url: str) -> None:
+def test_partitions_without_new_messages_do_not_keep_a_reader_waiting(url: str) -> None:
     with Client(url) as client:
         client.admin.topics.create("many", partitions=3)
         with client.create_producer(

@@ -144,7 +144,9 @@ async def test_what_failed_comes_before_the_end(client: Client, cluster: MemoryC
     assert received == [*((number, 0) for number in range(5)), (4, 1)]
 
 
-async def test_the_end_is_told_on_a_new_link_too(client: Client, cluster: MemoryCluster) -> None:
+async def test_the_end_is_reported_on_a_new_link_too(
+    client: Client, cluster: MemoryCluster
+) -> None:
     await publish(client, [b"x"])
     consumer = await client.subscribe("t", "s", initial_position=EARLIEST)
     cluster.topic("t").terminate()

@@ -1,4 +1,4 @@
-"""Whether the message comes again that a seek names."""
+"""A seek to a message id includes or excludes that message."""
 
 from __future__ import annotations
 

@@ -44,7 +44,7 @@ def test_anything_else_is_refused(text: str) -> None:
         Address.parse(text)
 
 
-def test_who_leaves_the_brackets_out_is_told() -> None:
+def test_missing_brackets_are_reported() -> None:
     with pytest.raises(ValueError, match="brackets"):
         Address.parse("fe80::1")
 

@@ -65,7 +65,7 @@ async def test_replace_is_atomic_and_read_sees_it(tmp_path: Path) -> None:
     disk.close()
 
 
-async def test_no_room_leaves_nothing_of_the_write(
+async def test_no_space_leaves_nothing_of_the_write(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     disk = FileDisk(tmp_path)

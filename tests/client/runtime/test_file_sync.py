@@ -1,4 +1,4 @@
-"""What happens when `F_FULLFSYNC` fails."""
+"""Syncing a file when `F_FULLFSYNC` fails."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Ports: both families where all interfaces are meant, and words where one cannot be had."""
+"""Listening on IPv4 and IPv6 together, and the errors for ports that are unavailable."""
 
 from __future__ import annotations
 

@@ -47,7 +47,7 @@ async def test_both_sides_speak() -> None:
     await listener.close()
 
 
-async def test_close_sends_what_was_accepted_and_tells_each_side_once() -> None:
+async def test_close_sends_what_was_accepted_and_notifies_each_side_once() -> None:
     listener, server, client, link = await connected(TcpNetwork())
     link.send(b"last words")
     link.close()
@@ -73,7 +73,7 @@ async def test_a_peer_of_another_protocol_is_dropped() -> None:
     await listener.close()
 
 
-async def test_a_peer_that_speaks_http_is_told_in_http() -> None:
+async def test_a_peer_that_speaks_http_gets_an_http_response() -> None:
     server = Peer()
     listener = await TcpNetwork().listen(HOST, server.accept)
     for beginning in (b"GET / HTTP/1.1\r\n\r\n", b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"):

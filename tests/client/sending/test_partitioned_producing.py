@@ -124,7 +124,7 @@ async def test_messages_without_a_key_fill_all_partitions_alike(client: Client, 
     assert len(entries) < 2_000
 
 
-async def test_answers_come_in_the_order_of_the_messages(client: Client) -> None:
+async def test_results_come_in_the_order_of_the_messages(client: Client) -> None:
     producer = await partitioned(client)
 
     tickets = await producer.send_many([b"%d" % number for number in range(1_000)])
@@ -140,7 +140,7 @@ async def test_answers_come_in_the_order_of_the_messages(client: Client) -> None
     assert await (await producer.send_many([])) == []
 
 
-async def test_slow_messages_go_round_one_by_one(client: Client) -> None:
+async def test_slow_messages_are_spread_one_by_one(client: Client) -> None:
     producer = await partitioned(client)
 
     ids = [await producer.send(b"x") for _ in range(16)]
@@ -149,7 +149,7 @@ async def test_slow_messages_go_round_one_by_one(client: Client) -> None:
     assert [one.partition for one in ids] == [(first + number) % 8 for number in range(16)]
 
 
-async def test_all_go_to_one_partition_where_that_is_asked_for(client: Client) -> None:
+async def test_all_go_to_one_partition_where_that_is_requested(client: Client) -> None:
     producer = await partitioned(
         client, producer_name="p", message_routing_mode=PartitionsRoutingMode.UseSinglePartition
     )

@@ -327,7 +327,7 @@ async def test_closing_without_a_send_timeout_does_not_wait_for_ever(
     cluster.hold_receipts.set()
 
 
-async def test_flush_tells_of_an_error_nobody_saw(client: Client) -> None:
+async def test_flush_raises_an_unseen_error(client: Client) -> None:
     producer = await client.create_producer("t")
     producer.send(b"later", deliver_at=2**40)
 
@@ -336,7 +336,7 @@ async def test_flush_tells_of_an_error_nobody_saw(client: Client) -> None:
     await producer.flush()
 
 
-async def test_flush_does_not_repeat_what_a_ticket_told(
+async def test_flush_does_not_repeat_what_a_ticket_reported(
     client: Client, cluster: MemoryCluster
 ) -> None:
     cluster.receipts.extend(["NOT_SUPPORTED"] * 2)

@@ -1,4 +1,4 @@
-"""A producer cancels and moves what it sent to be delivered later."""
+"""A producer cancels and moves its delayed messages."""
 
 from __future__ import annotations
 
@@ -153,7 +153,7 @@ async def test_interceptors_are_no_obstacle(partitions: int, kind: type[Any]) ->
         assert await producer.cancel(sent) is CANCELLED
 
 
-async def test_what_names_no_message_that_waits_is_told_apart() -> None:
+async def test_what_names_no_message_that_waits_is_distinguished() -> None:
     async with served() as (_, client):
         producer = await client.create_producer("orders")
         sent = await scheduled(producer)
@@ -209,7 +209,9 @@ async def test_a_closed_producer_changes_nothing() -> None:
 
 
 @pytest.mark.parametrize("lost", ["on the way here", "between brokers"])
-async def test_a_lost_answer_is_asked_for_again(monkeypatch: pytest.MonkeyPatch, lost: str) -> None:
+async def test_a_lost_response_is_requested_again(
+    monkeypatch: pytest.MonkeyPatch, lost: str
+) -> None:
     """Done twice they end the same, so there is a clear answer whatever became of the first."""
     methods: list[str] = []
     call_on = Connections.call_on

@@ -1,4 +1,4 @@
-"""Which partition a message goes to: hashes as Pulsar publishes them, and the turns of the rest."""
+"""The choice of a partition: Pulsar's hashes for keys, and round robin without a key."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def test_a_key_that_is_no_text_is_refused(scheme: HashingScheme) -> None:
 
 
 @pytest.mark.parametrize("answer", [-1, 3, "1", None, True])
-def test_a_router_that_misses_is_told_so(answer: object) -> None:
+def test_a_router_that_misses_gets_an_error(answer: object) -> None:
     with pytest.raises(InvalidArgument, match="expected 0 to 2"):
         route(lambda _message, _count: answer, OutgoingMessage(b""), 3)  # type: ignore[arg-type,return-value]
 
@@ -92,7 +92,7 @@ def _partitions(turns: RoundRobin, messages: int, ticket: Ticket, size: int = 10
     return found
 
 
-def test_a_burst_goes_round_in_runs_and_stays_even() -> None:
+def test_a_burst_is_spread_in_runs_and_stays_even() -> None:
     went = _partitions(RoundRobin(), 10 * 4 * RUN_MESSAGES, _collecting())
 
     assert went[:RUN_MESSAGES] == [0] * RUN_MESSAGES
@@ -100,7 +100,7 @@ def test_a_burst_goes_round_in_runs_and_stays_even() -> None:
     assert set(Counter(went).values()) == {10 * RUN_MESSAGES}
 
 
-def test_messages_that_leave_one_by_one_go_round_one_by_one() -> None:
+def test_messages_that_leave_one_by_one_are_spread_one_by_one() -> None:
     assert _partitions(RoundRobin(2), 6, _gone()) == [2, 3, 0, 1, 2, 3]
 
 
@@ -116,7 +116,7 @@ def test_what_is_to_be_repeatable_depends_on_the_count_only() -> None:
     assert one == other == [number // RUN_MESSAGES for number in range(count)]
 
 
-def test_asking_twice_changes_nothing() -> None:
+def test_requesting_twice_changes_nothing() -> None:
     turns = RoundRobin()
 
     assert [turns.partition(4) for _ in range(2 * RUN_MESSAGES)] == [0] * 2 * RUN_MESSAGES

@@ -172,7 +172,7 @@ def test_requests_and_replies(cluster: MemoryCluster) -> None:
     assert (by_hand.data, by_hand.properties["by"]) == (b"pong", "hand")
 
 
-def test_callbacks_tell_of_success(cluster: MemoryCluster) -> None:
+def test_callbacks_report_success(cluster: MemoryCluster) -> None:
     done = threading.Event()
     told: list[object] = []
     with Client(cluster.url) as client, client.create_producer("t") as producer:
@@ -187,7 +187,7 @@ def test_callbacks_tell_of_success(cluster: MemoryCluster) -> None:
     assert told[0] is None and told[1] is not None
 
 
-def test_what_send_many_gives_tells_the_ids_when_it_is_asked(cluster: MemoryCluster) -> None:
+def test_what_send_many_gives_returns_the_ids_on_demand(cluster: MemoryCluster) -> None:
     async def release() -> None:
         held.set()
 
@@ -210,7 +210,7 @@ def test_what_send_many_gives_tells_the_ids_when_it_is_asked(cluster: MemoryClus
         assert reader.closed
 
 
-def test_what_send_many_gives_tells_what_went_wrong(cluster: MemoryCluster) -> None:
+def test_what_send_many_gives_reports_what_went_wrong(cluster: MemoryCluster) -> None:
     cluster.receipts.extend(("NOT_SUPPORTED", "ok"))
     with Client(cluster.url) as client, client.create_producer("t") as producer:
         refused = producer.send_many([b"no", b"no"])

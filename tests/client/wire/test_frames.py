@@ -106,7 +106,7 @@ def test_errors_survive_the_wire(kind: type[errors.MagnetarError]) -> None:
     assert (type(found), str(found)) == (kind, "why")
 
 
-def test_errors_of_the_servers_are_told_as_what_a_client_can_do() -> None:
+def test_errors_of_the_servers_are_reported_as_what_a_client_can_do() -> None:
     overlap = to_exception(to_error(errors.SequenceOverlap(5)))
 
     assert isinstance(overlap, errors.SequenceOverlap) and overlap.last_sequence_id == 5

@@ -81,7 +81,7 @@ def test_the_package_is_importable_without_its_heavy_libraries() -> None:
     assert subprocess.run([sys.executable, "-c", program], check=False).returncode == 0
 
 
-async def test_what_was_answered_is_there_after_a_reopening(tmp_path: Path) -> None:
+async def test_what_was_confirmed_is_there_after_a_reopening(tmp_path: Path) -> None:
     store = EmbeddedStore.open(tmp_path)
     session = store.open_session()
     await session.create("/a/b", b"zero")
@@ -230,7 +230,7 @@ class FullBackend(GatedBackend):
         self.batches.append(batch)
 
 
-async def test_a_full_disk_is_told_and_heals(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_full_disk_is_reported_and_heals(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(embedded, "WRITE_RETRY_S", 0.001)
     backend, fatal = FullBackend(), list[BaseException]()
     store = EmbeddedStore(backend, SystemClock(), fatal.append)

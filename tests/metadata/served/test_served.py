@@ -108,7 +108,7 @@ async def test_a_call_whose_link_breaks_is_unknown_and_may_be_applied(served: Se
     await store.close()
 
 
-async def test_an_applied_write_without_an_answer_is_settled(served: Served) -> None:
+async def test_an_applied_write_without_a_response_is_settled(served: Served) -> None:
     store = await served.connect()
     await store.create("/a", b"")
     applied = Signal()
@@ -269,7 +269,7 @@ class RawLink:
         encode_request(Request(RequestKind.HELLO, 1, value=b"other", version=1)),
     ],
 )
-async def test_a_bad_frame_is_answered_and_closes_only_its_link(
+async def test_a_bad_frame_gets_an_error_and_closes_only_its_link(
     served: Served, frame: bytes
 ) -> None:
     store = await served.connect()

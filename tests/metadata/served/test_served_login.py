@@ -1,4 +1,4 @@
-"""Who may use the served store."""
+"""Authentication at the served store."""
 
 from __future__ import annotations
 

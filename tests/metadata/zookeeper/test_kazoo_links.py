@@ -89,7 +89,7 @@ async def test_a_name_server_that_hangs_costs_neither_the_start_nor_the_session(
     await store.close()
 
 
-async def test_an_only_server_that_ignores_the_first_connection_is_asked_again(
+async def test_an_only_server_that_ignores_the_first_connection_is_tried_again(
     zookeeper: ZooKeeperServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A starting ZooKeeper may accept a connection, and neither answer nor close it."""

@@ -193,7 +193,7 @@ async def test_nobody_there_is_said() -> None:
         await ZooKeeperStore.connect("127.0.0.1:1", "/x", 0.2)
 
 
-async def test_absence_is_asked_for_twice(store: ZooKeeperStore) -> None:
+async def test_absence_is_checked_twice(store: ZooKeeperStore) -> None:
     synced: list[str] = []
     sync = store._client.sync_async
 

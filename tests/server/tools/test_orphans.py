@@ -1,4 +1,4 @@
-"""`fsck --repair` deletes only ledgers that nobody can need (R21)."""
+"""`fsck --repair` deletes only ledgers that can no longer be needed (R21)."""
 
 from dataclasses import replace
 

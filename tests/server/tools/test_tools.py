@@ -1,4 +1,4 @@
-"""What fsck, health and decommission find, on bookies in memory."""
+"""The findings of fsck, health and decommission, on in-memory bookies."""
 
 from dataclasses import replace
 
@@ -34,7 +34,7 @@ async def parts(world):
 
 
 @pytest.mark.parametrize("close", [True, False])
-async def test_fsck_names_a_missing_entry_and_repairs_it_only_when_asked(world, parts, close):
+async def test_fsck_names_a_missing_entry_and_repairs_it_only_on_request(world, parts, close):
     ledger = await written(world, close=close)
     await world.topics.create(TopicRecord(TOPIC, state_ledgers=(ledger.ledger_id,)))
     del entries_on(world, "b", ledger)[3]
@@ -61,7 +61,7 @@ async def test_fsck_finds_ledgers_with_two_topics_no_topic_or_no_record(world, p
     }
 
 
-async def test_health_tells_unreadable_ledgers_from_those_with_too_few_copies(world, parts):
+async def test_health_distinguishes_unreadable_ledgers_from_those_with_too_few_copies(world, parts):
     await written(world)
     await written(world, (3, 2, 2))
     await take_down(world, parts, "a")

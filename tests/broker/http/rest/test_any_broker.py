@@ -1,4 +1,4 @@
-"""The owner of a topic and another broker answer every question alike."""
+"""A topic's owner and another broker return the same response to every request."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def without_rates(value: Any) -> Any:
     return value
 
 
-async def test_two_brokers_give_the_same_answers() -> None:
+async def test_two_brokers_give_the_same_responses() -> None:
     async with (
         machine() as made,
         made.broker("b1") as one,

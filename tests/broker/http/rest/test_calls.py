@@ -1,4 +1,4 @@
-"""What Pulsar's tools send, and what they expect back."""
+"""The requests of Pulsar's tools, and the responses that they expect."""
 
 from __future__ import annotations
 
@@ -231,7 +231,7 @@ async def test_topics_with_and_without_partitions() -> None:
         assert await call("GET", "persistent/public/default") == (200, [plain])
 
 
-async def test_clients_have_a_missing_topic_made_by_asking_for_its_partitions() -> None:
+async def test_clients_have_a_missing_topic_made_by_looking_up_its_partitions() -> None:
     async with rest() as call:
         await call(
             "POST",
@@ -266,7 +266,7 @@ async def test_long_lists_come_in_parts() -> None:
             assert (await second.json(), "next" in second.links) == (["shop"], False)
 
 
-async def test_subscriptions_are_moved_and_looked_at() -> None:
+async def test_subscriptions_are_moved_and_peeked() -> None:
     async with rest() as call, Client(f"magnetar://{call.node.address}") as client:
         producer = await client.create_producer("orders")
         for payload in (b"1", b"2", b"3", b"4"):

@@ -1,4 +1,4 @@
-"""Thousands of requests made from the OpenAPI document: each answer is one that it describes."""
+"""Requests generated from the OpenAPI document get only responses that it describes."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ CHECKS = (
         pytest.param(KNOWN, True, "", id="generated-credentials"),
     ],
 )
-async def test_every_answer_is_described(
+async def test_every_response_is_described(
     names: str, guarded: bool, role: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Generated requests may register any host as a peer, and none must be contacted.

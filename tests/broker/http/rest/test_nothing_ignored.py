@@ -1,4 +1,4 @@
-"""A call is carried out as it was asked, or refused without any change."""
+"""A call is carried out as requested, or refused without any change."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The document says what is served, and all of it."""
+"""The OpenAPI document describes exactly the routes that are served."""
 
 from __future__ import annotations
 

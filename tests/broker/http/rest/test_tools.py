@@ -1,4 +1,4 @@
-"""What tools around a cluster expect of the REST API: Terraform, proxies and the audit log."""
+"""The REST API with Terraform, proxies and the audit log."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ NAMESPACE = "namespaces/public/default"
 TOPIC = "persistent/public/default/t"
 
 
-async def test_defaults_of_missing_policies_are_answered_and_accepted() -> None:
+async def test_defaults_of_missing_policies_are_returned_and_accepted() -> None:
     async with rest() as call:
         for method, name, answer, default, other in [
             ("POST", "schemaValidationEnforced", (200, False), False, True),
@@ -75,7 +75,7 @@ async def test_the_audit_log_has_the_body_without_secrets(caplog) -> None:
     assert "brokerServiceUrl" in peer and "very-secret" not in peer
 
 
-async def test_dead_letter_calls_are_judged_by_their_subscription(tmp_path) -> None:
+async def test_dead_letter_calls_are_authorized_by_their_subscription(tmp_path) -> None:
     root, app = ({"Authorization": f"Bearer {token_of(role)}"} for role in ("root", "app"))
     topic = "persistent/public/bills/dead"
     async with rest(enforced(tmp_path)) as call:

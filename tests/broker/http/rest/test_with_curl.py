@@ -1,4 +1,4 @@
-"""A standalone server and curl, as an operator begins."""
+"""A standalone server, administered with curl."""
 
 from __future__ import annotations
 

@@ -46,7 +46,7 @@ async def _run(*command: str) -> str:
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 @needs("mvn", "java")
-async def test_its_calls_are_answered(tmp_path: Path) -> None:
+async def test_its_calls_are_served(tmp_path: Path) -> None:
     libraries = tmp_path / "libraries"
     await _run(
         "mvn",
