@@ -15,7 +15,7 @@ async def test_too_many_properties_fail_only_their_message(client):
     producer = await client.create_producer("t")
     earlier = producer.send(b"before")
 
-    with pytest.raises(InvalidArgument, match="too many properties: a message may have 65535"):
+    with pytest.raises(InvalidArgument, match="too many properties: 65536, the limit is 65535"):
         producer.send(b"x", dict.fromkeys(map(str, range(65_536)), ""))
 
     assert await earlier < await producer.send(b"after")

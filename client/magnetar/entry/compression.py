@@ -58,7 +58,8 @@ def _lz4(stored: memoryview, uncompressed_bytes: int) -> bytes:
     block = _library("lz4.block")
     if uncompressed_bytes > (len(stored) + 1) * LZ4_MAX_RATIO:
         raise InvalidFrame(
-            "invalid payload section: the size in the header is too large for the LZ4 data"
+            "invalid payload section: the batch header claims an uncompressed size that so little"
+            " LZ4 data cannot produce"
         )
     try:
         return bytes(block.decompress(stored, uncompressed_size=uncompressed_bytes))
@@ -72,7 +73,8 @@ def _zstd(stored: memoryview, uncompressed_bytes: int) -> bytes:
         # The library prefers the frame's size to `max_output_size`, so check that size first.
         if zstandard.get_frame_parameters(stored).content_size != uncompressed_bytes:
             raise InvalidFrame(
-                "invalid payload section: the zstd frame and the batch header have different sizes"
+                "invalid payload section: the zstd frame and the batch header state different"
+                " uncompressed sizes"
             )
         decompressor = zstandard.ZstdDecompressor(max_window_size=MAX_UNCOMPRESSED_BYTES)
         return bytes(decompressor.decompress(stored, max_output_size=uncompressed_bytes))

@@ -84,14 +84,16 @@ def parse_header(buffer: Buffer) -> EntryHeader:
     if version != FORMAT_VERSION:
         raise InvalidFrame(f"unsupported entry format version {version}; upgrade the reader")
     if codec >= len(CODECS) or flags & ~KNOWN_FLAGS:
-        raise InvalidFrame(f"unknown codec {codec} or flags {flags:#x}")
+        raise InvalidFrame(f"invalid batch header: unknown codec {codec} or flags {flags:#x}")
     if not 1 <= count <= MAX_MESSAGES_A_BATCH:
         raise InvalidFrame(
             f"invalid batch size: expected 1 to {MAX_MESSAGES_A_BATCH} messages, got {count}"
         )
     if uncompressed > MAX_UNCOMPRESSED_BYTES or (codec == 0 and uncompressed != stored):
         raise InvalidFrame(
-            f"invalid payload size: {uncompressed} bytes uncompressed, {stored} bytes stored"
+            f"invalid payload size: {uncompressed} bytes uncompressed, {stored} bytes stored; the"
+            f" limit is {MAX_UNCOMPRESSED_BYTES} bytes, and both sizes must be equal without"
+            " compression"
         )
     columns_start = HEADER.size + name_bytes
     columns_bytes = len(buffer) - columns_start - properties - stored
@@ -128,15 +130,19 @@ def _check_numbers(
             f"invalid sequence ids {first} to {last} for a batch of {count} messages"
         )
     if not flags & Flag.SEQUENCE_IDS and last - first != count - 1:
-        raise InvalidFrame(f"sequence ids {first} to {last} are not consecutive")
+        raise InvalidFrame(
+            f"invalid batch: sequence ids {first} to {last} are not consecutive for {count}"
+            " messages, and the batch has no sequence id column"
+        )
     if not flags & Flag.LENGTHS and uncompressed % count:
         raise InvalidFrame(
-            f"invalid payload size: {uncompressed} bytes cannot be split into {count} equal"
-            " payloads"
+            "invalid payload size: the batch header says that all payloads have the same size, but"
+            f" {uncompressed} bytes cannot be split into {count} equal payloads"
         )
     if bool(flags & Flag.PROPERTIES) != (properties > 0):
         raise InvalidFrame(
-            "invalid batch: the properties flag does not match the size of the properties section"
+            "invalid batch header: the properties flag must be set if and only if the properties"
+            " section is not empty"
         )
 
 
@@ -200,8 +206,8 @@ def check_columns(view: memoryview, header: EntryHeader) -> dict[int, int]:
         ordered = all(map(lt, ids, islice(ids, 1, None)))
         if ids[0] != header.first_sequence_id or ids[-1] != header.last_sequence_id or not ordered:
             raise InvalidFrame(
-                "invalid batch: the sequence ids must increase from the header's first id to its"
-                " last"
+                "invalid batch: the sequence ids must increase, and the first and last id must"
+                " match the batch header"
             )
     if flags & Flag.PROPERTIES:
         section = view[end : end + header.properties_bytes]

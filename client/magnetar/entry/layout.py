@@ -54,10 +54,10 @@ class Codec(IntEnum):
 
 
 class Flag:
-    """The bits of the header's `flags` field, most of which announce a column.
+    """The bits of the header's `flags` field. Most bits say that the batch has a certain column.
 
-    They are plain integers because testing enum members would take as long as parsing the whole
-    header.
+    The bits are plain integers for speed. With an enum, testing the flags would take as long as
+    parsing the whole header.
     """
 
     LENGTHS: Final = 1
@@ -114,8 +114,8 @@ COLUMNS: Final = (
 )
 """All columns that follow the payload lengths, in stored order.
 
-Code that encodes, parses or copies messages iterates over this table. A column that is added here
-is therefore copied everywhere, unless some code explicitly excludes it.
+Code that encodes, parses or copies messages iterates over this table. A new column in the table is
+therefore copied with its messages by default.
 """
 
 

@@ -109,9 +109,12 @@ def parse_prefix(body: Buffer) -> tuple[Prefix, memoryview]:
         raise InvalidFrame(f"truncated entry prefix: expected {_FIXED.size} bytes, got {len(view)}")
     crc, version, flags, size, epoch, time_ms, ordinal = _FIXED.unpack_from(view)
     if version != _VERSION or flags > _KNOWN or not _FIXED.size <= size <= len(view):
-        raise InvalidFrame(f"invalid entry prefix: version {version}, flags {flags}, {size} bytes")
+        raise InvalidFrame(
+            f"invalid entry prefix: unsupported version, flags or size (version {version}, flags"
+            f" {flags}, {size} bytes)"
+        )
     if crc32c(view[4:size]) != crc:
-        raise InvalidFrame("the prefix's checksum does not match its bytes")
+        raise InvalidFrame("corrupt entry prefix: the checksum does not match")
     if not flags and size == _FIXED.size:
         return Prefix(epoch, time_ms, ordinal), view[size:]
     return _parse_optional(view[:size], flags, Prefix(epoch, time_ms, ordinal)), view[size:]
@@ -143,7 +146,9 @@ def _parse_optional(view: memoryview, flags: int, prefix: Prefix) -> Prefix:
     except (struct.error, UnicodeDecodeError) as error:
         raise InvalidFrame(f"invalid entry prefix: {error}") from error
     if at != len(view):
-        raise InvalidFrame("invalid entry prefix: the optional fields do not match its size")
+        raise InvalidFrame(
+            "invalid entry prefix: the optional fields do not add up to the declared prefix size"
+        )
     return Prefix(
         prefix.owner_epoch, prefix.append_time_ms, prefix.first_ordinal, watermark, origin, mark
     )

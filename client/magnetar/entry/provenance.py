@@ -55,4 +55,7 @@ def parse_provenance(text: str) -> Provenance:
             scheduled = SchedulePlace(int(ledger_id), int(entry_id), int(index))
         return Provenance(name, int(sequence_id), int(time_ms), scheduled)
     except ValueError:
-        raise InvalidFrame(f"invalid provenance {text!r}") from None
+        raise InvalidFrame(
+            f"invalid provenance {text!r}: cannot parse this record of the message's original"
+            " producer"
+        ) from None

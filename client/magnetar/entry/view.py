@@ -31,9 +31,10 @@ _PRODUCER_TEXTS = tuple(flag for flag in TEXT_COLUMNS if flag != Flag.PROVENANCE
 class EntryView:
     """Access to the messages of one batch by index.
 
-    The constructor verifies the batch's checksum and column sizes. If the batch is compressed or
-    was rebuilt from other batches, that checksum does not cover the producer's original bytes, so
-    each payload is verified as well. Every method raises InvalidFrame for malformed data.
+    The constructor verifies the batch's checksum and column sizes. The checksum of each payload is
+    also verified if the batch is compressed or was rebuilt from other batches. In those cases, the
+    batch's checksum does not cover the producer's original payload bytes. Every method raises
+    InvalidFrame for malformed data.
     """
 
     picked = False
@@ -158,7 +159,9 @@ class EntryView:
         return self._text(Flag.TAGS, index)
 
     def provenance(self, index: int) -> str | None:
-        """Return a message's encoded provenance, or None if it has none."""
+        """Return the encoded record of a copied message's original producer, or None if it has
+        none.
+        """
         return self._text(Flag.PROVENANCE, index)
 
     def origin(self, index: int) -> Provenance:
@@ -318,11 +321,13 @@ def _read_properties(block: bytes) -> dict[str, str]:
     for _ in range(2 * int.from_bytes(block[:2], "little")):
         length = int.from_bytes(block[at : at + 4], "little")
         if at + 4 + length > len(block):
-            raise InvalidFrame("invalid batch: a property extends beyond its block")
+            raise InvalidFrame(
+                "invalid batch: a property extends beyond the end of its message's properties block"
+            )
         texts.append(_decoded(block[at + 4 : at + 4 + length]))
         at += 4 + length
     if at != len(block):
         raise InvalidFrame(
-            "invalid batch: a message's properties do not match the size of their block"
+            "invalid batch: a message's properties do not add up to their declared size"
         )
     return dict(zip(texts[::2], texts[1::2], strict=True))

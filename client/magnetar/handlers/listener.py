@@ -28,7 +28,7 @@ CANCEL_TIMEOUT_S = 5.0
 ACKNOWLEDGE_TIMEOUT_S = 5.0
 """How long a stopping listener waits for its acknowledgements to become durable.
 
-After that, it returns its unhandled messages to the broker.
+After the wait, the listener returns its unhandled messages to the broker.
 """
 GENERATOR_ERROR = (
     "the handler is a generator, so calling it runs none of its code; remove the `yield`"
@@ -149,7 +149,10 @@ class Listener:
         self._fetching.add_done_callback(self._log_error)
 
     async def finished(self) -> None:
-        """Wait until the listener is stopped or its topic ends. Raise the error if it failed."""
+        """Wait until the listener is stopped or its topic ends.
+
+        If the listener failed, raise the error that ended it.
+        """
         if (fetching := self._fetching) is not None:
             await asyncio.wait({fetching})
             if not fetching.cancelled():
@@ -341,9 +344,9 @@ def failure_text(error: BaseException) -> str:
 def _expired_here(message: Message, now_ms: int) -> bool:
     """Return whether a message's time to live ran out while the message waited in this client.
 
-    A message may seem to have expired before it arrived. That means that the client's and the
-    broker's clocks differ, so its time to live is counted from its arrival instead. The caller
-    returns an expired message to the broker, which makes the final decision.
+    If the message seems to have expired before it arrived, the client's clock is probably ahead of
+    the broker's. The time to live is then counted from the message's arrival. The caller returns an
+    expired message to the broker, which makes the final decision.
     """
     entry = message.entry
     ttl_ms = entry.view.expires_after_ms(message.index)

@@ -89,7 +89,7 @@ class Listeners:
         """Start all new listeners. If one fails, or `stop` is called meanwhile, none is started."""
         if any(listener.stopping and listener.is_calling for listener in self._bound):
             raise InvalidArgument(
-                "a handler cannot start listeners while its own listener is stopping; start them"
+                "cannot start listeners from a handler that is being stopped; start the listeners"
                 " after run() has returned"
             )
         async with self._changing:
@@ -156,8 +156,8 @@ class Listeners:
     async def stop(self) -> None:
         """Stop all listeners, then raise the first error.
 
-        If a handler calls this, it does not wait for the listeners to stop. Stopping waits for
-        running handlers, so the handler would wait for itself.
+        When called from a handler, this method only begins the stop and returns. Waiting would
+        deadlock, because a listener does not stop until its running handlers have finished.
         """
         self._stop_calls += 1
         if self._starting is not None:

@@ -212,7 +212,7 @@ class Requests:
     async def _send_reply(self, request: Message, reply: Reply) -> None:
         """Send the reply. If that fails, send an error reply that says why.
 
-        If the error reply fails too, with a temporary error, that error is raised so that the
+        If sending the error reply fails with a temporary error, raise that error, so that the
         request is redelivered. Other errors are only logged.
         """
         try:
@@ -270,7 +270,7 @@ class Requests:
         tenant = TopicName.parse(request.topic_name).tenant
         if TopicName.parse(reply_to).tenant != tenant:
             raise InvalidArgument(
-                f"the reply topic {reply_to!r} is outside the request's tenant {tenant}"
+                f"cannot reply to topic {reply_to!r}: it is outside the request's tenant {tenant}"
             )
 
 

@@ -1,7 +1,7 @@
 """gRPC channels to brokers, each with its own TCP connection.
 
-Proxies limit the concurrent calls on one connection: nginx and AWS to 128, HAProxy to 100. Further
-calls would wait there forever, so they use another connection.
+Proxies limit the concurrent calls on one connection: nginx and AWS to 128, HAProxy to 100. A call
+above the limit could wait forever. The pool therefore opens another connection when one is full.
 """
 
 from __future__ import annotations
@@ -107,9 +107,10 @@ class Channels:
             return channel
 
     def _read_credentials(self) -> grpc.ChannelCredentials:
-        """Read the TLS files, falling back on the previous credentials if they are invalid.
+        """Read the TLS files. If they are invalid, return the credentials that were read last.
 
-        A producer that reconnects while the files are being renewed must not fail.
+        The files may be invalid for a moment while they are being renewed, and a reconnect must not
+        fail because of that.
         """
         try:
             self._credentials = grpc.ssl_channel_credentials(
@@ -203,8 +204,8 @@ class Channels:
 async def _calls_ended() -> None:
     """Wait until gRPC has finished the calls of closed channels.
 
-    Otherwise gRPC would finish them after this event loop has closed. If the program then starts
-    another event loop, it prints "Event loop is closed".
+    Without this wait, gRPC would finish the calls after this event loop has closed. A program that
+    then starts another event loop would print "Event loop is closed".
     """
     in_use = sum(one._calls.total() for one in _open)
     while len(left := [task for task in asyncio.all_tasks() if _is_call(task)]) > in_use:

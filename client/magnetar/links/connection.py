@@ -65,7 +65,7 @@ _log = logging.getLogger(__name__)
 _HUNG_UP = re.compile("Socket closed|reset by peer|Broken pipe|End of TCP stream|_ALERT_")
 """Matches gRPC's errors for a connection that the server dropped.
 
-A mismatch between the client's and the server's TLS settings may show no other symptom.
+Such an error may be the only sign that the client's and the server's TLS settings do not match.
 """
 _NO_TLS = "if the broker requires TLS, begin its URL with magnetar+tls://"
 _NO_CERTIFICATE = (
@@ -159,8 +159,8 @@ def _check_size(request: bytes) -> None:
     """
     if len(request) > MAX_FRAME_BYTES:
         raise InvalidArgument(
-            f"the request has {len(request):,} bytes, more than the limit of {MAX_FRAME_BYTES:,};"
-            " shorten its filter, names or properties"
+            f"request too large: {len(request):,} bytes, more than the limit of"
+            f" {MAX_FRAME_BYTES:,}; shorten the filter, names or properties in the request"
         )
 
 
@@ -255,10 +255,12 @@ It returns False if the broker asks the client to wait for another reply.
 def _owner(via: str, reply: pb.LookupReply) -> Owner:
     """Choose the address to connect to, given the lookup reply from the broker at `via`.
 
-    If that broker owns the topic, the client keeps using `via`, because the broker's advertised
-    address may be unreachable (for example with port forwarding). But if `via` is not the
-    advertised address, it may be a load balancer that sends the next connection to another broker.
-    In that case the client asks for its stream to be relayed to the owner.
+    If that broker owns the topic, the client keeps using `via`. The broker's advertised address may
+    be unreachable, for example with port forwarding.
+
+    A `via` that differs from the advertised address may be a load balancer, so the next connection
+    may reach another broker. In that case the client asks for its stream to be relayed to the
+    owner.
     """
     if reply.here or reply.relay:
         return Owner(via, via, relay=reply.relay or via != reply.owner_address)
@@ -318,9 +320,9 @@ class Connections:
     def enter(self) -> None:
         """Raise WrongEventLoop unless the caller runs in the event loop that first used the client.
 
-        `send` calls this for every message, so the fast path checks the loop last seen in this
-        thread instead of calling `_get_running_loop`, which makes a system call. That is safe
-        because a thread runs only one loop at a time.
+        `send` calls this for every message, and `_get_running_loop` costs a system call. The fast
+        path therefore checks the loop that was last seen running in this thread. A thread runs only
+        one loop at a time, so if that loop is still running, it is the caller's loop.
         """
         known = self._loop
         if known is not None and _thread_state.loop is known and known.is_running():
@@ -382,8 +384,8 @@ class Connections:
         """Run the operation, and retry it for a while if the credentials are expired or
         unavailable.
 
-        This gives the application time to renew them. There are no retries if no broker has ever
-        accepted this client's credentials.
+        The retries give the application time to renew the credentials. There are no retries if no
+        broker has ever accepted this client's credentials.
         """
         retries, backoff = self.credential_retries(), self.backoff()
         while True:
@@ -572,8 +574,10 @@ class Connections:
     async def _look_up_at(
         self, request: pb.LookupRequest, addresses: tuple[str, ...]
     ) -> tuple[str, pb.LookupReply]:
-        """Send the lookup to each address in turn, starting with the one that responded most
-        recently.
+        """Send the lookup to each address in turn until a broker responds.
+
+        Start with the address that responded last time. Return the responding address and its
+        reply.
         """
         failure: MagnetarError = ConnectionFailed("no broker in the service URL")
         first = self._next_seed  # concurrent lookups may change it
@@ -722,7 +726,10 @@ class Connections:
         if self._closed:
             raise AlreadyClosed("the client is closed; create a new one")
         if self._is_unlisted(address):
-            raise LinkLost(f"cannot contact {address}: it is not in the service URL")
+            raise LinkLost(
+                f"cannot contact {address}: it is not in the service URL, and this client connects"
+                " only to the brokers listed there"
+            )
         known = self._channels.known(address)
         if known is not None:
             return known

@@ -25,8 +25,8 @@ _log = logging.getLogger(__name__)
 async def header_of(authentication: Authentication | None) -> str:
     """Return the `authorization` header.
 
-    If getting the credentials fails, a note is added to the exception, by which `CredentialRetries`
-    recognises it as retryable.
+    If getting the credentials raises an exception, add a note to the exception. The note tells
+    `CredentialRetries` that the operation may be retried.
     """
     try:
         header = "" if authentication is None else await authentication.header()

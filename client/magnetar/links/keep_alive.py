@@ -1,8 +1,8 @@
 """Keeps a stream active in both directions, and detects a hung broker.
 
-Proxies and load balancers close idle streams, often after a minute, and a hung process may still
-respond to transport-level pings. Both sides therefore send an empty frame at a fixed interval,
-regardless of other traffic.
+The client and the broker each send an empty frame at a fixed interval, regardless of other traffic.
+The frames keep proxies and load balancers from closing the stream as idle. Missing frames also
+reveal a hung broker, which may still respond to transport-level pings.
 """
 
 from __future__ import annotations
@@ -20,7 +20,8 @@ broker still responds.
 RESPONSE_INTERVALS: Final = 1.5
 """How long the broker has to respond to a liveness check, in keep-alive intervals.
 
-The timeout is generous, because reconnecting would slow down a busy broker further.
+The timeout is generous because a slow broker may only be busy, and a reconnect would add to its
+load.
 """
 MAX_SILENT_INTERVALS: Final = 8
 """The number of keep-alive intervals without a frame, after which a stream is replaced even if its
@@ -106,6 +107,6 @@ async def _until_silent(
             and stream.frames_read == frames_read
         ):
             raise LinkLost(
-                f"{stream.address}: no data for {silent * interval_s:g} s, although a keep-alive"
-                f" is due every {interval_s:g} s; the broker or the connection hangs"
+                f"{stream.address}: the broker or the connection hangs: no data for"
+                f" {silent * interval_s:g} s (expected a keep-alive every {interval_s:g} s)"
             )

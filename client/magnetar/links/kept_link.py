@@ -70,7 +70,7 @@ class KeptLink(ABC):
     def _progress(self) -> object:
         """A value that changes whenever the stream makes progress with messages.
 
-        If the value changed before a stream was lost, the next stream is opened without a backoff.
+        If a lost stream had made progress, the next stream is opened without a backoff.
         """
 
     @abstractmethod
@@ -82,8 +82,9 @@ class KeptLink(ABC):
         """Wake the task that writes to the stream, so that it checks for data to send."""
 
     def _enter_cluster(self, topic: str) -> bool:
-        """Record which cluster serves the topic now. Return True if the last stream used
-        another.
+        """Record which cluster serves the topic now.
+
+        Return True if the previous stream was connected to a different cluster.
         """
         before, self._cluster = self._cluster, self._connections.sites.cluster_of(topic)
         return before not in (None, self._cluster)

@@ -142,7 +142,8 @@ class Renewals:
         """Return the monotonic time at which to check for new credentials for the stream.
 
         Checks become more frequent as the credentials near their expiry, and less frequent again
-        after it. A stream can outlive its credentials if the broker is set to only log refusals.
+        after they expire. A stream stays open with expired credentials if the broker is configured
+        to log failed checks without enforcing them.
         """
         now_s = self._clock.monotonic_s()
         return now_s + min(max(abs(stream.ends_s - now_s) * PAUSE_SHARE, MIN_PAUSE_S), MAX_PAUSE_S)

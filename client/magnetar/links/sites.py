@@ -1,9 +1,9 @@
-"""Sends each namespace's lookups to one site, and closes its streams to other sites.
+"""Sends each namespace's lookups to one site, and closes the namespace's streams to other sites.
 
 Message ids, producer names and sequence ids are valid only in the cluster that issued them. The
-client therefore counts how often each namespace has changed its cluster. When a producer or
-consumer reconnects, a higher count tells it that its ids are no longer valid. Clusters are told
-apart by their ids, so the count also rises if a host name now points to another cluster.
+client therefore counts how often each namespace has changed its cluster. If the count has risen
+when a producer or consumer reconnects, its old ids are no longer valid. A change is detected by the
+cluster id, so the count also rises if a host name now points to another cluster.
 """
 
 from __future__ import annotations
@@ -120,7 +120,7 @@ class Sites:
             choice.declined(site, now_s())
             raise NotOwner(reply.standby)
         if not choice.responded(site, now_s()):
-            raise NotOwner(f"{namespace.name} has moved to another site")
+            raise NotOwner(f"namespace {namespace.name} has moved to another site")
         if reply.cluster_id:
             before, namespace.cluster_id = namespace.cluster_id, reply.cluster_id
             if before not in ("", reply.cluster_id):

@@ -23,7 +23,10 @@ from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import RETRYABLE, to_exception
 
 COLLECT_S: Final = 0.05
-"""The delay before a watch stream is reopened, so that several new topics share one reopening."""
+"""The delay before a watch stream is reopened to include a new topic.
+
+Topics that are added during the delay need no further reopening.
+"""
 
 _log = logging.getLogger(__name__)
 

@@ -39,8 +39,8 @@ class ClientTls:
     def key_and_chain(self) -> tuple[bytes, bytes] | tuple[None, None]:
         """Return the client's private key and certificate chain, or two Nones.
 
-        Raises InvalidArgument for invalid files, because gRPC would not say what is wrong with
-        them.
+        Raises InvalidArgument if the files are invalid. They are checked here because gRPC's own
+        error would not say what is wrong.
         """
         if not self.certificate:
             return None, None

@@ -52,8 +52,8 @@ class MergedReceive(Generic[Link]):
         self.has_all_links: Callable[[], bool] = lambda: True
         """A function that returns whether every partition has been opened.
 
-        It is called before EndOfTopic is raised. If it returns False, its owner must call `wake`
-        once the missing partitions are open.
+        It is called before EndOfTopic is raised. If it returns False, the code that opens the
+        missing partitions must call `wake` when they are open.
         """
         self._links: dict[Link, None] = {}
         self._ready: deque[Link] = deque()
@@ -276,7 +276,8 @@ class MergedReceive(Generic[Link]):
     def _all_at_end(self) -> bool:
         """Whether all topics are terminated and have been read to their end.
 
-        Topics that were at their end are checked again, because a seek may have rewound them.
+        A topic that had already reached its end is checked again, because a seek may have rewound
+        it.
         """
         if not self._links or len(self._at_end) < len(self._links):
             return False

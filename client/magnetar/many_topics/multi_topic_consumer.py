@@ -258,8 +258,8 @@ class MultiTopicConsumer(Consumer):
         if len(found) == 1:
             return next(iter(found.values()))
         raise InvalidArgument(
-            f"last_message_id() needs a single topic, but {len(found)} are consumed; use"
-            " last_message_ids()"
+            f"last_message_id() needs a single topic, but this consumer has {len(found)} topics or"
+            " partitions; use last_message_ids()"
         )
 
     async def last_message_ids(self) -> dict[str, MessageId | None]:
@@ -324,13 +324,15 @@ class MultiTopicConsumer(Consumer):
                 name = name.with_partition(message.partition)
             known = name.full in self._members.links or self._members.end_reason(name.full)
             if not known:
-                raise InvalidArgument(f"{message} does not belong to a partition of this consumer")
+                raise InvalidArgument(
+                    f"message id {message} does not belong to a partition of this consumer"
+                )
             return name.full
         topic = self._ledgers.get(message.ledger_id)
         if topic is None:
             raise InvalidArgument(
-                f"cannot determine the topic of {message}; give the message itself, or an id that"
-                " this consumer received"
+                f"cannot determine the topic of message id {message}; give the message itself, or"
+                " an id that this consumer received"
             )
         return topic
 

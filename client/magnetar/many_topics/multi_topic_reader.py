@@ -25,8 +25,8 @@ ENDS = (MessageId.earliest, MessageId.latest)
 class MultiTopicReader(Closable):
     """Reads all partitions of a topic, each in order. Create it with `Client.create_reader`.
 
-    Its methods take the same arguments as those of `Reader`. New partitions are read from their
-    first message within seconds.
+    Its methods take the same arguments as those of `Reader`. The reader notices a new partition
+    within seconds, and reads it from its first message.
     """
 
     def __init__(
@@ -89,8 +89,8 @@ class MultiTopicReader(Closable):
         if len(found) == 1:
             return next(iter(found.values()))
         raise InvalidArgument(
-            f"last_message_id() needs a single partition, but {len(found)} are read; use"
-            " last_message_ids()"
+            f"last_message_id() needs a single partition, but this reader has {len(found)}"
+            " partitions; use last_message_ids()"
         )
 
     async def last_message_ids(self) -> dict[str, MessageId | None]:
@@ -127,7 +127,10 @@ class MultiTopicReader(Closable):
                 name = self._topic.with_partition(where.partition)
                 owner = self._members.links.get(name.full)
             if owner is None:
-                raise InvalidArgument(f"{where} does not belong to a partition of {self.topic}")
+                raise InvalidArgument(
+                    f"cannot seek: message id {where} does not belong to a partition of"
+                    f" {self.topic}"
+                )
             await owner.seek(where, start_message_id_inclusive=start_message_id_inclusive)
             return
         await self._members.refresh()
@@ -169,8 +172,8 @@ def _starts_of(start: Start) -> Callable[[int], Place]:
         return lambda _: start
     if isinstance(start, MessageId):
         raise InvalidArgument(
-            f"the single id {start} cannot start a reader of a partitioned topic; give a list with"
-            " one id per partition, or name one partition as the topic"
+            f"cannot read a partitioned topic from the single message id {start}; give a list with"
+            " one id per partition, or read only one partition"
         )
     _check_messages(start)
     places: dict[int, Place] = {}

@@ -21,9 +21,9 @@ class OwnDeadLetters:
     def left_out(self, topics: dict[str, int], expression: str) -> dict[str, int]:
         """Return the matching topics without the subscription's dead-letter topics.
 
-        If one of these dead-letter topics has a dead-letter topic of its own, that is excluded too.
-        Otherwise two pattern subscriptions could consume each other's dead letters, and pass a
-        message back and forth forever.
+        The dead-letter topics of those dead-letter topics are excluded too. Otherwise two pattern
+        subscriptions could consume each other's dead letters, and pass a message back and forth
+        forever.
         """
         dead = [name for name in topics if name.endswith(DEAD_SUFFIX)]
         own = {self.named_topic}

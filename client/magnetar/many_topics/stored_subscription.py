@@ -30,8 +30,9 @@ from magnetar.wire import admin_pb2 as pb
 NOT_STORED = (NotSupported, ResourceNotFound, Unauthorized)
 """Errors that mean that the broker cannot store a record of a pattern subscription.
 
-The consumer ignores them and works without the record. Unauthorized is included because a role may
-have permissions on individual topics but not on their namespace.
+The consumer ignores these errors and works without the record. Unauthorized is included because
+storing the record needs a permission on the namespace, and a role may have permissions only on
+individual topics.
 """
 
 
@@ -76,7 +77,9 @@ class StoredSubscription:
                     self._broker_of(topic), "SubscriptionStats", request, pb.SubscriptionStatsReply
                 )
             if len(reply.stats.consumers) > 1:
-                raise ConsumerBusy(f"other consumers use subscription {self._name!r}")
+                raise ConsumerBusy(
+                    f"cannot unsubscribe: other consumers use subscription {self._name!r}"
+                )
 
     async def delete(self, topic: TopicName) -> None:
         """Delete the subscription in all partitions, or raise ConsumerBusy and delete nothing."""

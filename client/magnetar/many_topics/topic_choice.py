@@ -43,8 +43,8 @@ class TopicPattern:
             parts = [DEFAULT_TENANT, DEFAULT_NAMESPACE, text]
         if len(parts) != 3 or not parts[2] or "://" in parts[2]:
             raise InvalidArgument(
-                f"invalid pattern {text!r}; write {SCHEME}tenant/namespace/EXPRESSION, since a"
-                " pattern covers one namespace"
+                f"invalid pattern {text!r}: a pattern covers one namespace; write"
+                f" {SCHEME}tenant/namespace/EXPRESSION"
             )
         tenant, namespace, local = parts
         check_name(tenant, "tenant")
@@ -68,7 +68,8 @@ def _flags(given: re.Pattern[str]) -> str:
     known = re.IGNORECASE | re.UNICODE
     if not isinstance(given.pattern, str) or given.flags & ~known:
         raise InvalidArgument(
-            "a topic pattern must be a str pattern with no flag other than re.IGNORECASE"
+            "unsupported topic pattern: compile it from a str, with no flag other than"
+            " re.IGNORECASE"
         )
     return "(?i)" if given.flags & re.IGNORECASE else ""
 
@@ -79,7 +80,10 @@ def chosen_topics(
     """Parse the `topic` and `pattern` arguments of `subscribe`. Raises InvalidArgument if
     invalid."""
     if (topic is None) == (pattern is None):
-        raise InvalidArgument("give either a topic, a list of topics, or a pattern")
+        raise InvalidArgument(
+            "exactly one of `topic` and `pattern` is required; give either a topic, a list of"
+            " topics, or a pattern"
+        )
     if pattern is not None:
         return TopicPattern.parse(pattern)
     if isinstance(topic, re.Pattern):

@@ -80,8 +80,8 @@ class TopicMembers(Generic[Link]):
         """The names of the topics and partitions that were open at the last check for new
         partitions.
 
-        That check runs once all of them are terminated and read to their end. A terminated topic
-        gets no new partitions, so if the check found none, no partition is missing.
+        The check runs when all open topics are terminated and read to their end. A terminated topic
+        cannot gain partitions, so the check is not repeated while the same topics are open.
         """
         self._changed = asyncio.Event()
         self._opening = asyncio.Lock()

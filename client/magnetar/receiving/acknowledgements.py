@@ -109,8 +109,8 @@ class Acknowledgement:
 def dropped() -> Acknowledgement:
     """Return a completed acknowledgement that is never sent.
 
-    It is used for a message that was received before a failover to another cluster, where the
-    message's id is invalid. The new cluster redelivers the message.
+    It is used for a message that was received before a failover to another cluster. The message's
+    id is invalid in the new cluster, which redelivers the message.
     """
     group = Acknowledgement()
     group.finish(None)

@@ -74,7 +74,8 @@ class TopicConsumer(ConsumerLink, Consumer):
         """The messages that the application had received but not acknowledged at the last
         reconnect.
 
-        The consumer reported them to the broker, so that the broker does not redeliver them.
+        The consumer listed these messages in its reconnect request, so that the broker does not
+        redeliver them.
         """
         timeout_ms = options.unacked_messages_timeout_ms
         self._timeouts = (
@@ -134,7 +135,8 @@ class TopicConsumer(ConsumerLink, Consumer):
     async def begin(self, messages: Iterable[Message]) -> None:
         """Tell the broker that the application is about to receive these possible poison messages.
 
-        Waits for the broker's response, so that a crash from now on counts against the messages.
+        Waits for the broker's response. If this process crashes after that, the broker counts the
+        crash as a failed delivery of these messages.
         """
         bits: dict[Position, int] = {}
         for message in messages:
@@ -259,8 +261,9 @@ class TopicConsumer(ConsumerLink, Consumer):
             )
         if self._options.holds_keys:
             raise InvalidArgument(
-                "cumulative acknowledgement is not possible with hold_failed_keys, since earlier"
-                " messages may wait for a failed one; acknowledge each message"
+                "cumulative acknowledgement is not possible with hold_failed_keys: it could"
+                " acknowledge messages that were held back and never processed; acknowledge each"
+                " message"
             )
         check_topic(message, self.topic)
         message_id = id_of(message)

@@ -34,8 +34,8 @@ from magnetar.wire.frames import Delivered, decode_deliveries
 RETRYABLE_LATER = (*RETRYABLE, ConsumerBusy)
 """The errors that are retried when a consumer reconnects.
 
-ConsumerBusy is included because the broker may not have noticed yet that the consumer's old
-connection is gone.
+ConsumerBusy is included because the broker may still count this consumer's lost connection as
+another consumer of the subscription.
 """
 
 MIN_SHARED_WINDOW = 16
@@ -339,8 +339,9 @@ class ConsumerLink(KeptLink):
         is_end = where in (MessageId.earliest, MessageId.latest)
         if isinstance(where, MessageId) and not is_end and self._is_foreign(where):
             raise SiteChanged(
-                f"{self.topic} has moved to another cluster, where message id {where} is invalid;"
-                " seek to a time, or use a client for the site that issued this id"
+                f"cannot use message id {where}: {self.topic} has moved to another cluster, and"
+                " the id is not valid there; seek to a time, or use a client for the cluster that"
+                " issued the id"
             )
 
     # Connection.

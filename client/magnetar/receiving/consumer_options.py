@@ -77,7 +77,8 @@ class ConsumerOptions:
         check_choice("initial_position", self.initial_position, InitialPosition)
         if self.consumer_type is ConsumerType.Broadcast and not self.consumer_name:
             raise InvalidArgument(
-                "a broadcast consumer needs a consumer_name, under which its position is stored"
+                "a broadcast consumer needs a consumer_name; the broker stores the consumer's"
+                " position under that name"
             )
         check_size(self.receiver_queue_size)
         check_range("ack_grouping_time_ms", self.ack_grouping_time_ms, 0, MAX_ACK_GROUPING_MS)

@@ -1,9 +1,9 @@
 """Blocks the key of a failed message until the broker has confirmed the negative acknowledgement.
 
-Once the broker learns of the failure, it stops sending messages with that key. But such messages
-may already be on their way. The consumer returns them to the broker, so that they are redelivered
-after the failed message. The block can end with the broker's confirmation, which arrives after all
-of them.
+Once the broker learns of the failure, it stops sending messages with that key. Some may already be
+in transit. The consumer returns those messages to the broker, to be redelivered after the failed
+message. The broker's confirmation arrives after every message that was in transit, so the consumer
+can then unblock the key.
 """
 
 from __future__ import annotations
@@ -36,8 +36,9 @@ class FailedKeys:
             self._sent[request_id], self._unsent = self._unsent, []
 
     def confirmed(self, request_id: int) -> None:
-        """Forget the failures that this request reported. From now on, the broker blocks their
-        keys.
+        """Forget the failures that this request reported, because the broker has confirmed them.
+
+        From now on, the broker itself holds back later messages with the same keys.
         """
         for key, place in self._sent.pop(request_id, ()):
             self._forget(key, place)
@@ -53,7 +54,10 @@ class FailedKeys:
         return place > min(failed)
 
     def clear(self) -> None:
-        """Forget all failures, since a new connection delivers everything in order."""
+        """Forget all failures. Call this when the connection is replaced.
+
+        On a new connection the broker redelivers messages in order, so no key needs to be blocked.
+        """
         self._failed.clear()
         self._unsent.clear()
         self._sent.clear()

@@ -35,9 +35,9 @@ UNPROCESSED = Terms(uncounted=True)
 class NegativeAcknowledger:
     """Queues one consumer's negative acknowledgements until they are sent.
 
-    If the connection is lost first, they are kept. The next connection redelivers the messages.
-    They are then negatively acknowledged with the original delay and reason, instead of being
-    passed to the application.
+    Unsent negative acknowledgements are kept if the connection is lost. When the broker redelivers
+    the affected messages, the consumer does not pass them to the application. It sends the kept
+    negative acknowledgements instead, with their original delay and reason.
     """
 
     def __init__(self, topic: str) -> None:
@@ -79,11 +79,12 @@ class NegativeAcknowledger:
         return bool(self._groups)
 
     def link_lost(self, not_redelivered: Mapping[Position, int]) -> None:
-        """Sort out the unsent negative acknowledgements after a reconnect.
+        """Decide when to send each unsent negative acknowledgement after a reconnect.
 
-        Most are kept until the broker redelivers their messages. The messages in `not_redelivered`
-        will not come again, so their negative acknowledgements are sent on the new connection right
-        away.
+        `not_redelivered` lists the messages that the broker will not redeliver on the new
+        connection. Their negative acknowledgements are sent right away. Any other negative
+        acknowledgement is kept until its message is redelivered, or dropped if it does not count as
+        a failure.
         """
         groups, self._groups = self._groups, {}
         dropped = 0
@@ -117,7 +118,7 @@ class NegativeAcknowledger:
     def take_kept(self, position: Position, bits: int) -> Iterator[tuple[Terms, int]]:
         """Remove and yield the unsent negative acknowledgements for these redelivered messages.
 
-        They date from before the last reconnect.
+        The negative acknowledgements were queued before the last reconnect.
         """
         for terms, kept in self._kept.pop(position, ()):
             found = bits if kept is None else bits & kept

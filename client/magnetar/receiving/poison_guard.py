@@ -24,8 +24,8 @@ ISOLATION_TIMEOUT_S: Final = 30.0
 """The longest wait for the application's acknowledgements while a poison message is isolated.
 
 A possible poison message is processed alone, so `receive` waits until earlier messages are
-acknowledged. An application that collects several messages before it acknowledges any would wait
-forever. Isolation is therefore turned off after this timeout.
+acknowledged. That wait would never end if the application receives several messages before it
+acknowledges any. Isolation is therefore turned off after this timeout.
 """
 
 
@@ -71,8 +71,8 @@ class PoisonGuard:
         self._waits_since_s: float | None = None
         """When `receive` began to wait for the application to acknowledge its messages.
 
-        It is kept across calls, so that `ISOLATION_TIMEOUT_S` also expires if each call times out
-        sooner.
+        The time is kept across calls of `receive`. `ISOLATION_TIMEOUT_S` therefore expires even if
+        every single call has a shorter timeout.
         """
         self.needed = False
         """Whether messages must be received through this guard.
@@ -82,8 +82,9 @@ class PoisonGuard:
         self.for_handlers = False
         """Whether the consumer's messages go to a message handler.
 
-        If so, possible poison messages are returned one at a time. Acknowledgement timeouts and
-        interceptors also start later, in `Consumer._start_handling`.
+        If so, `receive` returns possible poison messages one at a time. Also, a message's
+        acknowledgement timeout and interceptors start only when its handler is called (see
+        `Consumer._start_handling`).
         """
         self.settled = Waiters()
         """The tasks to wake when a message is acknowledged or negatively acknowledged."""

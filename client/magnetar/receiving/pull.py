@@ -147,7 +147,8 @@ class PullConsumer(Closable):
             )
         if not 0 <= wait_millis <= MAX_WAIT_MS or not 0 <= max_bytes < 1 << 32:
             raise InvalidArgument(
-                f"wait_millis must be from 0 to {MAX_WAIT_MS}, and max_bytes from 0 to under 4 GiB"
+                f"invalid pull limits: wait_millis must be from 0 to {MAX_WAIT_MS}, and max_bytes"
+                " must be at least 0 and below 4 GiB"
             )
         pulling = asyncio.get_running_loop().create_task(
             self._pull(max_messages, wait_millis, max_bytes)
@@ -323,10 +324,12 @@ class PullConsumer(Closable):
     ) -> tuple[list[Message], list[PullLog]]:
         """Wait until any partition has messages. Return (messages, partitions that have messages).
 
-        One call waits on each partition, and the rest are cancelled when the first returns.
-        Messages leased by a cancelled call would be lost and count as failed, so the calls only
-        wait and lease nothing. The list of messages is therefore empty, unless an older broker
-        ignores `wait_only`.
+        One call waits on each partition, and the rest are cancelled when the first returns. The
+        calls set `wait_only` and lease nothing, so the returned list of messages is normally empty.
+        It has messages only if an older broker ignores `wait_only`.
+
+        If a cancelled call had leased messages, nobody would receive them, and their expired leases
+        would count as failures.
         """
         waiting = {
             asyncio.ensure_future(

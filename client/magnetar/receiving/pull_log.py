@@ -24,7 +24,11 @@ from magnetar.wire.frames import Delivered
 SLACK_S = 5.0
 """The time that a response may take beyond the requested wait."""
 MAX_CALL_WAIT_MS = 20_000
-"""Longest wait of one call, since proxies cut calls that are silent for a minute."""
+"""The longest time that one call waits for messages.
+
+Proxies often close a call that sends no data for a minute, so a longer wait is split into several
+calls.
+"""
 
 
 @dataclass(slots=True)
@@ -46,7 +50,8 @@ class Settlement:
 class Subscribed:
     """The cluster from which a pull consumer last pulled, as numbered by `Sites.cluster_of`.
 
-    It lets the consumer tell the broker whether it is reconnecting or has failed over.
+    The consumer uses the number to tell the broker whether it is reconnecting to the same cluster
+    or has failed over from another.
     """
 
     cluster: int | None = None
@@ -83,8 +88,9 @@ class PullLog:
     async def subscribe(self) -> None:
         """Create the subscription if it is missing.
 
-        ConsumerBusy, InvalidArgument and Unauthorized are ignored, because an older broker that
-        does not support this call also refuses it. If the error is real, the first pull raises it.
+        ConsumerBusy, InvalidArgument and Unauthorized are ignored. An older broker that does not
+        support subscribing without pulling may respond with any of these errors. If the error has
+        another cause, the first pull raises it again.
         """
         opening = self._options.open_request()
         opening.topic = self._topic.full

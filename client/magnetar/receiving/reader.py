@@ -166,10 +166,10 @@ class Reader(ConsumerLink, Closable):
         return found >= start if self._start_inclusive else found > start
 
     async def _is_since(self, message_id: MessageId, time_ms: int) -> bool:
-        """Return whether a message was stored at or after `time_ms`, or any message is prefetched.
+        """Return whether the message `message_id` was stored at or after `time_ms`.
 
-        After a seek by time, the reader does not know its position. It therefore compares times to
-        find out whether a message is still unread.
+        Also returns True if any message is prefetched. A reader uses this to check for unread
+        messages after a seek by time, when it knows only that time and not its position.
         """
         from magnetar.admin.any_broker import AnyBroker
         from magnetar.admin.messages import Messages

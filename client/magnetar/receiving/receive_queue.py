@@ -29,9 +29,9 @@ MAX_WINDOW = 50_000
 SHARED_WINDOW_BYTES = 64 << 10
 """The minimum number of bytes to prefetch per topic when a consumer has several topics."""
 SHARED_WINDOW = 256
-"""The minimum cap on prefetched messages per topic when a consumer has several topics.
+"""A lower bound for each topic's prefetch limit, in messages, when a consumer has several topics.
 
-Each topic's cap is its share of `MAX_WINDOW`, but never less than this.
+`MAX_WINDOW` is divided equally among the topics, but no topic's limit falls below this number.
 """
 HELD_ENTRIES = 100_000
 """The maximum number of unacknowledged entries for which the queue tracks received messages.
@@ -199,8 +199,8 @@ class ReceiveQueue:
     def skip_damaged(self, delivered: Delivered) -> None:
         """Deduct the permits that the broker used to send a damaged entry.
 
-        If the entry's header is unreadable, its message count is unknown, so assume that it used
-        all remaining permits.
+        Each message uses one permit. If the entry's header is unreadable, the number of messages is
+        unknown, and all remaining permits are deducted.
         """
         try:
             count = parse_header(parse_prefix(delivered.entry)[1]).count

@@ -1,8 +1,8 @@
 """Tracks the messages that a consumer returns for redelivery, until the broker confirms them.
 
-Before it confirms a failed message, the broker may still deliver later messages with the same key.
-Those must not overtake the failed message, so they are returned too, before the application sees
-them.
+Until the broker confirms a negative acknowledgement, it may still deliver later messages with the
+failed message's key. Those messages must not overtake the failed one. The consumer therefore
+returns them too, without passing them to the application.
 """
 
 from __future__ import annotations
@@ -93,7 +93,8 @@ class Returns:
     def send_again(self, not_redelivered: Mapping[Position, int]) -> None:
         """Prepare to send the unsent negative acknowledgements on a new connection.
 
-        The broker redelivers all unacknowledged messages there, except those in `not_redelivered`.
+        On that connection, the broker redelivers all unacknowledged messages except those in
+        `not_redelivered`.
         """
         self._negatives.link_lost(not_redelivered)
         self._failed_keys.clear()
@@ -112,8 +113,8 @@ class Returns:
     def _refuse(self, position: Position, view: EntryView, indexes: Indexes) -> Indexes:
         """Return the batch indexes of a delivered entry that the application may receive.
 
-        The other messages go back to the broker. They were either negatively acknowledged before a
-        reconnect, or must wait for a failed message with the same key.
+        Two kinds of messages go back to the broker instead: those that were negatively acknowledged
+        before a reconnect, and those that must wait for a failed message with the same key.
         """
         kept = dict[int, Terms]()
         for terms, bits in self._negatives.take_kept(position, bits_of(indexes)):

@@ -31,7 +31,7 @@ def seek_request(where: MessageId | int | InitialPosition, inclusive: bool) -> p
     if isinstance(where, int):
         if where <= 0:
             raise InvalidArgument(
-                f"a publish time must be above 0, in milliseconds since the epoch; got {where}"
+                f"invalid publish time {where}: it must be above 0, in milliseconds since the epoch"
             )
         return pb.Seek(publish_time_ms=where)
     if not isinstance(where, MessageId):

@@ -60,8 +60,8 @@ class Routing:
     exclusive: bool = False
     """Whether the producer asks for exclusive access.
 
-    If so, it opens the first partition before the others. Competing producers then all contend for
-    that partition, and cannot each win some of the partitions.
+    If so, the producer opens the first partition before the others. Only one of several competing
+    producers gets that partition and goes on, so they cannot end up with a few partitions each.
     """
 
 
@@ -104,8 +104,8 @@ class PartitionedProducer(Closable):
         self._kept_partitions = 0
         """The topic's partition count when this producer name was first used; 0 without a name.
 
-        Messages with explicit sequence ids use only these partitions, so that duplicates are
-        detected.
+        Messages with explicit sequence ids are routed only among that many partitions. A resent
+        message then reaches the same partition, which can detect the duplicate.
         """
         self._warned = False
         self._round_robin: RoundRobin | None = None

@@ -78,9 +78,11 @@ class Producer(KeptLink, Closable):
         self._access_mode = access_mode
         self._topic_epoch = 0
         self._topic_partitions = self._first_partitions = 0
-        """The topic's partition count now, and its count when this producer name was first used.
+        """The topic's current partition count, and its count when this producer name was first
+        used.
 
-        The producer sends the former when it connects, and the broker replies with the latter.
+        The producer sends the current count when it connects. The broker replies with the original
+        count.
         """
         self._busy: ProducerBusy | None = None
         """The error with which the broker refused the last attempt to reconnect."""

@@ -68,10 +68,10 @@ class ProducerLimits:
     3 alternating runs).
     """
     eager_bytes: int = 16 * 1024
-    """The size at which a batch that is not full is sent earlier.
+    """The size from which a batch that is not full may be sent as one extra batch in flight.
 
-    Such a batch may be sent even if `eager_batches` batches are already in flight, because waiting
-    for a receipt is costly at high rates. Only one extra batch is allowed.
+    Normally, a batch that is not full waits while `eager_batches` batches are in flight. At high
+    message rates, that wait would reduce throughput.
     """
     batching: bool = True
 
@@ -127,7 +127,8 @@ class ProducerCore:
         self._throttled_until_s = -math.inf
         """When the broker last stopped throttling this producer; infinity while it throttles.
 
-        The send timeout starts no earlier than this, so throttled messages do not time out.
+        The send timeout is counted from this time at the earliest, so messages do not time out
+        during throttling.
         """
         self.pending_bytes = 0
         self._refused_bytes = 0
@@ -187,8 +188,9 @@ class ProducerCore:
             isinstance(sequence_id, int) and self._last_added < sequence_id <= MAX_SEQUENCE_ID
         ):
             raise InvalidArgument(
-                f"sequence id {sequence_id} is not above the last one, {self._last_added}; use a"
-                " higher one, or resend earlier messages with a new producer of the same name"
+                f"invalid sequence id: {sequence_id} is not above the last one, {self._last_added};"
+                " use a higher id. To resend earlier messages, create a new producer with the same"
+                " name"
             )
         delayed = options is not None and options.deliver_at_ms is not None
         if (
@@ -293,8 +295,8 @@ class ProducerCore:
             )
         if header.first_sequence_id <= self._last_added:
             raise InvalidArgument(
-                f"the batch's first sequence id {header.first_sequence_id} is not above the last"
-                f" one, {self._last_added}"
+                f"invalid batch: its first sequence id {header.first_sequence_id} is not above the"
+                f" last one that this producer used, {self._last_added}"
             )
         if size > self.max_message_bytes:
             raise MessageTooLarge(
@@ -367,8 +369,9 @@ class ProducerCore:
     def _continue_after(self, last_sequence_id: int) -> None:
         """After a failover, renumber pending messages to follow the new cluster's last sequence id.
 
-        An earlier producer with this name may have used the same ids in that cluster, which would
-        then drop our messages as duplicates. Ids that the application chose are not changed.
+        An earlier producer with this name may have used the same sequence ids in the new cluster.
+        Without renumbering, the cluster would drop the pending messages as duplicates. Ids that the
+        application chose are not changed.
         """
         self._moved, self._stored_before = False, -1
         if self._next_sequence_id is None:
@@ -464,7 +467,9 @@ class ProducerCore:
             self._check_duplicate_receipt(first_sequence_id)
             return None
         if count != batch.count - batch.already_stored:
-            raise InvalidFrame(f"invalid receipt: it covers {count} of {batch.count} messages")
+            raise InvalidFrame(
+                f"invalid receipt: it covers {count} of the batch's {batch.count} messages"
+            )
         if parts:
             batch.stored_parts = tuple(sorted({*batch.stored_parts, *parts}))
         if error is None:
@@ -472,8 +477,8 @@ class ProducerCore:
         if isinstance(error, SequenceOverlap):
             if error.last_sequence_id < batch.waiting_sequence_id:
                 raise InvalidFrame(
-                    "invalid receipt: it reports duplicates, but their sequence ids are all below"
-                    " those of the batch"
+                    "invalid receipt: the broker rejected a batch as a duplicate, but the broker's"
+                    " last stored sequence id is lower than every id in the batch"
                 )
             if batch.skip_stored(error.last_sequence_id):
                 raise error
@@ -498,8 +503,8 @@ class ProducerCore:
     def expire(self, reason: MagnetarError | None = None) -> list[Batch]:
         """Fail all pending messages if the oldest has reached the send timeout.
 
-        Failing only the oldest message would leave a gap in the order. `reason` is the likely
-        cause, which is added to the error.
+        If only the oldest message failed, later messages could be stored without it, which would
+        break the order. `reason` is the likely cause, which is added to the error.
 
         Returns the failed batches. If there are any, the caller must reconnect, and the application
         may resend the messages with the same sequence ids.
@@ -591,8 +596,8 @@ class ProducerCore:
     def _check_duplicate_receipt(self, first_sequence_id: int) -> None:
         if first_sequence_id > self.last_sequence_id:
             raise InvalidFrame(
-                f"unexpected receipt: sequence id {first_sequence_id} does not start the oldest"
-                " batch"
+                f"unexpected receipt for sequence id {first_sequence_id}: the next receipt must be"
+                " for the oldest unacknowledged batch"
             )
 
 

@@ -50,10 +50,12 @@ def route(router: MessageRouter, message: OutgoingMessage, partitions: int) -> i
 def first_partitions(stored: Sequence[int]) -> int:
     """Return the number of partitions that the topic had when a producer name was first used.
 
-    `stored` has, for each partition, the partition count that it recorded when it first saw the
-    name. Normally the first partition's count is the answer. Older releases recorded no count (0),
-    but their producers opened every partition. In that case the original partitions are those up to
-    the last one with a 0.
+    `stored` has one value per partition: the topic's partition count when that partition first saw
+    the name. Normally the result is the first partition's value.
+
+    A value of 0 means that the partition first saw the name under an older release, which recorded
+    no count. Producers of that release opened every partition that existed. The result is then the
+    number of partitions up to and including the last one with a 0.
     """
     if stored[0]:
         return min(stored[0], len(stored))
@@ -64,8 +66,9 @@ class RoundRobin:
     """Routes keyless messages round robin, sending a run of consecutive messages to each partition.
 
     A run ends at a message or byte limit, or as soon as its batch has been sent. A slow producer
-    therefore changes the partition with every message. With `even`, only the message limit ends a
-    run. Routing is then deterministic, so messages that are sent again reach the same partitions.
+    sends each message in its own batch, and so changes the partition with every message. With
+    `even`, only the message limit ends a run. Routing is then deterministic, so messages that are
+    sent again reach the same partitions.
     """
 
     __slots__ = ("_even", "_left", "_left_bytes", "_number", "_ticket", "run_messages")
@@ -99,7 +102,8 @@ class RoundRobin:
     def begin_many(self, count: int, partitions: int) -> int:
         """Prepare to route `count` messages. Return how many consecutive ones go to each partition.
 
-        For a large `count`, this is an equal share, so that each partition is visited only once.
+        A large `count` is divided equally among the partitions, so that each partition gets one
+        chunk.
         """
         share = -(-count // partitions)
         if self._even or share <= self.run_messages:

@@ -41,8 +41,8 @@ def options_of(
     if copied:
         if len(copied) > MAX_PROPERTIES:
             raise InvalidArgument(
-                f"too many properties: a message may have {MAX_PROPERTIES}, not {len(copied)};"
-                " move some into its content"
+                f"too many properties: {len(copied)}, the limit is {MAX_PROPERTIES} per message;"
+                " move some into the payload"
             )
         for key, value in copied.items():
             size_bytes += _text_bytes(key) + _text_bytes(value) + 8
@@ -85,7 +85,7 @@ def due_ms(
         if not 0 <= deliver_at <= MAX_TIME_MS:
             raise InvalidArgument(
                 f"deliver_after is too {'long' if deliver_at > 0 else 'far in the past'}:"
-                f" {quoted(deliver_after)}; give a timedelta or seconds from now"
+                f" {quoted(deliver_after)}; give the delay from now, as a timedelta or in seconds"
             )
     # In an entry 0 stands for "at once".
     return None if deliver_at is None else max(_time_ms(deliver_at), 1)

@@ -47,8 +47,8 @@ class TopicSchedule:
     def _calls(self) -> Schedule:
         if self._connections.sites.several:
             raise NotSupported(
-                "cannot cancel or reschedule through a client with several sites; a scheduled id"
-                " is valid only at the site that issued it, so use a client for that site alone"
+                "cannot cancel or reschedule a message: the service URL names several sites; use a"
+                " client that connects only to the site that issued the scheduled id"
             )
         if self._made is None:
             from magnetar.admin.any_broker import AnyBroker

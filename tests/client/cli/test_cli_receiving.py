@@ -171,9 +171,7 @@ def test_all_partitions_are_read_or_one(shell: Shell, url: str) -> None:
 
     assert sorted(shell.lines("read", "shop")) == [text.decode() for text in texts]
     assert shell.lines("read", f"shop-partition-{chosen}", "--at", str(ids[4])) == after
-    assert "name one partition as the topic" in str(
-        shell.error("read", "shop", "--at", str(ids[4]))
-    )
+    assert "or read only one partition" in str(shell.error("read", "shop", "--at", str(ids[4])))
 
 
 def test_an_empty_topic_is_read_at_once(shell: Shell) -> None:

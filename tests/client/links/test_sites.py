@@ -131,7 +131,7 @@ async def test_a_provider_moves_open_streams_and_a_reader_says_why_it_ends(both)
         with pytest.raises(SiteChanged, match="other ids"):
             await reader.read_next(9_000)
         await producer.send(b"east")
-        with pytest.raises(NotSupported, match="only at the site that issued it"):
+        with pytest.raises(NotSupported, match="only to the site that issued"):
             await producer.cancel(await producer.send(b"later", deliver_after=600))
         with pytest.raises(InvalidArgument, match="site_provider must return 0 to 1"):
             await client.create_producer("some/other/namespace")
