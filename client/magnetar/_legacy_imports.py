@@ -104,6 +104,7 @@ class _LegacyFinder(MetaPathFinder):
 def install_legacy_imports() -> None:
     """Make the old paths of moved modules importable.
 
-    The import finder is added last, so it does not slow down other imports.
+    The import finder is added at the end of `sys.meta_path`, so Python consults it only for modules
+    that no other finder has found.
     """
     sys.meta_path.append(_LegacyFinder())

@@ -10,7 +10,8 @@ MAX_ERROR_CHARACTERS: Final = 10_000
 KEPT_CHARACTERS: Final = 250
 """The number of characters kept at each end of a shortened text.
 
-An error message usually has the problem at its start and the remedy at its end.
+Both ends are kept because an error message usually starts with the problem and ends with the
+remedy.
 """
 
 

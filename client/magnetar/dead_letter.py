@@ -37,8 +37,11 @@ REDRIVEN_COUNT: Final = "redriven.count"
 REDRIVEN_FROM: Final = "redriven.from"
 
 REDRIVE: Final = "redrive"
-"""The subscription that keeps dead letters until they are redriven. It is created with the first
-dead letter, and is not created again if it is deleted."""
+"""The name of the subscription that retains dead letters until they are moved back (redriven).
+
+The subscription is created when the first dead letter arrives. Once deleted, it is not created
+again.
+"""
 
 MAX_REASON_BYTES: Final = 1024
 """Longer failure reasons are truncated."""
@@ -109,8 +112,8 @@ def with_dead_letter(properties: Mapping[str, str], letter: DeadLetter) -> dict[
 def without_dead_letter(properties: Mapping[str, str], topic: str) -> dict[str, str]:
     """Return the properties for a dead letter that is moved back to `topic`.
 
-    If the message failed in `topic`, it gets the properties that it had there. Otherwise all
-    `dead_letter.*` properties are removed.
+    If the message once failed in `topic`, the result is the properties that the message had in that
+    topic. Otherwise all `dead_letter.*` properties are removed.
     """
     own, levels = _levels(properties)
     base = TopicName.parse(topic).base
@@ -146,8 +149,9 @@ def _levels(properties: Mapping[str, str]) -> tuple[dict[str, str], list[dict[st
 def _level_properties(levels: Sequence[Mapping[str, str]], first: int) -> dict[str, str]:
     """Merge sets of `dead_letter.*` properties, newest first, into one dict.
 
-    To keep the names distinct, `before.` is inserted `first` times in the names of the first set,
-    and once more in each following set.
+    Each set gets its own prefix: `dead_letter.`, `dead_letter.before.`,
+    `dead_letter.before.before.` and so on. `first` is the number of `before.` parts in the prefix
+    of the first set.
     """
     return {
         PREFIX + BEFORE * number + key[len(PREFIX) :]: value
@@ -168,7 +172,7 @@ def default_dead_letter_topic(topic: str, subscription: str) -> str:
     """Return the name TOPIC-SUBSCRIPTION-dead in the topic's namespace.
 
     All partitions share this dead-letter topic, and it is persistent even if `topic` is not.
-    Invalid characters become `_` and an overlong name is truncated. In both cases, a digest is
+    Invalid characters become `_` and an overlong name is truncated. In both cases, a hash is
     appended to keep names distinct.
     """
     base = TopicName.parse(topic).base

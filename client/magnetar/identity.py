@@ -48,7 +48,8 @@ class Provider(Protocol):
     def accepts(self, credentials: Credentials) -> bool:
         """Return whether this provider handles this kind of credentials.
 
-        If not, the broker skips this provider, so a slow provider does not delay other clients.
+        The broker calls `identify` only if this returns True. A slow provider thus delays only the
+        clients whose credentials it handles.
         """
 
     async def identify(self, credentials: Credentials) -> Identity | None:
@@ -72,15 +73,15 @@ def check_token_size(token: str) -> None:
     if len(token) > MAX_TOKEN_CHARACTERS:
         raise Unauthorized(
             f"the token is too long: {len(token)} characters, but the limit is"
-            f" {MAX_TOKEN_CHARACTERS}; get one with fewer groups or other claims"
+            f" {MAX_TOKEN_CHARACTERS}; get a token with fewer claims, such as fewer groups"
         )
 
 
 def token_id(token: str) -> str:
     """Return an id that identifies a token in logs and revocations without revealing the token.
 
-    The id ignores the signature of a JWT. A valid signature can be rewritten into another valid
-    one, which would otherwise let a revoked token get a new id.
+    For a JWT, the id does not depend on the signature. A token's holder can alter a signature so
+    that it stays valid. If that changed the id, the holder could evade a revocation.
     """
     signed = token.rpartition(".")[0] if token.count(".") == 2 else token
     return hashlib.sha256(signed.encode()).hexdigest()[:TOKEN_ID_CHARACTERS]

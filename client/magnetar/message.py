@@ -43,9 +43,11 @@ class ReceivedEntry:
         cluster: int = 0,
     ) -> None:
         self.cluster = cluster
-        """The number of times the namespace had switched clusters when this entry arrived.
+        """The number of times the client had switched clusters for this namespace when the entry
+        arrived.
 
-        Message ids are valid only in one cluster, so this identifies ids from before a switch.
+        A message id is valid only in the cluster that issued it. This number reveals ids that were
+        received before the latest switch.
         """
         self.topic_name = topic_name
         self.partition = partition
@@ -164,10 +166,10 @@ class Message:
 
 
 def cluster_of(message: Message | MessageId) -> int:
-    """Return how many times the namespace had switched clusters when a message was received.
+    """Return a number that identifies the cluster from which a message was received.
 
-    The number identifies the cluster in which the message's id is valid. It is 0 for an id that did
-    not come from a received message.
+    The number counts how often the client had switched clusters for the namespace by then. It is 0
+    for an id that did not come from a received message.
     """
     return (
         message.entry.cluster if isinstance(message, Message) else getattr(message, "_cluster", 0)

@@ -92,7 +92,7 @@ def span_ms(text: str) -> int:
         return 0
     if number is not None and number > 0:
         raise InvalidArgument(
-            f"{number} has no unit: write {number}s, {number}m, {number}h or {number}d"
+            f"the duration {number} has no unit: write {number}s, {number}m, {number}h or {number}d"
         )
     raise InvalidArgument(f"invalid duration {text!r}; write one such as {SPAN_EXAMPLES}")
 
@@ -108,7 +108,8 @@ def count_of(text: str, unit: Unit) -> int | float:
     number = plain_number(text)
     if number is None:
         raise InvalidArgument(
-            f"invalid quantity {text!r}; write a number of {unit.plural}, or {unit.examples}"
+            f"invalid quantity {text!r}; write a number of {unit.plural}, or a value with a unit"
+            f" such as {unit.examples}"
         )
     return number
 
@@ -125,7 +126,8 @@ def _sum(text: str, words: Mapping[str, int]) -> int | None:
             return None
         if part[2] == "M" and words is _SPANS:
             raise InvalidArgument(
-                f"{text!r} may mean minutes or months: write {part[1]}m, or the months in days"
+                f"ambiguous duration {text!r}: M may mean minutes or months; write {part[1]}m for"
+                " minutes, or give the duration in days"
             )
         total += _times(part[1], words[part[2].lower()])
         at = part.end()

@@ -35,8 +35,8 @@ class RedeliveryBackoff:
     def __post_init__(self) -> None:
         if not 0 <= self.first_delay_s <= self.most_delay_s or self.multiplier < 1:
             raise InvalidArgument(
-                "invalid backoff: first_delay_s must be from 0 to most_delay_s, and multiplier at"
-                " least 1"
+                "invalid backoff: first_delay_s must be between 0 and most_delay_s, and multiplier"
+                " must be at least 1"
             )
         delay_ms_of(self.most_delay_s)
 

@@ -122,8 +122,9 @@ async def _redrive_other_sites(
 
     `total` is the report so far, or None if no site visited so far has the topic.
 
-    Messages without `dead_letter.*` properties are skipped. Replication copies them to every site,
-    so they are moved only once, at the site that serves the namespace.
+    Messages without `dead_letter.*` properties are skipped. Replication copies such messages to
+    every site, so moving them here too would create duplicates. They are moved only at the site
+    that serves the namespace.
     """
     if options.to:
         chosen = f" AND ({options.filter})" if options.filter.strip() else ""
@@ -148,9 +149,9 @@ async def _redrive_other_sites(
             await site.close()
     if problems:
         raise ConnectionFailed(
-            f"{total.moved if total else 0} messages were moved, but dead letters may remain at"
-            f" {'; '.join(problems)}; redrive again when that site is back, or leave it out of the"
-            " service URL"
+            f"the redrive is incomplete: {total.moved if total else 0} messages were moved, but"
+            f" dead letters may remain at an unreachable site ({'; '.join(problems)}); redrive"
+            " again when that site is back, or leave it out of the service URL"
         )
     return total
 
@@ -196,14 +197,18 @@ async def _redrive_topic(
         except RETRYABLE as error:
             if attempt.so_far is not before:
                 raise ConnectionFailed(
-                    f"{error}; at least {attempt.so_far.moved} messages were moved; redrive again"
-                    " to continue"
+                    f"the redrive was interrupted: {error}; at least {attempt.so_far.moved}"
+                    " messages were moved; redrive again to continue"
                 ) from error
             await attempts.failed(error)
 
 
 class _Attempt:
-    """One attempt to redrive one topic. `so_far` includes the totals of earlier topics."""
+    """One attempt to redrive one topic.
+
+    The attribute `so_far` is the running report, which includes the topics that were redriven
+    earlier.
+    """
 
     def __init__(self, before: RedriveReport) -> None:
         self._before = before

@@ -1,7 +1,7 @@
 """Ids that correlate the log records of one request in the SDK, brokers and bookies.
 
-A call carries its id in the header `x-request-id`. A batch needs no header, because its id is
-derived from its bytes, which are the same at every hop.
+A call carries its id in the header `x-request-id`. A batch of messages carries no id. Instead, each
+process computes the same id from the batch's checksum and first sequence id.
 """
 
 from __future__ import annotations
@@ -54,7 +54,10 @@ def using(request_id: str) -> Iterator[None]:
 
 
 def end() -> None:
-    """Clear the current request id before its `using` block ends, such as once a stream is open."""
+    """Clear the current request id before its `using` block ends.
+
+    For example, a long-lived stream needs the id only until the stream is open.
+    """
     if (scope := _scope.get()) is not None:
         scope.request_id = ""
 

@@ -158,7 +158,10 @@ class Verifier:
         algorithm = jwt.get_unverified_header(token).get("alg")
         if not (fitting := [key for key in keys if key.algorithm == algorithm]):
             accepted = " or ".join(sorted({key.algorithm for key in keys}))
-            raise WrongKey(f"the token is not signed with {accepted}; get one that is")
+            raise WrongKey(
+                "the token is not signed with an accepted algorithm; get a token signed with"
+                f" {accepted}"
+            )
         for key in fitting:
             with suppress(jwt.InvalidSignatureError):
                 claims = jwt.decode(
@@ -174,8 +177,8 @@ class Verifier:
                     raise jwt.ExpiredSignatureError
                 return claims
         raise WrongKey(
-            "the token's signature is invalid: it was changed, or signed with a key that this"
-            " cluster does not accept; get a new one"
+            "the token's signature is invalid: the token was changed, or was signed with a key"
+            " that this cluster does not accept; get a new token"
         )
 
     def _problem(self, error: jwt.InvalidTokenError, token: str) -> str:
@@ -234,7 +237,9 @@ def _content(where: str) -> bytes:
     name = where.removeprefix("env:")
     if name != where:
         if not (text := os.environ.get(name)):
-            raise InvalidArgument(f"the variable {name} is not set; it must contain a key")
+            raise InvalidArgument(
+                f"cannot read the key: the environment variable {name} is not set"
+            )
         return text.strip().encode()
     path = Path(where.removeprefix("file://"))
     try:

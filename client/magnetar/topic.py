@@ -53,7 +53,7 @@ class TopicName:
             scheme, rest = "persistent", text
         if scheme not in ("persistent", "non-persistent"):
             raise InvalidTopicName(
-                f"{quoted(text)}: unknown domain {quoted(scheme)}; write {_FORM}"
+                f"invalid topic name {quoted(text)}: unknown domain {quoted(scheme)}; write {_FORM}"
             )
         parts = rest.split("/")
         if len(parts) == 1 and not separator:
@@ -120,7 +120,9 @@ def _check_local(local: str, text: str) -> None:
     try:
         size = len(local.encode())
     except UnicodeEncodeError as error:
-        raise InvalidTopicName(f"{quoted(text)}: the topic is not valid Unicode") from error
+        raise InvalidTopicName(
+            f"invalid topic name {quoted(text)}: it is not valid Unicode"
+        ) from error
     printable = local.isprintable() and not any(map(str.isspace, local))
     if not local or not printable or local in (".", "..") or size > MAX_NAME_BYTES:
         raise InvalidTopicName(

@@ -29,7 +29,8 @@ from magnetar.scheduled_id import ScheduledId
 MAX_OPEN_SPANS: Final = 20_000
 """The maximum number of open `send` spans. Above it, the oldest span is dropped.
 
-The span of a message that `send` refused is never ended, so such spans would otherwise pile up.
+If `Producer.send` refuses a message, the message's span is never ended. Without this limit, such
+spans would pile up.
 """
 
 

@@ -18,7 +18,8 @@ from magnetar.runtime.small_files import text_of
 def normalized(text: str) -> str:
     """Return the text in Unicode NFC, as RFC 7617 requires.
 
-    Systems encode accents differently, so equal passwords could otherwise differ in their bytes.
+    Operating systems encode accented letters differently. Without normalization, the same password
+    could arrive as different bytes.
     """
     return unicodedata.normalize("NFC", text)
 
@@ -35,14 +36,16 @@ def read_users(path: Path) -> dict[str, str]:
         if not (name := name_in(line)):
             continue
         if name in users:
-            raise InvalidArgument(f"{path}, line {number}: {name!r} is listed twice; remove one")
+            raise InvalidArgument(
+                f"{path}, line {number}: user {name!r} is listed twice; remove one of the lines"
+            )
         users[name] = line.partition(":")[2].strip()
         try:
             extract_parameters(users[name])
         except InvalidHashError:
             raise InvalidArgument(
-                f"{path}, line {number}: expected NAME:ARGON2-HASH; remove the line, and write it"
-                " with `magnetar users set`"
+                f"{path}, line {number}: expected NAME:ARGON2-HASH; remove the line, and add the"
+                " user again with `magnetar users set`"
             ) from None
     return users
 

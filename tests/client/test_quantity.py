@@ -118,5 +118,5 @@ def test_a_number_that_is_no_time_of_today_lacks_its_unit(read: Any) -> None:
 
 def test_the_time_of_an_event_may_be_any_number_but_seconds_of_today() -> None:
     assert times.time_ms("90") == 90
-    with pytest.raises(InvalidArgument, match="write milliseconds, 1769851800000"):
+    with pytest.raises(InvalidArgument, match="in milliseconds, as 1769851800000"):
         times.time_ms("1769851800")

@@ -81,8 +81,8 @@ def test_signatures_that_do_not_count(key: Key, tmp_path: Path) -> None:
     for token, says in (
         (Key("HS256", b"x" * 32).sign({"sub": "app"}), "signed with a key that"),
         (f"{head}.{other_claims}.{signature}", "was changed"),
-        (unsigned({"sub": "app"}), "not signed with HS256"),
-        (Key("HS512", b"k" * 64).sign({"sub": "app"}), "not signed with HS256"),
+        (unsigned({"sub": "app"}), "token signed with HS256"),
+        (Key("HS512", b"k" * 64).sign({"sub": "app"}), "token signed with HS256"),
         ("a.b.c", "not a valid JSON Web Token"),
         (good * 400, "the limit is 32768"),
     ):
@@ -105,7 +105,7 @@ def test_a_public_key_is_no_secret(tmp_path: Path) -> None:
     """Whoever knows the public key could else sign with it."""
     _, checks = written(tmp_path, "RS256")
     forged = signed_by_hand(Path(checks).read_bytes())
-    with pytest.raises(Unauthorized, match="not signed with RS256"):
+    with pytest.raises(Unauthorized, match="token signed with RS256"):
         Verifier().identity(forged, [Key.read(checks)])
     with pytest.raises(InvalidArgument, match="RSA key, which supports RS256"):
         Key.read(checks, "HS256")

@@ -16,9 +16,10 @@ from magnetar.wire.errors import to_exception
 class AnyBroker:
     """A `Transport` that tries each broker in turn, starting with the last that responded.
 
-    A call that is not idempotent is retried only if it certainly was not executed. If the service
-    URL lists several sites (clusters), calls go to the site that serves `namespace`, or to the
-    first site if `namespace` is empty.
+    A call that is not idempotent is retried only if it is certain that no broker executed it.
+
+    The service URL may list several sites (clusters). Calls then go to the site that serves
+    `namespace`. If `namespace` is empty, they go to the first site.
     """
 
     def __init__(self, connections: Connections, namespace: str = "") -> None:
@@ -76,7 +77,8 @@ class AnyBroker:
             if method in REPEATABLE:
                 return error
             raise type(error)(
-                f"the outcome of {method} is unknown; check before trying again: {error}"
+                f"the outcome of the call {method} is unknown: {error}; check whether it took"
+                " effect before trying again"
             ) from error
         # Every reply has its error in the first field.
         reported = pb.DoneReply.FromString(response).error

@@ -63,8 +63,8 @@ class Brokers:
         while left := (await invoke(self._transport, "DrainBroker", request, pb.CountReply)).count:
             if loop.time() >= deadline_s:
                 raise OperationTimeout(
-                    f"{broker_id} still has {left:,} topics after {timeout_seconds:g} s and is"
-                    " still draining; see its log for the reason"
+                    f"broker {broker_id} still has {left:,} topics after {timeout_seconds:g} s and"
+                    " is still draining; see the broker's log for the reason"
                 )
 
     async def resume(self, broker_id: str) -> None:

@@ -116,7 +116,7 @@ def policy_of(message: pb.PolicyValue) -> PolicyValue:
             return message.text
         case _:
             raise InvalidArgument(
-                "a PolicyValue message is empty; set one of its fields number, flag and text"
+                "a PolicyValue message is empty; set one of its fields: `number`, `flag` or `text`"
             )
 
 
@@ -155,8 +155,7 @@ def where_of(message: pb.Where) -> Where:
             return InitialPosition.Earliest if earliest else InitialPosition.Latest
         case _:  # perhaps from a newer client, so do not default to the end of the topic
             raise InvalidArgument(
-                "the position is missing: expected a message id, an end of the topic or a time in"
-                " ms"
+                "the position is missing: expected a message id, earliest, latest or a time in ms"
             )
 
 

@@ -1,4 +1,7 @@
-"""Ledgers that bookies still store, but that a restored metadata backup does not list."""
+"""Unclaimed ledgers: ledgers that exist on bookies but are missing from the metadata.
+
+They appear when the metadata is restored from an older backup.
+"""
 
 from __future__ import annotations
 
@@ -13,8 +16,8 @@ from magnetar.wire import admin_pb2 as pb
 class Ledgers:
     """Recovers or drops unclaimed ledgers, as `client.admin.ledgers`.
 
-    A ledger is unclaimed if bookies store it but the metadata, restored from an older backup, does
-    not list it.
+    An unclaimed ledger exists on bookies but is missing from the metadata. This happens when the
+    metadata is restored from an older backup.
     """
 
     def __init__(self, transport: Transport) -> None:

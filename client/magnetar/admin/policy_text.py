@@ -10,8 +10,8 @@ from magnetar.errors import InvalidArgument
 def policy_changes(texts: Iterable[str]) -> dict[str, int | bool | str | None]:
     """Parse `NAME=VALUE` strings. An empty value becomes None, which removes the policy.
 
-    A value that is neither an integer nor a boolean stays a string, and the broker parses its unit
-    or choice. Raises InvalidArgument.
+    Integers and booleans are converted. Any other value, such as `10MB`, stays a string for the
+    broker to parse. Raises InvalidArgument.
     """
     changes = {}
     for text in texts:

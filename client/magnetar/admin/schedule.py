@@ -132,15 +132,16 @@ def _checked(scheduled_id: object) -> ScheduledId:
     """Return the id if it can identify a delayed message, or raise InvalidArgument."""
     if isinstance(scheduled_id, MessageId):
         raise InvalidArgument(
-            f"message {scheduled_id} is already in the topic; only messages sent with deliver_at"
-            " or deliver_after have a ScheduledId and can be cancelled or moved"
+            f"cannot cancel or move message {scheduled_id}: it is already in the topic; only"
+            " messages sent with deliver_at or deliver_after have a ScheduledId"
         )
     if not isinstance(scheduled_id, ScheduledId):
         raise InvalidArgument(f"expected a ScheduledId, got {scheduled_id!r}")
     if scheduled_id.entry_id < 0:
         raise InvalidArgument(
-            f"{scheduled_id} is only a placeholder, because the message is a duplicate of one that"
-            " was scheduled before; list the topic's delayed messages to find the original's id"
+            f"invalid scheduled id {scheduled_id}: it is only a placeholder, returned for a"
+            " duplicate send; list the topic's delayed messages to find the id of the original"
+            " message"
         )
     return scheduled_id
 

@@ -149,7 +149,7 @@ class BookieInfo:
 
 @dataclass(frozen=True, slots=True)
 class UnclaimedLedger:
-    """A ledger that bookies store, but that the metadata restored from a backup does not list.
+    """A ledger that exists on bookies but is missing from the metadata after a restore.
 
     Attributes:
         ledger_id: The ledger's id.

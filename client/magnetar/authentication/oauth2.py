@@ -99,7 +99,8 @@ class AuthenticationOauth2:
             lifetime_ms = 1000 * float(response.get("expires_in") or DEFAULT_LIFETIME_S)
         except (KeyError, TypeError, ValueError):
             raise Unauthorized(
-                f"the response of {self._issuer} has no valid access_token or expires_in"
+                f"invalid token response from {self._issuer}: it has no valid access_token or"
+                " expires_in"
             ) from None
         self._token = _Token(
             header, began_ms + RENEW_AT * lifetime_ms, began_ms + DISCARD_AT * lifetime_ms
@@ -149,5 +150,7 @@ def _key_file(location: str) -> dict[str, str]:
     try:
         content = b64decode(location.removeprefix(_INLINE), validate=True)
     except ValueError:
-        raise InvalidArgument(f"private_key must be a file name, or {_INLINE}BASE64") from None
+        raise InvalidArgument(
+            f"private_key must be a file name or a URL of the form {_INLINE}BASE64"
+        ) from None
     return fields_of(content, "private_key")

@@ -39,8 +39,9 @@ _KUBERNETES_VARIABLE: Final = re.compile(
 
 
 class Commands(TyperGroup):
-    """The root command group. If the user forgets `admin` before a command, it suggests
-    adding it.
+    """The root command group.
+
+    If the user forgets `admin` before a command, the error suggests adding it.
     """
 
     def main(self, *args: Any, **options: Any) -> Any:

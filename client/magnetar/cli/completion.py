@@ -68,8 +68,8 @@ def _children(admin: Admin, typed: str, persistent: bool) -> list[str]:
 def _descend(admin: Admin, typed: str, parts: int, persistent: bool = True) -> list[str]:
     """Complete a tenant/namespace/topic name, up to `parts` slash-separated parts.
 
-    If only one tenant or namespace matches, the names inside it are returned instead. Given a
-    single match, the shell would add a space after the incomplete name.
+    If only one tenant or namespace matches, the names inside it are returned instead. Otherwise the
+    shell would treat the single match as a finished word and add a space after it.
     """
     found = _children(admin, typed, persistent)
     if len(found) == 1 and typed.count("/") + 1 < parts:

@@ -22,9 +22,9 @@ if TYPE_CHECKING:
 TOPICS_COMPARED: Final = 1_000
 """The maximum number of topics to compare with a misspelt name."""
 MIN_SIMILARITY: Final = 0.8
-"""The minimum similarity, from 0 to 1, of a topic name that is suggested for a misspelt one.
+"""The minimum similarity, from 0 to 1, for suggesting a topic in a "did you mean" hint.
 
-A five-letter name with one letter missing scores 0.89.
+For comparison, a five-letter name with one letter missing scores 0.89.
 """
 
 _TOPIC: Final = re.compile(r"(?:non-)?persistent://[^\s/]+/[^\s/]+/[^\s/]+")

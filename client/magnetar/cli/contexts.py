@@ -35,7 +35,7 @@ _TYPED: Final = f"{__name__}.typed"
 
 
 def _connection_options(command: Any) -> list[Any]:
-    """Return the global options that are passed to clients as environment variables."""
+    """Return the global options that reach the SDK's client through environment variables."""
     return [
         option
         for option in command.find_root().command.params
@@ -121,9 +121,13 @@ def add(
     if password_stdin:
         variables[PASSWORD_VARIABLE] = _secret("password")
     if len(variables.keys() & VARIABLES) > 1:
-        raise InvalidArgument("give only one of a token, --oauth2-file and --username")
+        raise InvalidArgument(
+            "conflicting credentials: give only one of a token, --oauth2-file and --username"
+        )
     if len(variables.keys() & PASSWORDS) > (USERNAME_VARIABLE in variables):
-        raise InvalidArgument("give at most one password, and only together with --username")
+        raise InvalidArgument(
+            "invalid password options: give at most one password, and only together with --username"
+        )
     saved = SavedContexts.read()
     if name in saved.contexts and not replace:
         raise InvalidArgument(f"the context {name!r} already exists; add --replace to replace it")

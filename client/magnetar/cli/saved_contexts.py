@@ -98,8 +98,8 @@ def apply_context(command: typer.Context, url: str) -> str:
     """Return the service URL to use, and export the other variables of the saved context in use.
 
     This is the callback of `--url`. If `--url` is on the command line, a saved context is used only
-    if `--context` is there too. This keeps its credentials from being sent to another cluster by
-    accident.
+    if `--context` is given too. Otherwise the context's credentials could be sent to another
+    cluster by accident.
     """
     root, source = command.find_root(), source_of(command, "url")
     name = root.params.get("context_name")

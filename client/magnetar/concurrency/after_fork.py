@@ -1,10 +1,12 @@
 """Makes gRPC work in forked processes.
 
-gRPC's native library needs its background threads. They do not exist in a forked child, so the
-inherited library would block forever. If the parent had connections, the child therefore loads the
-library again from a copy of its file, and never uses or frees the inherited objects. gRPC's own
-fork handlers are designed for its blocking API, and sometimes crash the child with the asynchronous
-one.
+gRPC's native library needs its background threads. A forked child does not have these threads, so
+the inherited library would block forever. If the parent had connections, the child loads a fresh
+instance of the library from a copy of its file. The child never uses or frees the inherited gRPC
+objects.
+
+gRPC's own fork handlers are not used. They are designed for its blocking API, and sometimes crash a
+child that uses the asynchronous API.
 """
 
 from __future__ import annotations

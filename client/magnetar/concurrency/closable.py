@@ -29,8 +29,9 @@ def in_own_loop(
 ) -> Callable[[One], Coroutine[Any, Any, None]]:
     """Decorate a `close` method so that it runs only in the object's own event loop.
 
-    The method does nothing if that loop is closed or belongs to the parent process, because the
-    connections no longer exist. It raises WrongEventLoop if it is called from another loop.
+    If that loop is closed or belongs to the parent process, there are no connections left to close
+    and the method does nothing. Otherwise, calling the method from another loop raises
+    WrongEventLoop.
     """
 
     @wraps(close)

@@ -1,8 +1,8 @@
 """Operating-system threads, even if gevent has replaced threads with greenlets.
 
-After `monkey.patch_all()`, a new thread is a greenlet, and a greenlet that runs an event loop or
-waits for gRPC would block all others. gevent keeps the original functions, so the SDK uses those
-for its own threads. A greenlet that calls the SDK yields to other greenlets while it waits.
+After `monkey.patch_all()`, a new thread is a greenlet. A greenlet that runs an event loop or waits
+for gRPC would block all other greenlets. The SDK therefore starts its threads with the original,
+unpatched functions. A greenlet that calls the SDK yields to other greenlets while it waits.
 """
 
 from __future__ import annotations

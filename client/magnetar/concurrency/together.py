@@ -41,9 +41,9 @@ async def until_one_fails(*work: Coroutine[Any, Any, NoReturn]) -> MagnetarError
 async def last_chance(serving: Coroutine[Any, Any, None], done: Coroutine[Any, Any, None]) -> None:
     """Give a connection a short time to send pending data after its task was cancelled.
 
-    `asyncio.run` and many SIGTERM handlers cancel every task at exit, including those that still
-    have messages to send. `serving` runs the connection, and `done` returns once nothing is
-    pending. Both are cancelled when either ends, or after LAST_CHANCE_S.
+    `asyncio.run` and many SIGTERM handlers cancel every task at exit, including tasks that still
+    have messages to send. The coroutine `serving` runs the connection. The coroutine `done` returns
+    once nothing is pending. Both are cancelled when either ends, or after LAST_CHANCE_S.
     """
     tasks = [asyncio.get_running_loop().create_task(one) for one in (serving, done)]
     try:

@@ -91,7 +91,10 @@ class _DiskThread:
 
 
 class _Descriptors:
-    """An LRU set of open files that limits file descriptors, since a disk may hold thousands."""
+    """An LRU set of open files, which limits the number of file descriptors in use.
+
+    A disk may hold thousands of files, too many to keep open.
+    """
 
     def __init__(self, max_open: int) -> None:
         self._max_open = max_open

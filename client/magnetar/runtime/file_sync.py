@@ -1,7 +1,8 @@
 """Makes files and folders durable. All functions raise OSError.
 
-On macOS, `fsync` only moves the data to the drive's cache, which a power cut may erase.
-`F_FULLFSYNC` also flushes that whole cache, including the data of earlier `fsync` calls.
+On macOS, `fsync` only moves the data to the drive's cache, which a power cut may erase. This module
+therefore uses `F_FULLFSYNC` there. That call flushes the drive's whole cache, including the data of
+earlier `fsync` calls.
 """
 
 from __future__ import annotations

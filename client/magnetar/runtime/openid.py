@@ -51,7 +51,8 @@ class Throttle:
         """
         if (left_s := self._until_s - self._clock.monotonic_s()) > 0:
             raise ConnectionFailed(
-                f"{self._reason}; its Retry-After time ends in {math.ceil(left_s)} s"
+                f"{self._reason}; the identity provider's Retry-After time ends in"
+                f" {math.ceil(left_s)} s"
             )
         try:
             yield
@@ -76,7 +77,9 @@ def secure_url(url: object, what: str) -> str:
             parts.scheme == "https" or (parts.scheme == "http" and is_loopback(parts.hostname))
         ):
             return parts.geturl()
-    raise InvalidArgument(f"{what} must be an https:// URL (http:// on loopback only), not {url!r}")
+    raise InvalidArgument(
+        f"{what} must be an https:// URL, not {url!r}; http:// is allowed only for loopback hosts"
+    )
 
 
 def discover(
@@ -86,7 +89,10 @@ def discover(
     url = f"{issuer.rstrip('/')}/.well-known/openid-configuration"
     document = fetch(url, timeout_s, None, authorization, tls)
     if str(document.get("issuer")).rstrip("/") != issuer.rstrip("/"):
-        raise InvalidArgument(f"{url} is for the issuer {document.get('issuer')!r}, not {issuer!r}")
+        raise InvalidArgument(
+            f"issuer mismatch: the discovery document {url} is for the issuer"
+            f" {document.get('issuer')!r}, not {issuer!r}"
+        )
     return document
 
 

@@ -66,7 +66,8 @@ def read_private_key(path: str) -> bytes:
         )
     if b"ENCRYPTED" in found[0]:
         raise InvalidArgument(
-            f"the key in {path} has a password; remove it with `openssl pkey -in {path} -out NEW`"
+            f"cannot use the key in {path}: it has a password; remove the password with `openssl"
+            f" pkey -in {path} -out NEW`"
         )
     return found[0] + b"\n"
 

@@ -11,7 +11,8 @@ from magnetar.runtime.network import Address
 EVERY_INTERFACE: Final = "::"
 """The host that means all IPv6 and IPv4 interfaces.
 
-gRPC binds both for this host. asyncio would bind only IPv6, so use `open_every_interface`.
+For this host, gRPC listens on both IPv6 and IPv4, but asyncio listens only on IPv6. With asyncio,
+use `open_every_interface` instead.
 """
 BACKLOG: Final = 1024
 

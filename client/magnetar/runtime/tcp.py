@@ -296,9 +296,9 @@ class TcpListener:
 class TcpNetwork:
     """A `Network` over TCP or TLS.
 
-    In permissive TLS mode, listeners accept connections with and without TLS. In that mode,
-    `connect` falls back to plain TCP if a server drops the TLS handshake, but never if the server's
-    certificate is wrong.
+    In permissive TLS mode, listeners accept connections with and without TLS, and `connect` falls
+    back to plain TCP if a server drops the TLS handshake. An invalid server certificate never
+    causes a fallback.
     """
 
     def __init__(self, *, max_frame_bytes: int = MAX_FRAME_BYTES, tls: Tls | None = None) -> None:

@@ -61,7 +61,10 @@ class Loaded:
     client: ssl.SSLContext
     server: ssl.SSLContext
     http_server: ssl.SSLContext
-    """The context for the HTTP port. Client certificates are optional, so health checks work."""
+    """The TLS context for the HTTP port.
+
+    Client certificates are optional on this port, so that health checks can connect without one.
+    """
     key_and_chain: tuple[bytes, bytes] = field(repr=False)
     client_key_and_chain: tuple[bytes, bytes] = field(repr=False)
     trust_certs: bytes | None
@@ -72,9 +75,12 @@ class Tls:
     """The thread-safe TLS configuration of a process, which reloads changed files.
 
     The files are checked when they are loaded, and the constructor raises InvalidArgument if a
-    check fails. If `host` is given, the certificate must be valid for that name. With
-    `calls_peers`, the process connects to other servers, so its client certificate must pass its
-    own client authentication. With `uses_grpc`, the keys must be of a type that gRPC supports.
+    check fails:
+
+    - If `host` is given, the certificate must be valid for that name.
+    - Set `calls_peers` if the process connects to other servers. Its client certificate must then
+      be one that the process itself would accept from a client.
+    - With `uses_grpc`, the keys must be of a type that gRPC supports.
     """
 
     def __init__(
@@ -169,10 +175,10 @@ class Tls:
                         f"cannot use {files.certificate}: {explain(error, self._host)}"
                     ) from error
                 raise InvalidArgument(
-                    f"cannot use {files.client_pair[0]}: servers present it to each other as"
-                    " clients, so it must allow client authentication and come from an authority"
-                    " in --tls-client-ca; specify a suitable certificate with"
-                    f" --tls-client-certificate ({error})"
+                    f"cannot use {files.client_pair[0]} as this server's client certificate"
+                    f" ({error}); it must allow client authentication and come from an authority in"
+                    " --tls-client-ca; specify a suitable certificate with"
+                    " --tls-client-certificate"
                 ) from error
         return str((client.getpeercert() or {})["notAfter"])
 
@@ -214,7 +220,7 @@ def _check_for_grpc(path: str, chain: bytes) -> None:
     if (kind := key_kind(chain)) not in _GRPC_KEY_KINDS:
         raise InvalidArgument(
             f"cannot use {path}: gRPC does not support its {kind or 'kind of'} key; get a"
-            f" certificate with one of these keys: {', '.join(_GRPC_KEY_KINDS)}"
+            f" certificate with one of these key types: {', '.join(_GRPC_KEY_KINDS)}"
         )
 
 

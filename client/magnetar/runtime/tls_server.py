@@ -1,7 +1,8 @@
-"""A listening port that tells TLS from plain connections by their first byte.
+"""A listening port that accepts both TLS and plain connections.
 
-asyncio's server cannot accept both on one port, or replace its TLS context after a certificate is
-renewed. This server therefore accepts the sockets itself and then hands them to the event loop.
+The first byte of a connection shows which kind it is. asyncio's own server cannot accept both kinds
+on one port, nor replace its TLS context after a certificate is renewed. This server therefore
+accepts the sockets itself and then hands them to the event loop.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Runs a blocking client's message handlers, and keeps their exceptions from ending its loop."""
+"""Runs the message handlers of a blocking client.
+
+An exception in a handler never stops the SDK's event loop.
+"""
 
 from __future__ import annotations
 

@@ -76,8 +76,8 @@ class LoopThread:
         if self._loop is not None and _get_running_loop() is self._loop:
             work.close()
             raise InvalidArgument(
-                "a callback must not call a blocking method, because it runs in the SDK's own"
-                " thread"
+                "a callback must not call a blocking method: callbacks run in the SDK's own"
+                " thread, so the call would deadlock"
             )
         if sys.is_finalizing():
             work.close()
@@ -95,7 +95,8 @@ class LoopThread:
 def _serve(loop: asyncio.AbstractEventLoop) -> None:
     """Run the event loop forever.
 
-    The loop survives `sys.exit()` in a callback, because all blocking clients share it.
+    If a callback calls `sys.exit()`, the loop keeps running, because other blocking clients still
+    need it.
     """
     while True:
         try:

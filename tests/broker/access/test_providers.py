@@ -75,7 +75,7 @@ async def test_signing_keys_are_replaced_while_the_broker_runs(
         assert [(await get(node, TENANTS, one))[0] for one in (bearer("root"), new)] == [200, 200]
 
         (keys / "old.key").rename(keys / retired)
-        with pytest.raises(Unauthorized, match="not signed with EdDSA"):
+        with pytest.raises(Unauthorized, match="token signed with EdDSA"):
             await consumer.receive(WAIT_MS)
 
 
@@ -204,7 +204,7 @@ async def test_tokens_of_an_identity_provider(made: Machine) -> None:
                 ({"exp": 1}, 401, "expired"),
                 ({"exp": None}, 401, "no claim `exp`"),
                 ({"nbf": 2**40}, 401, "not valid yet"),
-                ({"iss": f"{idp.url}/other"}, 401, "not signed with HS256"),
+                ({"iss": f"{idp.url}/other"}, 401, "token signed with HS256"),
             ):
                 answer = await get(node, TENANTS, f"Bearer {idp.token(**claims)}")
                 assert answer[0] == status and says in answer[1]

@@ -228,7 +228,7 @@ async def test_an_unknown_outcome_is_not_tried_again(monkeypatch: pytest.MonkeyP
         await broker.node.broker.parts.locator.open_named("orders")
         monkeypatch.setattr(Connections, "call_on", answer_is_lost)
 
-        with pytest.raises(ConnectionFailed, match="outcome of CreateSubscription is unknown"):
+        with pytest.raises(ConnectionFailed, match="the call CreateSubscription is unknown"):
             await client.admin.subscriptions.create("orders", "s")
         assert await client.admin.subscriptions.list("orders") == ("s",)
         assert [method.rpartition("/")[2] for method in methods if "Hello" not in method] == [

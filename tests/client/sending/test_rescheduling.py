@@ -167,7 +167,7 @@ async def test_what_names_no_message_that_waits_is_distinguished() -> None:
         nothing: Any = "scheduled"
         with pytest.raises(InvalidArgument, match="expected a ScheduledId, got 'scheduled'"):
             await producer.reschedule(nothing, deliver_after=1)
-        with pytest.raises(InvalidArgument, match="was scheduled before"):
+        with pytest.raises(InvalidArgument, match="returned for a duplicate send"):
             await producer.cancel(ScheduledId(-1, 0, -1, 0))
         with pytest.raises(InvalidArgument, match="not in any partition"):
             await producer.cancel(ScheduledId(1, sent.ledger_id, 0, 0))

@@ -68,7 +68,7 @@ def confirm(yes: bool, what: str, name: str) -> None:
     import sys
 
     if not sys.stdin.isatty():
-        raise InvalidArgument(f"this {what}; add --yes to confirm")
+        raise InvalidArgument(f"confirmation required: this {what}; add --yes to confirm")
     typer.echo(f"This {what}.", err=True)
     if typer.prompt(f"Type {name} to confirm", default="", show_default=False, err=True) != name:
         raise InvalidArgument("not confirmed; nothing was done")

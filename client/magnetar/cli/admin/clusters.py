@@ -160,8 +160,8 @@ def failover(
         while (status := admin.clusters.failover(namespace, to, force=force)).waiting:
             if time.monotonic() >= deadline_s:
                 raise OperationTimeout(
-                    f"the failover is not finished, and producers may be waiting: {status.waiting};"
-                    " run the command again, or make any cluster active with --force"
+                    f"the failover is not finished ({status.waiting}); producers may be waiting for"
+                    " it; run the command again to keep waiting, or add --force to switch at once"
                 )
             if status.waiting != shown:
                 typer.echo(f"waiting: {(shown := status.waiting)}", err=True)

@@ -101,7 +101,8 @@ def _whole(client: Client, found: StoredMessage) -> StoredMessage:
         message = reader.read_next(int(TIMEOUT_S * 1000))
     if message.message_id != found.message_id:
         raise MessageNotFound(
-            f"{found.message_id} of {found.topic_name} was deleted while it was being read"
+            f"message {found.message_id} of topic {found.topic_name} was deleted while it was being"
+            " read"
         )
     return replace(found, data=message.data)
 

@@ -190,6 +190,6 @@ def _waiting(
             yield from peeked(client.admin, topic, subscription, count, start)
         except SubscriptionNotFound as error:
             raise SubscriptionNotFound(
-                f"{error}; the topic has had no dead letters, or another subscription keeps them"
-                " (choose it with -s)"
+                f"{error}; either the topic has had no dead letters yet, or they are kept by"
+                " another subscription, which you can choose with -s"
             ) from error

@@ -13,7 +13,10 @@ MESSAGE_FIELDS: Final = ("tag", "key", "producer", "sequence_id", "publish_time"
 _QUOTED: Final = re.compile(r"'[^']*'|\"[^\"]*\"")
 _NAME: Final = re.compile(r"[A-Za-z_$][\w$.]*")
 _FIELD_ALIASES: Final = ("TAGS", "KEYS")
-"""Aliases for a message's tag and key in filters. A property with the same name overrides them."""
+"""Alternative names for a message's tag and key in filters.
+
+If a message has a property with one of these names, the filter uses the property instead.
+"""
 
 
 def misspelt_fields(text: str) -> list[str]:

@@ -1,8 +1,8 @@
 """Reads the lines of files and pipes as messages.
 
 Files from Windows may have CRLF line endings, a byte-order mark, or UTF-16 encoding. Their lines
-become plain UTF-8 messages. Other bytes are sent unchanged unless the user names an encoding,
-because it cannot be guessed reliably.
+become plain UTF-8 messages. Other encodings cannot be detected reliably, so other files are
+converted only if the user names their encoding.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ def lines_of(file: str, encoding: str, raw: bool, limit_bytes: int) -> Iterator[
     file is not converted. With `raw`, the bytes are split at newlines and otherwise unchanged.
 
     A line longer than `limit_bytes` may be yielded in pieces. The first piece is still longer than
-    the limit, so the caller can detect it.
+    the limit, so the caller can detect the oversized line.
     """
     try:
         with _opened(file) as source:
@@ -175,6 +175,7 @@ def _refuse_unmarked(head: bytes, file: str) -> None:
     for looks, encoding in _UNMARKED:
         if looks.fullmatch(head[:64]):
             raise InvalidArgument(
-                f"{file} looks like {encoding} but has no byte-order mark; add --encoding"
-                f" {encoding}, or --raw to send its bytes unchanged"
+                f"cannot detect the encoding of {file} for certain: it looks like {encoding} but"
+                f" has no byte-order mark; add --encoding {encoding}, or --raw to send its bytes"
+                " unchanged"
             )

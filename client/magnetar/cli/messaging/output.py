@@ -1,9 +1,11 @@
 """Writes lines to stdout, and tracks how many of them the other end of a pipe has read.
 
 Lines that are still in a pipe when its reader exits are lost, so their messages must not be
-acknowledged. The pipe's buffer is therefore shrunk to one memory page. Such a pipe is writable only
-when it is empty, so polling it shows when the previous line has been read. This is how `consume … |
-head -3` acknowledges exactly three messages.
+acknowledged. For example, `consume … | head -3` must acknowledge exactly three messages.
+
+To see what was read, this module shrinks the pipe's buffer to one memory page. `poll` reports a
+pipe of that size as writable only when it is empty. A writable pipe thus means that the previous
+line has been read.
 """
 
 from __future__ import annotations
@@ -23,8 +25,8 @@ PAGE_BYTES: Final = 4096
 SINGLY_WRITTEN_LINES: Final = 10_000
 """The number of lines that are written to a pipe one at a time, before batching begins.
 
-Single writes show exactly which lines were read, but cost two context switches each. Later lines
-are written a memory page at a time, so a reader that exits may leave part of a page unread.
+Writing one line at a time shows exactly which lines were read, but costs two context switches per
+line. Later lines are written a memory page at a time, which is faster but less exact.
 """
 MAX_WRITE_S: Final = 1.0
 """The time after which `write` returns early, so that the caller can acknowledge messages."""

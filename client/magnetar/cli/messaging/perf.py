@@ -1,7 +1,7 @@
 """`magnetar perf`, which generates open-loop load and measures latencies.
 
-A message's latency is measured from its intended send time, not from the actual call. A stalled
-system therefore cannot hide its stall by slowing the load ("coordinated omission").
+A message's latency is measured from the time when it was scheduled to be sent. If a stall delays
+the sender, that delay counts as latency. This avoids coordinated omission.
 """
 
 from __future__ import annotations

@@ -210,7 +210,9 @@ def _sources(
     if encoding:
         check_encoding(encoding)
     if whole and skip_blank:
-        raise InvalidArgument("--whole-file keeps all lines; leave out --skip-blank-lines")
+        raise InvalidArgument(
+            "--skip-blank-lines cannot be combined with --whole-file, which keeps all lines"
+        )
 
     def source(file: str) -> Source:
         if whole:
@@ -231,8 +233,8 @@ def _sources(
 def _piped(lines: Iterator[list[bytes]], whole: bool) -> Iterator[list[bytes]]:
     """Return the lines of stdin, for a command that has neither `-m` nor `-f`.
 
-    Unless stdin is a terminal, this waits for the first input. An empty stdin thus raises
-    InvalidArgument before the command connects.
+    Unless stdin is a terminal, this waits for the first input and raises InvalidArgument if stdin
+    is empty. The command then fails before it connects.
     """
     if sys.stdin is not None and sys.stdin.isatty():
         what = "the message" if whole else "one message per line"
@@ -249,8 +251,8 @@ def _piped(lines: Iterator[list[bytes]], whole: bool) -> Iterator[list[bytes]]:
 def _send(producer: Producer, sources: Iterable[Source], options: dict[str, Any]) -> None:
     """Send the messages of all sources, and report how many are durable.
 
-    Reading stops at the first failure, because a program that pipes lines to this command assumes
-    that every line that was read is delivered.
+    Reading stops at the first failure. A program that pipes lines to this command takes continued
+    reading as a sign that its lines are being delivered.
     """
     pending: deque[Tickets] = deque()
     try:
@@ -290,7 +292,8 @@ def _send_source(
 def _split_before_oversized(lines: list[bytes], max_bytes: int) -> Iterator[list[bytes]]:
     """Split the lines into lists, with each line above `max_bytes` in a list of its own.
 
-    An oversized line fails its whole list, so this lets the lines before it still be sent.
+    The producer rejects a whole list if one line in it is too large. Splitting lets the earlier
+    lines be sent.
     """
     start = 0
     if max(map(len, lines), default=0) > max_bytes:

@@ -66,8 +66,8 @@ def read(
     place = where(at)
     if (filter or tags.strip() != "*") and not follow and not wait_ms:
         raise InvalidArgument(
-            "cannot detect the end of the topic with --filter or --tags; set a time to wait for"
-            " matches with --wait-ms, or use --follow"
+            "--filter and --tags need --wait-ms or --follow: a filtered read cannot detect the end"
+            " of the topic"
         )
     with connected(url) as client:
         ends = _ends(client, topic, place)  # first, because a reader would create the topic
@@ -88,7 +88,7 @@ def _reader(client: Client, topic: str, place: Where, filter: str, tags: str) ->
 
 
 def _ends(client: Client, topic: str, place: Where) -> Ends:
-    """Return the last message id of each partition that has messages from `place` on.
+    """Return the last message id of each partition that has messages at or after `place`.
 
     Raises TopicNotFound.
     """
@@ -111,7 +111,10 @@ def _position(message_id: MessageId) -> tuple[int, int, int]:
 
 
 def _print(reader: Reader, ends: Ends | None, count: int, wait_ms: int, printer: Printer) -> None:
-    """Print messages up to `ends`, or indefinitely if `ends` is None."""
+    """Print messages until each partition reaches its last message id in `ends`.
+
+    If `ends` is None, keep printing new messages.
+    """
     timeout_ms = wait_ms or (None if ends is None else READ_TIMEOUT_MS)
     printed = 0
     while (ends is None or ends) and (limit := messages_wanted(count, printed)):
@@ -124,8 +127,8 @@ def _print(reader: Reader, ends: Ends | None, count: int, wait_ms: int, printer:
                 return
             left = ", ".join(map(str, (ends or {}).values()))
             raise OperationTimeout(
-                f"{error}, although the topic had messages up to {left}; they may have been"
-                " deleted, otherwise try again"
+                f"cannot read up to message id {left}: {error}; the remaining messages may have"
+                " been deleted during the read; try again"
             ) from error
         if ends is not None:
             messages = up_to(ends, messages)
@@ -135,7 +138,10 @@ def _print(reader: Reader, ends: Ends | None, count: int, wait_ms: int, printer:
 
 
 def up_to(ends: Ends, messages: Iterable[Message]) -> list[Message]:
-    """Return the messages up to `ends`, and remove finished partitions from `ends`."""
+    """Return the messages that are not past their partition's last message id in `ends`.
+
+    A partition is removed from `ends` once that id is reached.
+    """
     kept = []
     for message in messages:
         found = message.message_id

@@ -102,7 +102,11 @@ def import_(
 
 
 def add_offline_tools(app: typer.Typer) -> None:
-    """Register the tools as two-word commands, since `bookie` and `metadata` are not groups."""
+    """Register `bookie scan`, `metadata export` and `metadata import`.
+
+    Each is a single command with a space in its name. They cannot be subcommands, because `bookie`
+    and `metadata` are already commands that run servers.
+    """
     tools = {"bookie scan": scan, "metadata export": export, "metadata import": import_}
     for name, tool in tools.items():
         prefix = f"MAGNETAR_{name.upper().replace(' ', '_')}"

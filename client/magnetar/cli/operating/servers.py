@@ -1,7 +1,7 @@
 """The options of the server commands. `server.parts` implements the servers.
 
-The server packages are imported only when a command runs. That keeps `magnetar --help` fast, and
-lets client programs have their own modules with names such as `broker` and `server`.
+The server packages are imported only when a server command runs. That keeps `magnetar --help` fast.
+It also avoids name clashes with an application's own `broker` or `server` module.
 """
 
 from __future__ import annotations
@@ -48,7 +48,10 @@ Port = Annotated[
 
 
 def _http_port(process: str) -> Any:
-    """Declare `--http-port`. `magnetar.cli.parsing.words` maps the former `--admin-port` to it."""
+    """Declare the `--http-port` option.
+
+    Its former name, `--admin-port`, is still accepted; see `magnetar.cli.parsing.words`.
+    """
     variable = f"MAGNETAR_{process}_HTTP_PORT"
     return typer.Option(
         "--http-port",

@@ -47,8 +47,8 @@ def set_password(name: Name, file: File) -> None:
     name = normalized(name)
     if not name or name_in(name) != name or not name.isprintable():
         raise InvalidArgument(
-            f"invalid user name {name!r}: it must be printable and non-empty, without a colon, a"
-            " leading # or surrounding spaces"
+            f"invalid user name {name!r}: it must be printable and non-empty, and must not contain"
+            " a colon, start with # or have spaces at either end"
         )
     _replace(file, name, [f"{name}:{hash_of(_password())}"])
 
@@ -106,7 +106,8 @@ def _replace(file: Path, name: str, lines: list[str]) -> None:
             raise
     except FileExistsError:
         raise InvalidArgument(
-            f"{file} is being edited by another command; if none is running, remove {new}"
+            f"{file} is being edited by another command; if no other command is running, remove the"
+            f" leftover file {new}"
         ) from None
     except OSError as error:
         raise InvalidArgument(f"cannot write {file}: {error.strerror}") from error

@@ -15,8 +15,9 @@ _BREAKS: Final = (":", "=")
 def whole_words() -> Iterator[None]:
     """Make bash completion work for words that contain `:` or `=`, such as a service URL.
 
-    bash splits words at these characters, so they are rejoined inside this block. Each completion
-    is then trimmed to the last piece, which is all that bash replaces.
+    bash splits a word into pieces at these characters. Inside this block, the pieces are joined
+    again. bash replaces only the last piece, so the earlier pieces are removed from each
+    completion.
     """
     if os.environ.get("_MAGNETAR_COMPLETE") != "complete_bash":
         yield

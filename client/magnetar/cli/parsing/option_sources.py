@@ -21,7 +21,7 @@ class ServerCommand(TyperCommand):
 
 
 def add_value_source(context: Any, error: typer.BadParameter, option: Any) -> None:
-    """Add to the error the environment variable or the file that set the invalid value.
+    """Extend a usage error with the environment variable or file that set the invalid value.
 
     Nothing is added for a value from the command line.
     """
@@ -40,7 +40,10 @@ def source_of(context: Any, name: str) -> str:
 
 
 def place_of(context: Any, option: Any, source: Any) -> str:
-    """Return the variable, or the file and line, that set an option, or "" for other sources."""
+    """Return where an option was set: an environment variable's name, or a file and line.
+
+    Returns "" for any other source.
+    """
     kind = getattr(source, "name", "")
     if kind == "ENVIRONMENT":
         return next(name for name in variables_of(context, option) if os.environ.get(name))

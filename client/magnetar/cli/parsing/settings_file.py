@@ -1,7 +1,7 @@
 """The TOML file of `--config`.
 
-It has one table per command, with the command's options and, for a server, the settings that
-`magnetar config show` lists.
+The file has one table per command, which holds that command's options. The table of a server
+command may also hold the settings that `magnetar config show` lists.
 """
 
 from __future__ import annotations
@@ -36,8 +36,8 @@ _COMMAND_LINE_ONLY: Final = (
 class SettingsFile:
     """A parsed settings file.
 
-    Raises BadParameter if the file is unreadable or has an unknown option. Server settings are
-    checked later by the server, because a client process cannot import their definitions.
+    Raises BadParameter if the file is unreadable or has an unknown option. Server settings are not
+    checked here. They are defined in the server packages, which only a server process imports.
     """
 
     def __init__(self, path: Path, root: Any) -> None:
@@ -49,8 +49,8 @@ class SettingsFile:
             tables = tomllib.loads(text)
         except tomllib.TOMLDecodeError as error:
             raise typer.BadParameter(
-                f"cannot read {path}: {error}; put strings and values with a unit in quotes, as in"
-                ' "64 MiB"'
+                f"cannot read {path}: {error}; check that strings and values with a unit are in"
+                ' quotes, as in "64 MiB"'
             ) from error
         except (OSError, ValueError) as error:
             raise typer.BadParameter(f"cannot read {path}: {error}") from error
@@ -131,7 +131,8 @@ def _plain(key: str) -> str:
 def _places(text: str) -> Iterator[tuple[tuple[str, ...], int]]:
     """Yield each table and key with its line number, which tomllib does not report.
 
-    A multi-line string that looks like keys can cause a wrong line number in an error.
+    A line inside a multi-line string may be mistaken for a key. At worst, an error then shows the
+    wrong line number.
     """
     table: tuple[str, ...] = ()
     for number, line in enumerate(text.splitlines(), 1):

@@ -14,8 +14,8 @@ WHEN: Final = f"{POINT}, or a time from now (90s, 2h, 7d)"
 MIN_PLAIN_AGE_MS: Final = 3_600_000
 """The smallest number without a unit that is accepted as an age in milliseconds.
 
-A smaller number was probably meant as seconds. Reading it as milliseconds would permanently discard
-too many messages.
+Commands permanently discard the messages that are older than the given age. A smaller number was
+probably meant as seconds, and reading it as milliseconds would discard too many.
 """
 
 _SECONDS: Final = range(1_000_000_000, 100_000_000_000)
@@ -54,7 +54,8 @@ def time_ms(text: str, meant: str = POINT) -> int:
         number = int(text)
         if number in _SECONDS:
             raise InvalidArgument(
-                f"{text} looks like seconds since 1970; write milliseconds, {text}000"
+                f"invalid time {text}: it looks like seconds since 1970; write it in milliseconds,"
+                f" as {text}000"
             )
         return number
     try:

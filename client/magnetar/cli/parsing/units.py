@@ -29,7 +29,8 @@ def in_unit(
         if not minimum <= number <= maximum:
             upper = "" if maximum == math.inf else f" and at most {maximum:g}"
             raise typer.BadParameter(
-                f"{value!r} is {number:g} {unit.plural}; it must be at least {minimum:g}{upper}"
+                f"{value!r} is out of range: it is {number:g} {unit.plural}, but must be at least"
+                f" {minimum:g}{upper}"
             )
         return number
 
