@@ -1,8 +1,8 @@
 """Repairs the index from the log while the bookie runs.
 
-After a failed write, the index is reopened and lacks the batches written since its last flush. The
-log still has their records. Until those are indexed again, reads return UNKNOWN. Otherwise the
-bookie would report a stored entry as one that never existed (R16).
+After a failed write, the index is reopened. It then lacks the batches written since its last flush,
+but the log still has their records. Reads return UNKNOWN until those records are indexed again. A
+lookup in the incomplete index could report a stored entry as absent (R16).
 """
 
 from __future__ import annotations
@@ -35,7 +35,10 @@ async def catch_up(index: Index, files: LogFiles, reached: LogPosition) -> None:
             if isinstance(found, Damage) or not _is_indexable(found):
                 # Without the damaged records, the index would report stored entries as missing. The
                 # next start examines the damage.
-                raise CorruptRecord(f"{file_name(file_id)} is damaged; restart this bookie")
+                raise CorruptRecord(
+                    f"cannot update the index: log file {file_name(file_id)} is damaged; restart"
+                    " this bookie"
+                )
             if found.end > reached:
                 break
             _add_commit(batch, found)

@@ -172,9 +172,9 @@ class Compactor:
     async def rewrite(self, file_id: FileId) -> bool:
         """Copy the entries of a damaged file to a new file, and return whether the old one is gone.
 
-        The old file is kept if an entry that is still needed is damaged, or if the disk is too
-        full. It is also kept while the bookie is in limbo (has unrepaired data loss) that this file
-        may have caused. Raises StorageError.
+        The old file is kept if a needed entry is damaged, or if the disk is too full. It is also
+        kept while the bookie has an unrepaired data loss that may stem from this file. Raises
+        StorageError.
         """
         storage = self._storage
         async with self._lock:
@@ -219,8 +219,8 @@ class Compactor:
     async def _roll_if_mostly_dead(self) -> None:
         """Start a new log file if the current one consists mostly of deleted data.
 
-        Compaction skips the file that is being written. On a full disk that file never reaches its
-        size limit, so its space would otherwise never be freed.
+        Compaction skips the current file, which is normally replaced only at its size limit. On a
+        full disk the file cannot grow to that limit, so its space would never be freed.
         """
         storage = self._storage
         file_id = storage.log.active_file_id
@@ -346,8 +346,8 @@ class Compactor:
     async def _index_is_faster(self, file_id: FileId) -> bool:
         """Return whether the index finds the file's undeleted entries faster than a file scan.
 
-        A scan wastes time on the deleted data in the file. The index wastes time on entries in
-        other files, because each ledger is looked up in full.
+        A scan also reads the file's deleted data. An index lookup also visits the entries that the
+        same ledgers have in other files.
         """
         files, index = self._storage.files, self._storage.index
         ledgers = with_yields([*files.usage.in_file(file_id)])

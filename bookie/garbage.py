@@ -44,8 +44,8 @@ DELETE_BATCH_SIZE: Final = 32
 ABSENT_FOR_S: Final = 12.0
 """The longest time for which ZooKeeper may return stale data.
 
-A leader that has lost its quorum steps down within `syncLimit` + 1 ticks, and its followers serve
-reads until then. The usual settings are 5 ticks of 2 s.
+After a leader loses its quorum, its followers serve stale reads until the leader steps down. That
+takes at most `syncLimit` + 1 ticks. Usually `syncLimit` is 5 and a tick is 2 s.
 """
 
 LedgerExists = Callable[[LedgerId], Awaitable[bool]]

@@ -81,9 +81,10 @@ async def establish_identity(
     `newer_than_metadata` means that the metadata was restored from a backup, which may be older
     than this bookie.
 
-    Return None, unless the disk was lost and `accept_loss` is set. In that case, return a new
-    cookie. The caller must first record the data loss durably, and then write the cookie with
-    `adopt`. In this order, a crash cannot make the new disk look complete.
+    Normally return None. If the disk was lost and `accept_loss` is set, return a new cookie. The
+    caller must first record the data loss durably, and then write the cookie with `adopt`. In the
+    opposite order, a crash could leave an empty disk that has a valid cookie and no record of the
+    loss.
 
     Raises WrongIdentity.
     """
@@ -108,14 +109,14 @@ async def establish_identity(
         return None
     if local is not None:
         raise WrongIdentity(
-            f"bookie {bookie_id} is registered with another disk (instance {known.instance}, but"
-            f" this disk is {local.instance}); use another bookie id, or restore the right disk"
+            f"bookie {bookie_id} is registered with another disk: expected disk id"
+            f" {known.instance}, found {local.instance}; use another bookie id, or restore the"
+            " right disk"
         )
     if not accept_loss:
         raise WrongIdentity(
-            f"the data of bookie {bookie_id} is missing: there is no log/{COOKIE_NAME}; restore"
-            " the right disk, or, if it is permanently lost, start once with --accept-loss, so"
-            " that the bookie does not report its lost entries as absent"
+            f"the data of bookie {bookie_id} is missing: there is no log/{COOKIE_NAME}; restore the"
+            " right disk. If the disk is permanently lost, start once with --accept-loss"
         )
     fresh = _new_cookie(bookie_id, cluster_id, random_)
     await bookies.update_cookie(bookie_id, fresh.encode(), version)
@@ -150,10 +151,9 @@ async def _register_new(
 ) -> None:
     if has_log:
         raise WrongIdentity(
-            f"this data folder contains a log, but the metadata has no bookie {bookie_id}: either"
-            " the bookie was decommissioned, or the metadata belongs to another cluster; if the"
-            " metadata was restored from a backup older than this bookie, start the other bookies"
-            " first"
+            f"bookie {bookie_id} is not in the metadata, but its data folder contains a log. Either"
+            " the bookie was decommissioned, or --metadata names another cluster. If you restored"
+            " the metadata from an older backup, start the other bookies first"
         )
     cookie = local
     if cookie is None:
@@ -180,8 +180,8 @@ def _read_local(disk: Disk) -> Cookie | None:
         return None
     except InvalidFrame as error:
         raise WrongIdentity(
-            f"log/{COOKIE_NAME} cannot be read: {error}; if it is damaged and this is the right"
-            " disk, delete the file and start once with --accept-loss"
+            f"cannot read the bookie's identity file log/{COOKIE_NAME}: {error}. If this is the"
+            " right disk, delete the damaged file and start once with --accept-loss"
         ) from error
 
 

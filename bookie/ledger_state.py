@@ -1,7 +1,7 @@
 """The state that a bookie stores for each ledger, and for itself.
 
-The fenced and deleted flags are permanent: merging two states never clears them. So replay does not
-depend on the order in which it finds the states.
+A ledger's `fenced` and `deleted` flags are permanent: merging two states never clears them. Log
+replay can therefore merge a ledger's state records in any order.
 """
 
 from __future__ import annotations
@@ -30,9 +30,9 @@ ALL_LEDGERS: Final = LedgerId(2**63 - 1)
 class LedgerState:
     """The stored state of one ledger on this bookie.
 
-    `version` counts the changes. `limbo_cleared` is the number (`NodeState.limbo_epoch`) of the
-    bookie's last data loss that no longer affects this ledger, because the ledger was verified or
-    an operator accepted the loss.
+    `version` counts the changes. The bookie numbers its data losses (`NodeState.limbo_epoch`), and
+    `limbo_cleared` is the latest loss that is resolved for this ledger. A loss is resolved once the
+    ledger is verified or an operator accepts the loss.
     """
 
     fenced: bool = False
@@ -70,8 +70,10 @@ class NodeState:
     """The stored state of the bookie itself, which records whether it has lost data.
 
     After a data loss the bookie is in limbo: it cannot tell a lost entry from one that it never
-    had. This affects the ledger ids up to `limbo_ceiling`. A fence may have been lost too. So the
-    ledger ids up to `fence_ceiling` count as fenced, even after the limbo has ended.
+    had. This affects the ledger ids up to `limbo_ceiling`.
+
+    The bookie may also have lost the records of which ledgers were fenced. It therefore treats all
+    ledger ids up to `fence_ceiling` as fenced, even after the limbo has ended.
     """
 
     limbo_epoch: int = 0

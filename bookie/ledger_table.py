@@ -95,7 +95,11 @@ class LedgerTable:
             )
 
     def pin(self, ledger_id: LedgerId) -> None:
-        """Keep the ledger in memory until `unpin`, because the index lacks its newest state."""
+        """Keep the ledger in memory until `unpin` is called.
+
+        Use this while the ledger's newest state is not in the index, where a reload would look for
+        it.
+        """
         self._pins[ledger_id] = self._pins.get(ledger_id, 0) + 1
 
     def unpin(self, ledger_id: LedgerId) -> None:

@@ -190,9 +190,9 @@ class Log:
     async def begin(self, carried: Sequence[LogRecord]) -> None:
         """Start a new log file, and copy into it the `carried` records from the old log's tail.
 
-        The tail is the part after the last position known to be synced, so a crash may have left it
-        half written. Until `unpin` is called, new commit headers keep reporting that old position.
-        Otherwise a replay after another crash would take the half-written tail for corruption.
+        The tail is the part after the last position known to be synced. A crash may have left it
+        half written. Replay treats any damage before the synced position as corruption. New commit
+        headers therefore keep reporting the old synced position until `unpin` is called.
 
         Raises DiskFull or DiskFailure.
         """
@@ -301,8 +301,8 @@ class Log:
     async def _write_what_fits(self, batch: list[LogRecord]) -> list[LogRecord]:
         """Write the batch and return the written records.
 
-        If the disk is full, drop the records that hold messages and retry with the rest. The rest
-        are small, and include the deletions that free space.
+        If the disk is full, drop the records that hold messages and retry with the other records.
+        Those are small, and include the ledger deletions that free space.
         """
         try:
             return await self._write(batch)

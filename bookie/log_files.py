@@ -1,7 +1,7 @@
 """The files of the log: their names, their descriptors and their live bytes.
 
-A file stays open until it is deleted. A reader can always read a location that it has looked up,
-because there is no `await` between the lookup and the read.
+A file stays open until it is deleted. Readers do not `await` between looking up a location and
+reading it, so compaction cannot delete the file in between.
 """
 
 from __future__ import annotations

@@ -18,10 +18,13 @@ def handle_loss(
 ) -> tuple[NodeState, LogRecord]:
     """Return the bookie's new state after a data loss, and the log record to write.
 
-    The bookie normally enters limbo: it stops reporting entries as absent, so ledger recovery must
-    rely on other bookies. With `only_copy` there are no other bookies, and recovery would wait
-    forever. Such a bookie therefore skips limbo if its disk was merely restored from a snapshot.
-    Only the newest entries are missing then, so closing a ledger before them discards nothing else.
+    The bookie normally enters limbo: it stops reporting entries as absent. Ledger recovery then
+    waits for other bookies.
+
+    There is one exception: `only_copy` is set, and the disk was restored from an intact snapshot.
+    No other bookie has the data, so recovery would wait forever. The bookie therefore skips limbo.
+    Only the newest entries are missing, so recovery loses no further entries by closing the
+    ledgers.
     """
     if outcome.rolled_back:
         _log_rollback(outcome, only_copy=only_copy)

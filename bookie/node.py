@@ -248,8 +248,7 @@ class BookieNode:
             self.storage.reader.damage_accepted = True
             if not await self.storage.states.accept_loss("it was started with --accept-loss"):
                 raise DiskFull(
-                    "the disk is too full to record that the loss is accepted; free some space"
-                    " first"
+                    "cannot record --accept-loss: the disk is too full; free some space first"
                 )
         self.server = BookieServer(
             self.storage,
@@ -342,15 +341,17 @@ class BookieNode:
     async def _ledger_exists(self, ledger_id: LedgerId) -> bool:
         """Return whether garbage collection must keep the ledger's data (R19).
 
-        Missing ledger metadata counts as a deletion only if the metadata store has this disk's
-        cookie. Without that check, an empty or wrong metadata store would cause all data to be
-        deleted.
+        A ledger without metadata counts as deleted only if the metadata store has this disk's
+        cookie. The cookie proves that this is the right store. In an empty or wrong store, every
+        ledger would look deleted.
         """
         if await self._ledgers.exists(ledger_id):
             return True
         cookie, _ = await self._bookies.get_cookie(self.settings.bookie_id)
         if cookie != self._cookie:
-            raise MetadataError("the metadata has another disk registered for this bookie")
+            raise MetadataError(
+                "cannot collect garbage: the metadata has another disk registered for this bookie"
+            )
         await self._restore_detector.check(ledger_id + 1)
         if not (await self._restorations.read()).may_lack(ledger_id):
             return False

@@ -292,8 +292,8 @@ class Replay:
     async def _index_run(self, file_id: FileId) -> None:
         """Index a file that compaction wrote.
 
-        Such a file joins the log only once it is complete, so an unreadable part is corruption and
-        not a torn write.
+        Such a file is added to the log only after it is fully written. Any unreadable part
+        therefore counts as corruption, not as a write that a crash interrupted.
         """
         self._write()
         for found in scan_file(self._files[file_id], file_id):

@@ -1,16 +1,17 @@
 """Detects that a bookie's disk or the metadata store was restored from a backup.
 
-A restore shows only when the two are compared. So every second the bookie writes a mark to the
-metadata store: the position up to which its log is synced (R17). It also saves the last reported
-mark on its disk (R1, R19). Adds are acknowledged without waiting for this, so the loss of entries
-newer than the last mark goes unnoticed.
+Every second, the bookie writes a *mark* to the metadata store: the position up to which its log is
+synced (R17). It also saves the last reported mark on its disk (R1, R19). Comparing the two sides
+reveals a restore:
 
-If the log ends before the mark in the metadata store, the disk was restored. The bookie then enters
-limbo: it stops reporting entries as absent.
+- If the log ends before the mark in the metadata store, the disk was restored. The bookie then
+  enters limbo: it stops reporting entries as absent.
+- If the mark in the metadata store is older than the mark on disk, the metadata was restored. The
+  same holds if the store's next ledger id is already in use. New ledger ids then skip ahead, and
+  garbage collection keeps the ledgers that have no metadata.
 
-If the metadata store has an older mark than the bookie reported, or its next ledger id is already
-in use, the metadata was restored. New ledger ids then skip ahead, and garbage collection keeps the
-ledgers that have no metadata.
+Adds are acknowledged without waiting for the next mark. A restore that loses only entries after the
+last mark therefore goes unnoticed.
 """
 
 from __future__ import annotations
@@ -176,7 +177,8 @@ class RestoreDetector:
     async def _save(self) -> None:
         """Save to disk the log position that was last reported to the metadata store.
 
-        A newer position must not be saved, because the metadata would then look like an old backup.
+        Never save a position that was not reported yet. If the disk has a newer position than the
+        metadata store, the bookie concludes that the metadata was restored from a backup.
         """
         reported = self._reported
         if _values(reported) == _values(self._saved):

@@ -51,7 +51,9 @@ class RocksIndex:
         self._incomplete_until: LogPosition | None = None
         try:
             if self._unreadable.exists():
-                raise CorruptRecord(f"{folder} could not be read when it was last used")
+                raise CorruptRecord(
+                    f"the index in {folder} is marked as damaged after an earlier read error"
+                )
             self._files = self._open(folder)
         except CorruptRecord as error:
             aside = folder.with_name(folder.name + ".damaged")

@@ -92,8 +92,8 @@ def scan_file(file: AppendFile, file_id: FileId, start: int = 0) -> Iterator[Fou
 def _read(file: AppendFile, offset: int, length: int) -> bytes:
     """Read a range of the file, or return b"" on a disk error.
 
-    Raises OutOfResources, because a lack of memory or file descriptors does not mean that the data
-    is damaged.
+    OutOfResources (no memory or file descriptors) is passed on to the caller, so that it is not
+    mistaken for damaged data.
     """
     try:
         return file.read_at(offset, length)

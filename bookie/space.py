@@ -184,8 +184,9 @@ class SpaceGuard:
     def _still_full(self, free: int) -> bool:
         """Return whether the disk still counts as full after a write failed for lack of space.
 
-        It counts as full until its free space grows, or until a fixed number of checks have passed.
-        The second rule is needed because raising a quota does not change the reported free space.
+        The disk counts as full until its free space grows, or until a fixed number of checks have
+        passed. The limit on checks covers a disk quota: if an operator raises the quota, writes
+        work again but the reported free space stays the same.
         """
         if self._full_at_bytes is None:
             return False

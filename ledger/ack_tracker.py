@@ -6,7 +6,8 @@
 
 A confirmed entry may still lack acknowledgements from part of its write set. To reveal a slow
 bookie, `behind_bytes` counts the confirmed bytes that each bookie has not acknowledged. For a
-failed bookie only that sum is kept, so one that is down for hours costs no memory.
+failed bookie, the tracker keeps only that count and no state per entry. Memory use therefore does
+not grow while a bookie is down.
 
 During an ensemble change or a close, the writer sets `frozen`. Acknowledgements are then counted,
 but the LAC does not advance (R6).

@@ -397,10 +397,11 @@ class LedgerChain:
         self._move(ChainState.IDLE)
 
     async def _drained(self, writer: LedgerWriterHandle) -> None:
-        """Wait until the entries in flight are stored, unless the writer cannot store them now.
+        """Wait until the entries in flight are stored.
 
-        In that case they go to the next ledger. Waiting could take forever if the bookies are full,
-        because the current ledger must be closed before its space can be freed.
+        Return early if the writer is blocked. The entries then go to the next ledger. Waiting for
+        full bookies could deadlock: they need free space to store the entries, and this ledger's
+        space can be freed only after it is closed.
         """
         loop, retry_s = asyncio.get_running_loop(), self._ledgers.limits.bookies_retry_s
         while self._sent and not self._stuck and self.state is ChainState.ENDING:

@@ -33,8 +33,8 @@ def write_set(entry_id: EntryId, ensemble_size: int, write_quorum: int) -> tuple
 class QuorumCoverage:
     """Tracks whether enough bookies have responded to a fence request (R8).
 
-    That is the case once, in every write set, fewer than `ack_quorum` bookies have not responded.
-    The old writer can then no longer get any entry confirmed.
+    Enough have responded once no write set has `ack_quorum` unfenced bookies left. The old writer
+    can then no longer get any entry confirmed.
     """
 
     def __init__(self, quorums: Quorums) -> None:

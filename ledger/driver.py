@@ -332,7 +332,9 @@ class LedgerStore:
                 return ReadHandle(
                     self._records, self.range_reader, metadata, version, metadata.last_entry
                 )
-        raise RecoveryAborted(f"cannot recover ledger {ledger_id}: recovery_attempts is 0")
+        raise RecoveryAborted(
+            f"cannot recover ledger {ledger_id}: the setting recovery_attempts is 0"
+        )
 
     async def _bookies_to_search(self, metadata: LedgerMetadata) -> tuple[BookieId, ...]:
         """Return the bookies that recovery must search in addition to the ledger's ensemble.

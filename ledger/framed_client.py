@@ -91,8 +91,8 @@ class FramedBookieClient:
     def check_links(self) -> set[BookieId]:
         """Return the registered bookies to which the last connection attempt failed.
 
-        This also starts to reconnect to them, so that the next call notices a bookie that is back
-        even if no request was sent to it.
+        This also starts to reconnect to those bookies. A later call can then see that a bookie is
+        back, even if no request was sent to it.
         """
         links = {one: link for one, link in self._links.items() if self._resolve(one) is not None}
         for link in links.values():

@@ -1,9 +1,9 @@
 """Allocates ids for new ledgers, and makes sure that no bookie already has them (R1).
 
 A metadata store that was restored from a backup would hand out used ids again. Bookies detect a
-restore and make the ids skip ahead, but a running bookie may need a second to do so. To close that
-gap, the first id after each connection to the metadata store is used only once bookies confirm that
-they have no such ledger.
+restore and advance the id counter, but that may take a second. So after each new connection to the
+metadata store, the first id is checked with the bookies. It is used only if they have no such
+ledger.
 """
 
 from __future__ import annotations

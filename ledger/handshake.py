@@ -128,7 +128,10 @@ class ClientHandshake:
         _, _, self.version, self.features, _ = _CHALLENGE.unpack_from(frame)
         bookie_id = bytes(frame[_CHALLENGE.size :])
         if not PROTOCOL_VERSION_MIN <= self.version <= PROTOCOL_VERSION_MAX:
-            raise InvalidFrame(f"the bookie chose version {self.version}, which was not offered")
+            raise InvalidFrame(
+                f"the bookie chose protocol version {self.version}, which this client does not"
+                " support"
+            )
         if bookie_id != self._bookie_id.encode():
             raise Unauthorized(
                 f"expected bookie {self._bookie_id} at this address, but found {bookie_id!r}"

@@ -282,10 +282,12 @@ class ManagedLog(LogPositions):
     async def trim(self, keep_from: Position) -> int:
         """Delete the closed ledgers that end before `keep_from`, and return their number.
 
-        A ledger is removed from the topic's list before it is deleted. A crash in between can only
-        leak it, whereas a listed ledger that is missing would be data loss (M6). The work is done
-        in batches to keep the topic record small, because the record holds the id of each ledger
-        that awaits deletion.
+        Each ledger is first removed from the topic's list, and then deleted (M6). In the opposite
+        order, a crash could leave a listed ledger that no longer exists, which would look like data
+        loss.
+
+        The topic record holds the id of each ledger that awaits deletion. Ledgers are removed in
+        batches to keep that record small.
         """
         count = 0
         while True:
@@ -496,8 +498,8 @@ def _with_ended(
 def _with_opened(record: TopicRecord, opened: LedgerId) -> TopicRecord:
     if opened <= record.last_ledger_id:
         raise LedgerFenced(
-            f"cannot add ledger {opened} to {record.name}: its id is not above that of the last"
-            f" ledger, {record.last_ledger_id}"
+            f"cannot add ledger {opened} to topic {record.name}: the id must be higher than the"
+            f" topic's last ledger id, {record.last_ledger_id}"
         )
     invariant(
         all(info.entries != UNKNOWN_ENTRIES for info in record.ledgers),

@@ -88,9 +88,9 @@ class Placement:
 def _crowding(candidate: Candidate, ensemble: Sequence[Candidate]) -> tuple[int, ...]:
     """Return a sort key that is lowest for the candidate that best spreads the ensemble.
 
-    It first counts the ensemble's bookies in the candidate's region and rack. Ties go to the region
-    and rack that were chosen longest ago, because neighbours in an ensemble store copies of the
-    same entries.
+    The key first counts the ensemble's bookies in the candidate's region and rack. Ties go to the
+    region and rack that were chosen longest ago. This keeps adjacent bookies of the ensemble, which
+    store copies of the same entries, in different racks.
     """
     if not candidate.rack:
         return 0, 0, -1, -1

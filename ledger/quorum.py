@@ -38,8 +38,8 @@ class Quorums:
         """
         if writable < self.ack_quorum:
             raise NotEnoughBookies(
-                f"too few writable bookies: {writable} of {self.ack_quorum} (policy ack_quorum);"
-                " start more, or free disk space"
+                f"too few writable bookies: {self.ack_quorum} needed (policy ack_quorum),"
+                f" {writable} available; start more bookies, or free disk space"
             )
         ensemble_size = max(self.ack_quorum, min(self.ensemble_size, writable))
         return Quorums(ensemble_size, min(self.write_quorum, ensemble_size), self.ack_quorum)

@@ -143,8 +143,8 @@ class RangeRead:
     def finished(self) -> bool:
         """Whether `result` is ready.
 
-        Sub-ranges are read in parallel, but the result must have no gaps. So sub-ranges after a
-        failed or incomplete one are not waited for.
+        The range is split into sub-ranges that are read in parallel. The result ends at the first
+        missing entry, so this does not wait for sub-ranges after that entry.
         """
         for run in self._runs:
             if not run.settled:

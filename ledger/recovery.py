@@ -175,7 +175,10 @@ class LedgerRecovery:
 
     @property
     def searches_all_bookies(self) -> bool:
-        """Whether recovery reads from all bookies, because restored metadata may lack ensembles."""
+        """Whether recovery reads from all bookies instead of only the ledger's ensemble.
+
+        This is needed after a metadata restore, which may have lost the ledger's later ensembles.
+        """
         return bool(self._all_bookies)
 
     # -- R8: mark, then fence ------------------------------------------------------------------
@@ -334,8 +337,8 @@ class LedgerRecovery:
     def _end_deleted(self) -> Effects:
         """Close the ledger before its last fragment, because the bookies have deleted its data.
 
-        This happens if a metadata restore brings back a ledger that had been deleted. Its entries
-        are therefore not needed.
+        This happens if a metadata restore brings back the record of a deleted ledger. No needed
+        entry is lost, because the ledger was deleted on purpose.
         """
         end = EntryId(self.metadata.fragments[-1].first_entry - 1)
         self._unstored.clear()
@@ -411,8 +414,8 @@ class LedgerRecovery:
     def _marked_if_behind(self) -> LedgerMetadata:
         """Return the metadata, marked as under-replicated if a bookie may lack confirmed entries.
 
-        Recovery rewrites only the entries after the LAC. Re-replication must copy the earlier ones
-        to any bookie that has not shown that it has them (R18).
+        Recovery rewrites only the entries after the last add confirmed (LAC). A bookie may also
+        lack earlier entries. The mark makes re-replication copy those (R18).
         """
         lac, metadata = self._start_lac, self.metadata
         if self._all_bookies or lac < 0:

@@ -89,7 +89,9 @@ class RecoveryAttempt:
             and await self._bookies_to_search(effect.metadata)
         ):
             # Bookies detect a restore before they respond, which may be after this recovery began.
-            raise RecoveryAborted("a restore of the metadata was detected during recovery")
+            raise RecoveryAborted(
+                "ledger recovery was aborted: the metadata turned out to be restored from a backup"
+            )
         outcome = await self._records.write(effect.metadata, effect.version)
         if isinstance(outcome, Conflict):
             event = partial(core.metadata_conflict, outcome.metadata, outcome.version)

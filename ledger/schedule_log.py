@@ -144,8 +144,9 @@ class ScheduleLog:
     async def trim(self, last_unneeded: Position) -> int:
         """Delete the closed ledgers with no entries after `last_unneeded`, and return how many.
 
-        A ledger is removed from the topic's list before it is deleted. A crash in between can only
-        leak it, whereas a listed ledger that is missing would be data loss (M6).
+        Each ledger is first removed from the topic's list, and then deleted (M6). In the opposite
+        order, a crash could leave a listed ledger that no longer exists, which would look like data
+        loss.
         """
         gone = [
             ledger_id
@@ -197,8 +198,9 @@ class ScheduleLog:
             if opened is not None:
                 if record.schedule_ledgers and opened <= record.schedule_ledgers[-1]:
                     raise LedgerFenced(
-                        f"cannot add schedule ledger {opened} to {record.name}: its id is not"
-                        f" above that of the last one, {record.schedule_ledgers[-1]}"
+                        f"cannot add ledger {opened} to the delayed messages of topic"
+                        f" {record.name}: the id must be higher than the previous ledger id,"
+                        f" {record.schedule_ledgers[-1]}"
                     )
                 kept = (*kept, opened)
             return with_doomed(replace(record, schedule_ledgers=kept), empty)

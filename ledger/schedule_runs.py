@@ -228,7 +228,9 @@ class ScheduleRuns:
             self._readers.move_to_end(ledger_id)
         entries = await reader.read(EntryId(first), max_entries, max_bytes)
         if not entries:
-            raise EntryNotFound(f"entry {first} of run {ledger_id} does not exist")
+            raise EntryNotFound(
+                f"cannot read delayed messages: entry {first} of ledger {ledger_id} does not exist"
+            )
         return [entry.body for entry in entries]
 
     async def _update(self, change: Callable[[TopicRecord], TopicRecord]) -> None:

@@ -169,8 +169,8 @@ def _with_state_ledger(
         return replace(record, state_ledgers=kept)
     if record.state_ledgers and opened <= record.state_ledgers[-1]:
         raise LedgerFenced(
-            f"cannot add state ledger {opened} to {record.name}: its id is not above that of the"
-            f" last one, {record.state_ledgers[-1]}"
+            f"cannot add state ledger {opened} to topic {record.name}: the id must be higher than"
+            f" the previous state ledger id, {record.state_ledgers[-1]}"
         )
     return replace(record, state_ledgers=(*kept, opened))
 

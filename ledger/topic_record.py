@@ -121,7 +121,7 @@ class OwnedTopic:
         record, version = await topics.get(topic)
         found = record.owner
         if not await may_take(found):
-            raise LedgerFenced(f"{topic} is owned by {found}")
+            raise LedgerFenced(f"cannot take ownership of topic {topic}: it is owned by {found}")
         for _ in range(MAX_CLAIM_ATTEMPTS):
             if record.owner != found:
                 break
@@ -133,7 +133,9 @@ class OwnedTopic:
                 record, version = await topics.get(topic)
                 continue
             return cls(topics, claimed, version, owner, clock, limits)
-        raise LedgerFenced(f"{topic} was taken by {record.owner}")
+        raise LedgerFenced(
+            f"cannot take ownership of topic {topic}: it was taken by {record.owner}"
+        )
 
     def fence(self, reason: str) -> None:
         """Make all further updates fail with LedgerFenced."""

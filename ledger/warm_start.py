@@ -20,7 +20,8 @@ from metadata.topics import TopicRecord
 class WarmStart:
     """Data that a topic's next owner fetches in advance, so that it can open the log sooner.
 
-    Pass it to only one `ManagedLog.open`, because an epoch or a ledger id must not be used twice.
+    Pass it to only one `ManagedLog.open`. It may hold an ownership epoch and a reserved ledger id,
+    and neither may be used twice.
     """
 
     grant: Grant | None = None

@@ -239,7 +239,8 @@ def decode_add(frame: memoryview) -> AddRequest:
     _, _, ledger_id, entry_id, confirmed, flags, digest = _ADD.unpack_from(frame)
     if entry_id < 0 or not -1 <= confirmed < entry_id or flags & ~(_RECOVERY_FLAG | _STATE_FLAG):
         raise InvalidFrame(
-            f"invalid ADD frame: entry id {entry_id}, LAC {confirmed} or flags {flags} out of range"
+            f"invalid ADD frame: a field is out of range (entry id {entry_id}, last add confirmed"
+            f" {confirmed}, flags {flags})"
         )
     return AddRequest(
         ledger_id,
@@ -281,8 +282,8 @@ def decode_read(frame: memoryview) -> ReadRequest:
     _, _, ledger_id, first, max_entries, max_bytes, flags = _unpack(_READ, frame)
     if first < 0 or max_entries < 1 or flags & ~_FENCE_FLAG:
         raise InvalidFrame(
-            f"invalid READ frame: first entry {first}, entry count {max_entries} or flags {flags}"
-            " out of range"
+            f"invalid READ frame: a field is out of range (first entry {first}, entry count"
+            f" {max_entries}, flags {flags})"
         )
     return ReadRequest(
         LedgerId(ledger_id), EntryId(first), max_entries, max_bytes, bool(flags & _FENCE_FLAG)

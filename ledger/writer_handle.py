@@ -138,8 +138,8 @@ class LedgerWriterHandle:
     def beyond_repair(self) -> bool:
         """Whether this ledger cannot reach its ack quorum, although a new ledger could.
 
-        This happens if too many of the available bookies are banned from this ledger because they
-        reported a conflicting entry.
+        A bookie that reports a conflicting entry is banned from this ledger, but not from new ones.
+        The result is True if too few other bookies are available.
         """
         core = self._core
         if core.reaches_quorum or core.state is not WriterState.OPEN:

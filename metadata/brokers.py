@@ -81,7 +81,7 @@ def not_draining(brokers: tuple[BrokerRegistration, ...]) -> tuple[BrokerRegistr
     """Return the brokers that may be assigned topics, normally those that are not draining.
 
     If all brokers are draining, all are returned. All are also returned if any broker runs an older
-    release that ignores draining, because every broker must compute the same list.
+    release. That release ignores draining, and every broker must compute the same list.
     """
     return brokers if common_level(brokers) < HAND_OFF else hand_off_targets(brokers) or brokers
 
@@ -89,7 +89,8 @@ def not_draining(brokers: tuple[BrokerRegistration, ...]) -> tuple[BrokerRegistr
 def leader_of(brokers: Iterable[BrokerRegistration]) -> BrokerRegistration | None:
     """Return the broker that balances load: the eligible one with the lowest id.
 
-    Registrations are ephemeral, so this amounts to a leader election.
+    No separate election is needed. When the leader's session ends, its registration disappears and
+    the next broker becomes the leader.
     """
     return min(hand_off_targets(brokers), key=lambda one: one.broker_id, default=None)
 

@@ -38,7 +38,8 @@ async def put_settled(
                 raise
             return version + 1
     raise ConnectionLoss(
-        f"it is unknown whether the write to {path} was applied; read it to find out"
+        f"the write to {path} was not confirmed; read that node to see whether the write was"
+        " applied"
     )
 
 
@@ -55,7 +56,9 @@ async def create_settled(store: MetadataStore, path: str, value: bytes) -> int:
             if not lost or not await _holds(store, path, value, 0):
                 raise
             return 0
-    raise ConnectionLoss(f"it is unknown whether {path} was created; read it to find out")
+    raise ConnectionLoss(
+        f"the creation of {path} was not confirmed; check whether that node exists"
+    )
 
 
 async def delete_settled(
@@ -77,7 +80,9 @@ async def delete_settled(
             if not lost or not await _is_gone(store, path):
                 raise
             return
-    raise ConnectionLoss(f"it is unknown whether {path} was deleted; read it to find out")
+    raise ConnectionLoss(
+        f"the deletion of {path} was not confirmed; check whether that node still exists"
+    )
 
 
 async def _is_gone(store: MetadataStore, path: str) -> bool:

@@ -49,8 +49,8 @@ def passwords_only(logins: ZooKeeperLogins) -> Logins:
     passwords = tuple(login for login in logins if isinstance(login, Login))
     if passwords != logins:
         raise InvalidArgument(
-            "only ZooKeeper takes `certificate SUBJECT` in --metadata-credentials; for `magnetar"
-            " metadata` write USER:PASSWORD"
+            "invalid login in --metadata-credentials: only ZooKeeper accepts `certificate"
+            " SUBJECT`; use USER:PASSWORD with a `magnetar metadata` server"
         )
     return passwords
 
@@ -74,8 +74,9 @@ def read_logins(path: str) -> ZooKeeperLogins:
             logins.append(Subject(found[1]))
         elif line and not line.startswith("#"):
             raise InvalidArgument(
-                f"{path}, line {number}: invalid login; write USER:PASSWORD in ASCII, with only"
-                " letters, digits and `_.-` in the user, or `certificate CN=NAME`"
+                f"{path}, line {number}: invalid login; write USER:PASSWORD or `certificate"
+                " CN=NAME`. USER may contain only letters, digits and `_.-`, and PASSWORD must be"
+                " ASCII"
             )
     if not logins:
         raise InvalidArgument(f"{path} contains no login; add a line USER:PASSWORD")

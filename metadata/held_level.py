@@ -1,9 +1,8 @@
-"""Stores the format version (level) of the last broker that ran an older release, and when it
-stopped.
+"""Stores the format version (level) and the stop time of the last broker of an older release.
 
-After a rolling upgrade, brokers keep writing the old formats for a while, in case that broker
-returns. A broker that starts after it stopped learns of it from this record. Without the record,
-such a broker would write new formats at once.
+After a rolling upgrade, brokers keep writing the old formats for a while, in case the old broker
+returns. A broker that starts during this period has never seen the old broker. This record tells it
+to keep writing the old formats too.
 """
 
 from __future__ import annotations

@@ -123,8 +123,9 @@ async def _await_confirmations(
             return
         if clock.monotonic_s() >= deadline_s:
             raise OperationTimeout(
-                f"{', '.join(missing)} did not confirm the new key within {timeout_s:g} s. The old"
-                " key still works; upgrade or stop these processes, and run the command again"
+                f"key rotation timed out: {', '.join(missing)} did not confirm the new key within"
+                f" {timeout_s:g} s. The old key still works; upgrade or stop these processes, and"
+                " run the command again"
             )
         await clock.sleep(POLL_S)
 

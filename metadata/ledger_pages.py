@@ -131,12 +131,11 @@ def cut(
 
 
 def is_obsolete(name: str, version: int) -> bool:
-    """Return whether an unreferenced page can be deleted after the topic's record was updated from
-    `version`.
+    """Return whether an unreferenced page of a topic's ledger list can be deleted.
 
-    A page's name begins with the record version that its writer expected. If that is at most
-    `version`, the writer's compare-and-set can no longer succeed, so no record will refer to the
-    page.
+    `version` is the version of the topic's record that the caller has just replaced. A page's name
+    begins with the record version that the page's writer expected. If that is at most `version`,
+    the writer's compare-and-set can no longer succeed, so no record will ever refer to the page.
     """
     written_for = name.partition("-")[0]
     return written_for.isdecimal() and int(written_for) <= version
@@ -198,8 +197,8 @@ class LedgerPages:
         ledgers = tuple(info for info in decode_page(value) if info.ledger_id >= named.first_ledger)
         if not ledgers or ledgers[0].ledger_id != named.first_ledger:
             raise InvalidFrame(
-                f"page {named.name} of {topic} lacks ledger {named.first_ledger}, although the"
-                " topic's record lists it there"
+                f"inconsistent ledger list of topic {topic}: ledger {named.first_ledger} is missing"
+                f" from page {named.name} of the list"
             )
         return LedgerPage(named.name, ledgers)
 

@@ -33,8 +33,8 @@ nearly full.
 ADOPTED_PROPERTIES: Final = (("use", "adopted"),)
 """The properties of an adopted ledger.
 
-Its record was lost when the metadata was restored from a backup, and an operator then assigned the
-ledger to a topic.
+An adopted ledger is one that an operator assigned to a topic after a metadata restore lost the
+ledger's record.
 """
 
 
@@ -127,9 +127,12 @@ class LedgerMetadata:
                 raise self._invalid(f"has a malformed ensemble {members}")
         if self.state is LedgerState.CLOSED:
             if self.last_entry < NO_ENTRY_ID or self.length_bytes < 0:
-                raise self._invalid(f"cannot end at entry {self.last_entry}")
+                raise self._invalid(
+                    f"has an invalid last entry ({self.last_entry}) or length ({self.length_bytes}"
+                    " bytes)"
+                )
             if self.fragments[-1].first_entry > max(self.last_entry + 1, 0):
-                raise self._invalid("has a fragment that starts after its end")
+                raise self._invalid("has a fragment that starts after the ledger's last entry")
         elif self.last_entry != NO_ENTRY_ID:
             raise self._invalid("is not closed, but has a last entry")
 

@@ -58,9 +58,7 @@ LEVEL: Final = VERIFIED_REPLICATION
 
 NO_BOUND: Final = 1 << 30
 GONE_S: Final = 600.0
-"""The time after which a stopped process of an older release is assumed not to restart with that
-release.
-"""
+"""The time for which a stopped process of an older release is still expected to come back."""
 
 
 class HasLevel(Protocol):
@@ -83,8 +81,8 @@ class SteadyLevel:
     """The newest format version (level) that all processes can read, with a delay before it
     increases.
 
-    It increases only `GONE_S` after the last process of an older release has stopped. That process
-    may only be restarting, and must then still be able to read everything.
+    The version increases only `GONE_S` after the last process of an older release has stopped. That
+    process may just be restarting, and it could not read newer formats when it returns.
     """
 
     def __init__(self, clock: Clock) -> None:
@@ -93,8 +91,9 @@ class SteadyLevel:
         self._held_s = 0.0
 
     def hold(self, level: int, gone_s: float) -> None:
-        """Limit the format version to `level`, as if a process with that version had stopped
-        `gone_s` seconds ago.
+        """Limit the format version to `level`.
+
+        The effect is the same as if a process with that version had stopped `gone_s` seconds ago.
         """
         self._level, self._last = level, NO_BOUND
         self._held_s = self._clock.monotonic_s() - gone_s

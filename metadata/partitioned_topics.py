@@ -142,7 +142,8 @@ class PartitionedTopicRepository:
                 raise NotFound(f"{name} is being deleted")
             if record.partitions > partitions:
                 raise InvalidArgument(
-                    f"{name} has {record.partitions} partitions; partitions cannot be removed"
+                    f"partitions cannot be removed: topic {name} already has {record.partitions}"
+                    " partitions"
                 )
             return replace(record, partitions=partitions)
 
@@ -164,7 +165,9 @@ class PartitionedTopicRepository:
         """
         record, version = await self.get(name)
         if not record.deleting:
-            raise NotFound(f"{name} is not being deleted")
+            raise NotFound(
+                f"cannot delete the record of topic {name}: the topic is not marked for deletion"
+            )
         await self._nodes.delete(name, version)
         await self._leave_index(name)
 

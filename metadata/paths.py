@@ -224,9 +224,9 @@ def _ledger_number(ledger_id: LedgerId) -> int:
 
 
 def unclaimed_ledger(ledger_id: LedgerId) -> str:
-    """Return the path of the node for a ledger that bookies have but restored metadata lacks.
+    """Return the path of the node that tracks an unclaimed ledger. The paths sort by ledger id.
 
-    These paths sort by ledger id.
+    A ledger is unclaimed if bookies still store it after a metadata restore lost its record.
     """
     return f"{UNCLAIMED_LEDGERS}/{_ledger_number(ledger_id):016x}"
 

@@ -41,8 +41,8 @@ class Restoration:
     noticed_ms: int
 
     def may_lack(self, ledger_id: LedgerId) -> bool:
-        """Return whether the restored metadata may lack this ledger, because it may be newer than
-        the backup.
+        """Return whether this ledger may be newer than the backup, so that the restore lost its
+        record.
         """
         return self.first <= ledger_id < self.end
 
@@ -56,8 +56,9 @@ class RestorationsRecord:
 
     @property
     def end(self) -> LedgerId:
-        """The first ledger id above the range that the latest restore may have lost. New ledgers
-        start here.
+        """The first id for ledgers created after the latest metadata restore.
+
+        All ledgers whose records that restore may have lost have lower ids.
         """
         return max((one.end for one in self.restorations), default=LedgerId(0))
 

@@ -40,8 +40,8 @@ _HOST_PROBLEMS: Final = {
 class _Cursor:
     """A reference to a RocksDB iterator, which `RocksFolder.close` clears.
 
-    A live iterator keeps the database locked. With a direct reference, a traceback could keep the
-    iterator alive after the database is closed.
+    The database stays locked as long as any iterator exists. If code held the iterator in a local
+    variable, an exception's traceback could keep the iterator alive after `close`.
     """
 
     def __init__(self, iterator: RdictIter) -> None:

@@ -23,8 +23,9 @@ from metadata.records import encode_record
 from metadata.store import MetadataStore, child_names
 
 MARK: Final = encode_record({})
-"""The value of every node in the index of topics with delayed messages. It is empty, because the
-path names the topic and the ledger.
+"""The value of every node in the index of topics with delayed messages.
+
+The value has no fields. The node's path already names the topic and the ledger.
 """
 
 

@@ -40,9 +40,9 @@ class Record:
 
 @dataclass(frozen=True, slots=True)
 class Guard:
-    """An extra condition for a write: another node, the folder at `path`, must have `version`.
+    """An extra condition for a write: the node at `path` must have `version`.
 
-    The folder's value must be empty.
+    That node is a folder other than the node being written, and its value must be empty.
     """
 
     path: str

@@ -19,8 +19,9 @@ from metadata.records import encode_record
 from metadata.store import Cancel, MetadataStore
 
 GENERATION: Final = encode_record({})
-"""The value of the node that signals changes to a namespace's topics. It is empty, because watchers
-need only the write.
+"""The value of the node that signals changes to a namespace's topics.
+
+The value has no fields. Watchers react to each write of the node, and never read it.
 """
 
 

@@ -217,7 +217,9 @@ def _decode_page_name(part: Any) -> PageName:
 
 def _decode_run(part: Any) -> ScheduleRun:
     if not isinstance(part, list) or len(part) < 3 or not all(type(n) is int for n in part):
-        raise InvalidFrame("malformed schedule run in a stored topic record")
+        raise InvalidFrame(
+            "invalid topic record: an item in the list of delayed-message ledgers is malformed"
+        )
     return ScheduleRun(LedgerId(part[0]), *part[1:3])
 
 
@@ -225,7 +227,9 @@ def _decode_covered(numbers: tuple[int, ...]) -> tuple[int, int]:
     if not numbers:
         return NOTHING_COVERED
     if len(numbers) != 2:
-        raise InvalidFrame("malformed schedule_covered in a stored topic record")
+        raise InvalidFrame(
+            "invalid topic record: the field `schedule_covered` must hold two numbers"
+        )
     return numbers[0], numbers[1]
 
 
@@ -304,7 +308,8 @@ class TopicRepository:
         """
         if record.pages:
             raise InvalidArgument(
-                f"cannot write the record of {record.name}: it was read without its old ledgers"
+                f"cannot write the record of topic {record.name}: its ledger list is incomplete,"
+                " because the record was read without its old ledgers"
             )
         may_add = version.pages or self._level() >= LEDGER_PAGES
         parts = cut(

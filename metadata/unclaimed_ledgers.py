@@ -1,5 +1,6 @@
-"""Tracks unclaimed ledgers: those that bookies have, but that metadata restored from a backup lacks
-(R19).
+"""Tracks unclaimed ledgers (R19).
+
+A ledger is unclaimed if bookies still store it after a metadata restore lost its record.
 """
 
 from __future__ import annotations
@@ -16,7 +17,9 @@ from metadata.store import MetadataStore, child_names
 
 
 class Claim(Enum):
-    """An operator's decision about a ledger that bookies have but restored metadata lacks."""
+    """An operator's decision to keep or delete a ledger whose record was lost in a metadata
+    restore.
+    """
 
     OPEN = "open"
     """There is no decision yet, so bookies keep the ledger."""
@@ -25,16 +28,18 @@ class Claim(Enum):
 
 
 class UnclaimedLedgers:
-    """Lists the ledgers that bookies have but restored metadata lacks, with the operator's decision
-    about each.
+    """Tracks the ledgers whose records were lost in a metadata restore.
+
+    Bookies keep each such ledger until an operator decides what to do with it.
     """
 
     def __init__(self, store: MetadataStore) -> None:
         self._store = store
 
     async def report(self, ledger_id: LedgerId) -> Claim:
-        """Report a ledger that a bookie has but restored metadata lacks, and return whether to keep
-        or delete it.
+        """Report a ledger whose record was lost in a metadata restore.
+
+        Return the operator's decision, which tells the bookie whether to keep or delete the ledger.
         """
         path = paths.unclaimed_ledger(ledger_id)
         try:
@@ -48,8 +53,9 @@ class UnclaimedLedgers:
         return Claim.OPEN
 
     async def finish_reporting(self, bookie_id: BookieId, below: LedgerId) -> None:
-        """Record that a bookie has reported all its ledgers that restored metadata lacks, up to the
-        id `below` (exclusive).
+        """Record that a bookie has reported all its unclaimed ledgers with ids less than `below`.
+
+        A ledger is unclaimed if a metadata restore lost its record.
         """
         path, value = paths.bookie_report(bookie_id), encode_record({"below": below})
         try:
@@ -58,8 +64,9 @@ class UnclaimedLedgers:
             await create_settled(self._store, path, value)
 
     async def reported_below(self, bookie_id: BookieId) -> int:
-        """Return the id below which a bookie has reported all its ledgers that restored metadata
-        lacks, or 0.
+        """Return the ledger id below which a bookie has reported all its unclaimed ledgers, or 0.
+
+        A ledger is unclaimed if a metadata restore lost its record.
         """
         try:
             record = await self._store.get(paths.bookie_report(bookie_id))
@@ -88,11 +95,16 @@ class UnclaimedLedgers:
         path = paths.unclaimed_ledger(ledger_id)
         record = await self._store.get(path)
         if _decode_claim(record.value) is not Claim.OPEN:
-            raise NotFound(f"ledger {ledger_id} is no longer unclaimed")
+            raise NotFound(
+                f"cannot drop ledger {ledger_id}: another command has already dropped it"
+            )
         try:
             await put_settled(self._store, path, _encode_claim(Claim.DROPPED), record.version)
         except BadVersion:
-            raise NotFound(f"ledger {ledger_id} is no longer unclaimed") from None
+            raise NotFound(
+                f"cannot drop ledger {ledger_id}: another command changed its status at the same"
+                " time"
+            ) from None
 
     async def undo_drop(self, ledger_id: LedgerId) -> None:
         """Revert `drop`, so that bookies keep the ledger until an operator decides again."""
@@ -103,8 +115,8 @@ class UnclaimedLedgers:
     async def give_up(self, ledger_id: LedgerId) -> None:
         """Allow bookies to delete a ledger whose metadata record is about to be deleted.
 
-        Otherwise bookies would assume that a restore from a backup lost the record, and would keep
-        the ledger.
+        After a metadata restore, bookies keep ledgers that have no record, in case the restore lost
+        the record. This call tells them that the deletion is intended.
         """
         try:
             await create_settled(
@@ -124,4 +136,7 @@ def _decode_claim(value: bytes) -> Claim:
     try:
         return Claim(text)
     except ValueError:
-        raise InvalidFrame(f"unknown claim {text!r} of a stored unclaimed ledger") from None
+        raise InvalidFrame(
+            "invalid record of an unclaimed ledger: the field `claim` has the unknown value"
+            f" {text!r}"
+        ) from None

@@ -59,8 +59,9 @@ async def protect_metadata(url: str, security: Security, *, undo: bool, dedicate
         await read_cluster(store)  # a mistyped chroot may belong to another program
         if not store.chroot and not dedicated:
             raise InvalidArgument(
-                "this cluster has no chroot, so every node of ZooKeeper would change; add"
-                " --dedicated if nothing else uses this ZooKeeper"
+                "cannot change the ACLs: the metadata URL has no chroot, so the change would"
+                " affect every node in ZooKeeper; add --dedicated if only this cluster uses this"
+                " ZooKeeper"
             )
         users = [] if undo else users_of(security.logins)
         return await restrict_all(store, users, SystemClock())

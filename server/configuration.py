@@ -112,9 +112,9 @@ def from_environment(
 ) -> Iterator[RawSetting]:
     """Yield the settings that environment variables define.
 
-    `options` are the variables that the command line reads itself. Raises InvalidArgument for a
-    variable that looks like a misspelling. Other unknown variables only cause a warning, since they
-    may belong to another program.
+    `options` names the variables that are command-line options rather than settings. An unknown
+    variable that resembles a known one raises InvalidArgument. Any other unknown variable only logs
+    a warning, because another program may use that variable.
     """
     keys = {variable(process, key): key for key in _keys(process)}
     others, prefix = {*options}, variable(process, "")

@@ -264,8 +264,8 @@ async def serve_metadata(
     logins = passwords_only(security.logins)
     if mode is not AccessControlMode.OFF and not security.logins:
         raise InvalidArgument(
-            f"--access-control {mode} needs --metadata-credentials, the file with which brokers and"
-            " bookies log in"
+            f"--access-control {mode} needs --metadata-credentials, a file with the logins of"
+            " brokers and bookies"
         )
     async with AsyncExitStack() as stack:
         store = EmbeddedStore.open(_folder(data), on_fatal=end_process)

@@ -156,7 +156,7 @@ def _tls_settings(options: Mapping[str, Any]) -> TlsSettings:
         )
     if options.get("certificate_role") and not options["tls_client_ca"]:
         raise InvalidArgument(
-            "--certificate-role needs --tls-client-ca, the authority of the clients' certificates"
+            "--certificate-role needs --tls-client-ca, the CA certificate for verifying clients"
         )
     return TlsSettings(
         certificate,

@@ -1,7 +1,8 @@
 """Stops other web sites from using a visitor's browser to reach an HTTP port.
 
-A browser sends requests for any page, also to the local machine and its network. With DNS rebinding
-a page can even read the responses. So a port on the loopback interface also checks the Host header.
+Any web page can make the browser send requests to the local machine or its network. With DNS
+rebinding, the page can even read the responses. Such requests carry the page's own host name, so a
+port on the loopback interface also checks the Host header.
 """
 
 from __future__ import annotations

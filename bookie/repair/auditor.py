@@ -70,10 +70,12 @@ class Auditor:
         self._short_of_bookies += lacks_copies(metadata, self._roster())
 
     async def _check_ends(self, metadata: LedgerMetadata) -> None:
-        """Check once that each bookie has its last entry of each finished fragment, and repair it.
+        """Check once that each bookie has its last entry of each finished fragment, and copy what
+        is missing.
 
-        A writer ends a fragment without waiting for the slowest bookie. If that bookie's last adds
-        then fail, nothing marks the fragment as under-replicated.
+        A writer ends a fragment without waiting for the slowest bookie. That bookie's last adds may
+        still fail afterwards. The fragment is then not marked as under-replicated, so only this
+        check finds the gap.
         """
         checked, roster = self._checked[metadata.ledger_id], self._roster()
         new = [copy for copy in copies_of(metadata, metadata.last_entry) if copy.last > checked]

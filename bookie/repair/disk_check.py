@@ -1,7 +1,8 @@
 """Verifies every byte of a bookie's files, including those that reads of entries never touch.
 
-Damage to a header or a fence record is harmless while the index is intact, and damage to the index
-is harmless while the log is intact. Each is repaired from the other before both are damaged.
+The log and the index can each be repaired from the other. A damaged header or fence record in the
+log is harmless while the index is intact. A damaged index is harmless while the log is intact. This
+check finds damage on one side before the other side is damaged too.
 """
 
 from __future__ import annotations

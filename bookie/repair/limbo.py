@@ -52,8 +52,8 @@ class LimboRepair:
         if (state.limbo_epoch, restored_below) != (self._epoch, self._restored_below):
             if await self._records.next_id() <= state.limbo_ceiling:
                 raise RepairIncomplete(
-                    "the metadata server is out of date: it does not know all ledger ids that"
-                    " were in use when this bookie lost data"
+                    "cannot repair this bookie's data loss yet: the metadata is out of date (its"
+                    " next ledger id is too low)"
                 )
             self._worklist.replace(
                 [one async for one in self._records.list() if one <= state.limbo_ceiling]

@@ -42,7 +42,7 @@ class Rejoining:
         await self._parts.copier.fill_ends(metadata, own)
 
     async def report_unclaimed(self) -> None:
-        """Report the ledgers on this disk that the restored metadata lacks.
+        """Report this disk's ledgers whose metadata was lost in a restore from a backup.
 
         Afterwards, record that the report is complete. See `ledger.repair.restored`.
         """

@@ -22,7 +22,9 @@ _log = logging.getLogger(__name__)
 
 
 class RepairService:
-    """Runs each repair job in its own task, because a scrub takes days."""
+    """Runs each repair job in its own task, so that a scrub, which takes days, blocks no
+    other job.
+    """
 
     def __init__(
         self,

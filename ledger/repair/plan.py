@@ -102,8 +102,8 @@ def lacks_copies(metadata: LedgerMetadata, roster: Roster) -> bool:
 def can_fence(metadata: LedgerMetadata, roster: Roster) -> bool:
     """Return whether enough bookies are available to fence the ledger (R8).
 
-    Without enough bookies, recovery should not be started. It would fail, but would still stop the
-    ledger's writer, which might otherwise have replaced the failed bookies.
+    Do not start ledger recovery if this is False. The recovery would fail, but it would still stop
+    the ledger's writer. A writer that keeps running may yet replace the failed bookies.
     """
     coverage = QuorumCoverage(
         Quorums(metadata.ensemble_size, metadata.write_quorum, metadata.ack_quorum)
@@ -156,8 +156,8 @@ def _clear_mark(index: int, metadata: LedgerMetadata, roster: Roster) -> Change 
 def _widen(metadata: LedgerMetadata, roster: Roster) -> Change | None:
     """Plan to raise the write quorum of a ledger that was created with too few bookies.
 
-    Every bookie of such a ledger stores every entry, and so do the added bookies. Readers that have
-    the old metadata therefore still find every entry.
+    In such a ledger, every bookie stores every entry. The added bookies also get every entry, and
+    nothing is moved. Readers that have the old metadata therefore still find every entry.
     """
     size = metadata.ensemble_size
     wanted = metadata.wanted_write_quorum - size
@@ -184,7 +184,8 @@ def _replacements(
     """Choose replacements for the fragment's bookies that are lost or being decommissioned.
 
     The result maps each old bookie to its replacement. If there are too few replacements, lost
-    bookies get them first, because the others still have their data.
+    bookies are replaced first. A bookie that is being decommissioned can wait, because it still has
+    its data.
     """
     going = sorted(
         filter(roster.needs_replacement, fragment.ensemble), key=lambda one: one in roster.running

@@ -92,7 +92,7 @@ class Repairer:
         now_s = self._ledgers.clock.monotonic_s()
         if now_s - waiting.setdefault((ledger_id, metadata.state), now_s) < self._close_timeout_s:
             raise RepairIncomplete(
-                "the ledger is not closed yet; waiting for its owner to close it"
+                "cannot repair the ledger yet: waiting for its owner to close it"
             )
         if not plan.can_fence(metadata, self._roster()):
             raise RepairIncomplete(

@@ -1,10 +1,11 @@
 """Checks that every stored ledger is accounted for after a restore of the metadata (R8, R19).
 
-Metadata that was restored from a backup may lack ledgers that bookies store. An operator must
-either attach each such ledger to a topic (adopt it) or delete it (drop it). Adopting a ledger asks
-every bookie for its entries, and trusts each answer of "no such entry". So until all these ledgers
-are handled, a bookie that has lost data must not resume giving that answer, and no bookie may be
-removed from the cluster.
+Restoring the metadata from a backup loses the records of newer ledgers, which bookies still store.
+An operator must either attach each such ledger to a topic (adopt it) or delete it (drop it).
+
+Adoption asks every bookie for the ledger's entries, and trusts each reply of "no such entry". Two
+rules therefore hold until all these ledgers are handled. A bookie that has lost data must not give
+that reply. And no bookie may be removed from the cluster.
 """
 
 from __future__ import annotations
@@ -29,12 +30,13 @@ async def require_all_claimed(parts: RepairParts) -> None:
     for bookie in await parts.bookies.known():
         if bookie not in given_up and await unclaimed.reported_below(bookie) < end:
             raise RepairIncomplete(
-                f"the metadata was restored, and bookie {bookie} has not reported its ledgers yet;"
-                " start it, or decommission it if its disk is lost"
+                f"cannot check for ledgers that the metadata restore lost: bookie {bookie} has not"
+                " reported its ledgers yet; start the bookie, or decommission it if its disk is"
+                " lost"
             )
     if await unclaimed.list():
         raise RepairIncomplete(
-            "some ledgers have no metadata, because it was restored from an older backup; list"
-            " them with `magnetar admin ledgers unclaimed`, then keep each with"
-            " `magnetar admin ledgers adopt` or delete it with `magnetar admin ledgers drop`"
+            "some ledgers have no metadata after a restore from a backup. List them with `magnetar"
+            " admin ledgers unclaimed`. Then keep each one with `magnetar admin ledgers adopt`, or"
+            " delete it with `magnetar admin ledgers drop`"
         )

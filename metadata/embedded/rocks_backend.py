@@ -48,7 +48,8 @@ class RocksBackend:
         found = self._files.get(b"f")
         if found is not None and found[0] > FORMAT:
             raise NotSupported(
-                f"the metadata files have the unsupported format {found[0]}; upgrade this process"
+                f"the metadata files have the unsupported format version {found[0]}; upgrade this"
+                " process"
             )
         for key, value in self._files.scan():
             try:

@@ -55,7 +55,10 @@ class StoredState:
 
 @dataclass(slots=True)
 class Batch:
-    """Writes that become durable together. A value of None removes the node or session."""
+    """A group of changes that is written to disk atomically.
+
+    In `nodes` and `sessions`, a value of None deletes that node or session.
+    """
 
     nodes: dict[str, tuple[bytes, int, int] | None]
     sessions: dict[int, float | None]

@@ -18,7 +18,7 @@ from metadata.served.link import ServedLink
 from metadata.served.wire import Request, RequestKind
 
 NONCE_BYTES: Final = 32
-_SAME_FILE: Final = "give it and this process the same --metadata-credentials"
+_SAME_FILE: Final = "use the same --metadata-credentials for the server and this process"
 
 
 async def log_in(link: ServedLink, login: Login) -> None:
@@ -31,7 +31,9 @@ async def log_in(link: ServedLink, login: Login) -> None:
     nonces += await call(RequestKind.CHALLENGE, nonces)
     server_proof = await call(RequestKind.LOGIN, _proof(login, "client", nonces))
     if not hmac.compare_digest(server_proof, _proof(login, "server", nonces)):
-        raise Unauthorized(f"the metadata server does not know the password; {_SAME_FILE}")
+        raise Unauthorized(
+            f"login failed: the metadata server does not know the password; {_SAME_FILE}"
+        )
 
 
 class LoginCheck:

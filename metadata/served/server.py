@@ -153,7 +153,7 @@ class _Connection:
             self._send(Reply(ReplyKind.OK, request.request_id, self._login.respond(request)))
         elif self._session_id == NO_SESSION:
             raise InvalidFrame(
-                "this is a Magnetar metadata port; a connection must start with HELLO"
+                "invalid request: a connection to this Magnetar metadata port must start with HELLO"
             )
         elif self._store.touch(self._session_id) is None:
             self.refuse(request.request_id, SessionExpired("the session ended"))
@@ -183,7 +183,7 @@ class _Connection:
 
     def _hello(self, request: Request) -> None:
         if request.value != MAGIC or self._greeted:
-            raise InvalidFrame("this is a Magnetar metadata port; it does not speak this protocol")
+            raise InvalidFrame("unsupported protocol: this is a Magnetar metadata port")
         if not self._login.passed:
             if self._server.enforce:
                 raise Unauthorized(

@@ -20,7 +20,7 @@ from metadata.zookeeper.kazoo_lookups import KazooLookups
 CONNECT_FRACTION: Final = 1 / 3
 """The fraction of the session timeout in which every server is tried once.
 
-The other two thirds are needed to notice that a server is unresponsive.
+The client may already have spent the rest of the timeout noticing that its server is unresponsive.
 """
 MIN_CONNECT_TIMEOUT_S: Final = 0.5
 

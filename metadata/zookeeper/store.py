@@ -115,12 +115,12 @@ def translate(error: BaseException, path: str) -> MagnetarError:
 def _use_sasl(connection: Any, login: Login) -> None:
     """Make kazoo log in with SASL on each connection.
 
-    The number of SASL exchanges is limited, because a server without SASL sends empty responses, to
-    which kazoo would reply forever.
+    The number of SASL exchanges is limited. A server without SASL sends empty responses, and kazoo
+    would reply to them forever.
 
-    ZooKeeper closes the connection both when it refuses a login and when a leader election begins.
-    So if the login has worked before, it is treated as refused only after several failures in a
-    row.
+    ZooKeeper refuses a login by closing the connection, but it also closes connections when a
+    leader election begins. A login that has worked before therefore counts as refused only after
+    several failures in a row.
     """
     submit, authenticate = connection._submit, connection._authenticate_with_sasl
     retries_left = 0
@@ -201,7 +201,8 @@ class ZooKeeperStore:
             check_path(chroot)
         if logins and isinstance(logins[0], Subject) and tls is None:
             raise InvalidArgument(
-                "a login by certificate needs zk+tls:// in --metadata, and --tls-certificate"
+                "a login by certificate needs TLS; use a zk+tls:// URL in --metadata, and add"
+                " --tls-certificate"
             )
         client = KazooClient(
             hosts=hosts,
@@ -361,16 +362,16 @@ class ZooKeeperStore:
             await self._request(create, path)
         except InvalidArgument:
             raise Unauthorized(
-                "ZooKeeper has received no certificate; give --tls-certificate, and leave"
-                " ssl.clientAuth=need in zoo.cfg"
+                "ZooKeeper received no client certificate from this process; add"
+                " --tls-certificate, and check that zoo.cfg has ssl.clientAuth=need"
             ) from None
         own, _ = await self._request(client.get_acls_async, path)
         with contextlib.suppress(Unauthorized):  # then it ends with the session
             await self._request(client.delete_async, path)
         if not any(one in wanted for one in own):
             raise Unauthorized(
-                "--metadata-credentials would lock this process out; add the line `certificate"
-                f" {own[0].id.id}`"
+                "the logins in --metadata-credentials would lock this process out of ZooKeeper;"
+                f" add the line `certificate {own[0].id.id}` to that file"
             )
 
     def watch(self, path: str, callback: Callable[[], None]) -> Cancel:
@@ -627,5 +628,5 @@ class ZooKeeperStore:
 def _ignore(value: Any, error: BaseException | None) -> None:
     """Discard a request's result.
 
-    When both a node and its children are watched, only the result of the second request is handled.
+    Watching both a node and its children takes two requests. This is the callback of the first one.
     """

@@ -65,8 +65,8 @@ async def decommission(
     """Move all ledgers off a bookie, then verify their copies.
 
     Raises NotFound, InvalidArgument or NotEnoughBookies before changing anything. Raises
-    RepairIncomplete if the metadata was restored from a backup and bookies still have ledgers that
-    it lacks.
+    RepairIncomplete if a metadata restore lost the records of ledgers, and an operator has not yet
+    adopted or dropped those ledgers.
     """
     await _check_known(parts, bookie)
     held = [one async for one in parts.records.read_all() if bookie in one.bookies]
@@ -180,7 +180,7 @@ class _Obstacles:
 async def _pause(parts: RepairParts, bookie: BookieId) -> None:
     await parts.clock.sleep(parts.limits.check_interval_s)
     if bookie not in await parts.bookies.leaving():
-        raise InvalidArgument(f"the decommission of {bookie} was ended by another command")
+        raise InvalidArgument(f"the decommission of bookie {bookie} was ended by another command")
 
 
 async def cancel(parts: RepairParts, bookie: BookieId) -> None:

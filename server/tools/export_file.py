@@ -50,8 +50,8 @@ def read_export(file: Path) -> Nodes:
         raise InvalidArgument(f"{file} was not written by `magnetar metadata export`")
     if document[_FORMAT_KEY] != _FORMAT:
         raise NotSupported(
-            f"{file} has format {document[_FORMAT_KEY]!r}, and this release reads {_FORMAT}; import"
-            " it with the release that wrote it"
+            f"cannot import {file}: its format version is {document[_FORMAT_KEY]!r}, but this"
+            f" release reads only version {_FORMAT}; use the release that wrote the file"
         )
     if document.get("sha256") != _checksum(document.get("nodes")):
         raise InvalidArgument(f"{file} was changed or damaged after the export; export it again")

@@ -49,10 +49,11 @@ async def _in_folder(data: Path) -> AsyncIterator[MetadataStore]:
 
 
 async def export_nodes(store: MetadataStore) -> Nodes:
-    """Read all nodes of a stopped cluster.
+    """Read all metadata nodes of a stopped cluster.
 
-    Raises NotFound if there is no cluster, and ResourceInUse if it is running, because the nodes
-    are not read as one snapshot.
+    The nodes are not read as one snapshot, so changes during the read would make the result
+    inconsistent. Raises ResourceInUse if the cluster is running, and NotFound if there is no
+    cluster.
     """
     await read_cluster(store)
     await _require_stopped(store)
@@ -69,8 +70,9 @@ async def import_nodes(store: MetadataStore, nodes: Nodes) -> None:
     present = await _read_all(store)
     if other := [path for path, value in present.items() if nodes.get(path) != value]:
         raise AlreadyExists(
-            f"the target already has other content, such as {min(other)}; import into an unused"
-            " chroot (zk://HOST/NAME), without `magnetar cluster init`"
+            f"cannot import: the target store already has other content, such as {min(other)};"
+            " import into an unused chroot (zk://HOST/NAME), and do not run `magnetar cluster"
+            " init` first"
         )
 
     async def create(path: str) -> None:
@@ -79,7 +81,8 @@ async def import_nodes(store: MetadataStore, nodes: Nodes) -> None:
     def stage(path: str) -> tuple[bool, int]:
         """Return a sort key that puts parents first and the cluster's record last.
 
-        No server starts without that record, so none runs on a partial import.
+        Servers refuse to start without the cluster's record. Writing it last keeps them from using
+        a partial import.
         """
         return path == paths.CLUSTER, path.count("/")
 
@@ -109,8 +112,9 @@ async def _require_stopped(store: MetadataStore) -> None:
     if running:
         raise ResourceInUse(
             "the cluster is still running (registered:"
-            f" {', '.join(map(paths.decode_name, running))}); stop all brokers and bookies, and let"
-            " the metadata service run until their sessions have ended"
+            f" {', '.join(map(paths.decode_name, running))}); stop all brokers and bookies, then"
+            " wait until their metadata sessions have ended. Keep the metadata service running"
+            " meanwhile"
         )
 
 

@@ -1,5 +1,7 @@
-"""Finds and deletes orphans: ledgers that belong to no topic, and that no broker can still add to
-one (R21).
+"""Finds and deletes orphaned ledgers (R21).
+
+A ledger is orphaned if no topic lists it. It is deleted only once the broker that created it can no
+longer add it to a topic.
 """
 
 from __future__ import annotations
@@ -39,8 +41,8 @@ class Orphans:
     async def note_creators(self) -> None:
         """Remember the metadata sessions of the running brokers.
 
-        Ledgers that these sessions created are not deleted, because their broker may still add them
-        to a topic.
+        A ledger that one of these sessions created is not deleted. Its broker may still add the
+        ledger to a topic.
         """
         for value in (await Registrations(self._parts.store).values(paths.BROKERS)).values():
             broker = decode_broker(value)

@@ -33,7 +33,7 @@ def test_quorums_out_of_order_are_refused() -> None:
 def test_the_ack_quorum_is_never_lowered() -> None:
     assert Quorums(3, 3, 2).fitted(2) == Quorums(2, 2, 2)
     assert Quorums(5, 3, 2).fitted(4) == Quorums(4, 3, 2)
-    with pytest.raises(NotEnoughBookies, match=r"1 of 2 .policy ack_quorum.; start more"):
+    with pytest.raises(NotEnoughBookies, match=r"2 needed .policy ack_quorum., 1 available; start"):
         Quorums(3, 3, 2).fitted(1)
 
 

@@ -226,7 +226,7 @@ async def test_without_bookies_appends_wait_and_say_why() -> None:
         results = Results()
         log.append(b"a", results)
         await until(lambda: log.blocked_reason is not None)
-        assert "1 of 2 (policy ack_quorum)" in str(log.blocked_reason)
+        assert "2 needed (policy ack_quorum), 1 available" in str(log.blocked_reason)
         made.bookies.bookies.update(type(made.bookies)("k2").bookies)
         await made.register("k2")
         await results.wait(1)
