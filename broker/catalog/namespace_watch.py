@@ -29,7 +29,8 @@ NAMES_AT_ONCE: Final = 32
 LISTING_SHARE: Final = 0.25
 """Limits the share of time that is spent listing a namespace's topics.
 
-The pause after a listing is its duration divided by this value, at most `LONGEST_PAUSE_S`.
+After a listing, the watch pauses for the listing's duration divided by this value. The pause is at
+most `LONGEST_PAUSE_S`.
 """
 LONGEST_PAUSE_S: Final = 1.0
 RETRY_S: Final = 0.5
@@ -103,9 +104,9 @@ class NamespaceWatch:
         new_names = watcher.names - self._names.keys()
         if len(self._names) + len(new_names) > self._limits.watched_names:
             raise ConnectionFailed(
-                f"limit of topics watched by name in {self._tenant}/{self._namespace} reached"
-                f" ({self._limits.watched_names:,}; setting watched_names); watch by a pattern, or"
-                " ask another broker"
+                "too many topics are watched by name in namespace"
+                f" {self._tenant}/{self._namespace}: the limit is {self._limits.watched_names:,}"
+                " (setting watched_names); watch by a pattern, or ask another broker"
             )
         if watcher.pattern:
             matching = self._patterns.get(watcher.pattern)

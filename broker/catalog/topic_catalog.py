@@ -63,8 +63,9 @@ class TopicCatalog:
     async def obtain(self, name: TopicName, *, must_exist: bool = False) -> AnyTopicRecord:
         """Return the topic's record, creating the topic if the policy allows.
 
-        With `must_exist`, only a partition of an existing topic is created. Raises TopicNotFound if
-        the topic does not exist and is not created, or if the partition number is out of range.
+        With `must_exist`, no new topic is created, but a partition of an existing topic may be.
+        Raises TopicNotFound if the topic does not exist and is not created, or if the partition
+        number is out of range.
         """
         try:
             return await self._partitioned.read(name.full)
@@ -104,11 +105,13 @@ class TopicCatalog:
         """
         if not name.persistent:
             raise InvalidArgument(
-                "non-persistent topics cannot be created; they exist while they are in use"
+                "non-persistent topics cannot be created explicitly; connect a producer or"
+                " consumer instead"
             )
         if name.partition >= 0:
             raise InvalidArgument(
-                f"{name.full} is the name of a partition; create {name.base.full} with partitions"
+                f"cannot create {name.full}: it is the name of a partition; create"
+                f" {name.base.full} with partitions"
             )
         if partitions:
             check_partitions(partitions)
@@ -127,7 +130,7 @@ class TopicCatalog:
         check_partitions(partitions)
         record = await self._existing(name)
         if isinstance(record, TopicRecord):
-            raise InvalidArgument(f"{name.full} is not partitioned, so it cannot get partitions")
+            raise InvalidArgument(f"cannot add partitions: {name.full} is not partitioned")
         check_partitions_keep_order(name, await self._resolver.resolve(name), partitions)
         try:
             async with self.within_topic_limit(name, partitions):
@@ -146,8 +149,8 @@ class TopicCatalog:
         """Check `max_topics_per_namespace` for a topic that the `async with` body creates or grows.
 
         Raises InvalidArgument if the limit would be exceeded. `unrecorded` counts the namespace's
-        topics that are not in the metadata store. The check is serialized per namespace on this
-        broker only, so concurrent requests to different brokers can exceed the limit.
+        topics that are not in the metadata store. The check takes a lock that is local to this
+        broker, so concurrent requests to different brokers can exceed the limit.
         """
         limit = await self._resolver.max_topics(name.tenant, name.namespace)
         if limit <= 0:
@@ -161,8 +164,9 @@ class TopicCatalog:
             if more > 0 and used + more > limit:
                 raise InvalidArgument(
                     f"topic limit of namespace {name.tenant}/{name.namespace} reached ({limit:,};"
-                    f" policy max_topics_per_namespace): it has {used:,} topics and partitions, and"
-                    f" {name.local} needs {more:,} more; delete topics or raise the limit"
+                    f" policy max_topics_per_namespace): it has {used:,} topics and partitions,"
+                    f" and topic {name.local} needs {more:,} more; delete topics or raise the"
+                    " limit"
                 )
             yield
 

@@ -86,7 +86,7 @@ class TopicDeletion:
                 break
         else:
             raise ConnectionFailed(
-                f"{name} was not deleted, because its record keeps changing; try again"
+                f"cannot delete {name}: its metadata keeps being changed concurrently; try again"
             )
         self._forced.add(name)
         try:
@@ -149,8 +149,8 @@ class TopicDeletion:
                 if record.name in self._forced:
                     continue
                 raise ConnectionFailed(
-                    f"{record.name} is being deleted, but its former owner may still be running:"
-                    f" {error}; try again"
+                    f"cannot finish deleting {record.name}: fencing its ledgers failed: {error};"
+                    " try again"
                 ) from error
 
     async def _delete(self, record: TopicRecord, version: TopicVersion) -> None:

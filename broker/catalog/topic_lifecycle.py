@@ -98,33 +98,40 @@ class TopicLifecycle:
         name = TopicName.parse(topic)
         if not name.persistent:
             raise InvalidArgument(
-                f"{name.full} is not persistent; it is deleted when it is no longer in use"
+                f"cannot terminate, truncate or delete {name.full}: it is not persistent"
             )
         if await self._catalog.partitions_of(name):
-            raise InvalidArgument(f"{name.full} is partitioned; name one of its partitions")
+            raise InvalidArgument(
+                f"this operation needs a single partition: {name.full} is partitioned; name one of"
+                " its partitions"
+            )
         return await self._open_topic(topic)
 
 
 def _refuse_if_used(topic: Topic) -> None:
     if topic.publishing.producers:
         raise ResourceInUse(
-            f"{topic.name} has {len(topic.publishing.producers)} connected producers, such as"
-            f" {next(iter(topic.publishing.producers))!r}; close them, or delete by force"
+            f"cannot delete {topic.name}: it has {len(topic.publishing.producers)} connected"
+            f" producers, such as {next(iter(topic.publishing.producers))!r}; close them, or"
+            " delete by force"
         )
     names = sorted(one.name for one in topic.subscriptions() if one.name)
     if names:
         shown = ", ".join(map(repr, names[:SHOWN_NAMES]))
         raise ResourceInUse(
-            f"{topic.name} has {len(names)} subscriptions, such as {shown}; delete them, or"
-            " delete the topic by force"
+            f"cannot delete {topic.name}: it has {len(names)} subscriptions, such as {shown};"
+            " delete them, or delete the topic by force"
         )
     if (scheduled := topic.refusal_for_delayed_messages("delete by force")) is not None:
         raise scheduled
     for peer in topic.replication.peers():
         if peer.backlog_messages:
             raise ResourceInUse(
-                f"{topic.name} has {peer.backlog_messages:,} messages that cluster {peer.cluster}"
-                " has not confirmed; wait for that, or delete by force"
+                f"cannot delete {topic.name}: it has {peer.backlog_messages:,} messages that"
+                f" cluster {peer.cluster} has not confirmed; wait until they are replicated, or"
+                " delete by force"
             )
     if topic.in_use:
-        raise ResourceInUse(f"{topic.name} has connected readers; close them, or delete by force")
+        raise ResourceInUse(
+            f"cannot delete {topic.name}: it has connected readers; close them, or delete by force"
+        )

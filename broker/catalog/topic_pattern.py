@@ -1,7 +1,8 @@
 """Regular expressions for topic names, matched in linear time.
 
-Patterns come from clients, and a pattern of twenty characters can keep the standard library's
-engine busy for hours. RE2 avoids this by rejecting backreferences and look-around.
+Patterns come from clients, and a pattern of twenty characters can keep Python's backtracking `re`
+engine busy for hours. This module uses RE2, which does not backtrack. RE2 supports neither
+backreferences nor look-around.
 """
 
 from __future__ import annotations

@@ -27,8 +27,9 @@ from metadata.subscriptions import SubscriptionRecord, SubscriptionRepository
 Subscribe = Callable[[PartitionedTopicRecord, OpenConsumer, Callable[[], bool]], Awaitable[int]]
 """A function that creates or changes a subscription in all partitions, as a consumer requests.
 
-It does nothing if its third argument returns True, which means that the change was made
-concurrently. It returns the number of stored messages that a new subscription skips.
+The third argument is a callback that returns whether another request has already made the change.
+If so, the function does nothing. The result is the number of stored messages that a new
+subscription skips.
 """
 
 
@@ -42,9 +43,9 @@ class TopicSubscriptions:
         self._catalog = catalog
         self._level = level
         self.subscribe: Subscribe | None = None
-        """Changes a subscription in all partitions.
+        """The function that changes a subscription in all partitions.
 
-        Administration sets this, because it must call other brokers.
+        `broker.administration` sets it when the broker starts.
         """
 
     @property
@@ -53,7 +54,10 @@ class TopicSubscriptions:
         return self._level() >= TOPIC_SUBSCRIPTIONS
 
     async def base_of(self, name: TopicName) -> PartitionedTopicRecord | None:
-        """Return the partitioned topic that `name` is or belongs to, unless it is being deleted."""
+        """Return the record of the partitioned topic that `name` is or belongs to.
+
+        Return None if there is no such topic, or if it is being deleted.
+        """
         try:
             record = await self._catalog.existing(name.base)
         except TopicNotFound:

@@ -47,11 +47,11 @@ class TopicWatches:
             raise InvalidArgument("nothing to watch: give topic names or a pattern")
         await self._resolver.resolve(TopicName(True, tenant, local, "any"))
         if self._stopped:
-            raise NotServing("this broker is leaving the cluster; try another")
+            raise NotServing("this broker is leaving the cluster; try another broker")
         if self.watchers >= self._limits.topic_watchers:
             raise NotServing(
-                f"limit of clients that watch topics reached ({self._limits.topic_watchers:,} per"
-                " broker; setting topic_watchers); try another broker"
+                "too many clients watch topics on this broker: the limit is"
+                f" {self._limits.topic_watchers:,} (setting topic_watchers); try another broker"
             )
         watch = self._namespaces.get((tenant, local))
         if watch is None:
@@ -88,7 +88,10 @@ class TopicWatches:
             )
         for name in names:
             if (name.tenant, name.namespace) != (tenant, namespace) or not name.persistent:
-                raise InvalidArgument(f"{name} is not a persistent topic of {tenant}/{namespace}")
+                raise InvalidArgument(
+                    f"cannot watch {name}: it is not a persistent topic of namespace"
+                    f" {tenant}/{namespace}"
+                )
         return frozenset(name.full for name in names)
 
 

@@ -23,9 +23,9 @@ if TYPE_CHECKING:
     from broker.dispatch.dispatcher import Dispatcher
 
 SPARE_BEGUN = 64
-"""Number of stale items allowed in `begun` before it is pruned.
+"""Number of stale items allowed in `ConsumerSession.begun`.
 
-It is pruned when its size exceeds twice the number of entries in flight plus this number.
+`begun` is pruned when its size exceeds twice the number of entries in flight plus this number.
 """
 
 
@@ -85,9 +85,9 @@ class ConsumerSession:
     """The broker's side of a connected consumer.
 
     The session receives the client's permits, acknowledgements and seeks, and sends messages to the
-    client. `backlog_bytes` returns the number of bytes that the stream has not sent yet. When they
-    reach the setting `consumer_backlog_bytes`, dispatch to this consumer pauses until `resume()` is
-    called.
+    client. `backlog_bytes` returns the number of bytes that the stream has not sent yet. When that
+    number reaches the setting `consumer_backlog_bytes`, dispatch to this consumer pauses until
+    `resume()` is called.
     """
 
     __slots__ = (
@@ -153,8 +153,9 @@ class ConsumerSession:
         self.reports_begun = False
         """Whether the client reports which messages its application has started to process.
 
-        It does so for messages suspected of having crashed an earlier consumer. Such a client can
-        also resume its session after a reconnect, by presenting `return_token`.
+        The client reports only messages that are suspected of having crashed an earlier consumer. A
+        client with this feature can also resume its session after a reconnect, by presenting
+        `return_token`.
         """
         self.return_token = ""
         self.lost_access = False
@@ -163,7 +164,7 @@ class ConsumerSession:
         If so, the redelivery count of its unacknowledged messages is not incremented.
         """
         self.begun: dict[tuple[int, int], int] = {}
-        """The masks of the messages that the application has started to process, by entry."""
+        """For each entry, a bitmap of the messages that the application has started to process."""
         self.parked = False
         """Whether round-robin dispatch skips this consumer, because it could not take messages."""
         self.skipped_messages = self.missed_messages = 0
@@ -197,8 +198,8 @@ class ConsumerSession:
         """Whether the client may delay acknowledgements to send them in groups.
 
         This is false with key ordering, where later messages often wait for the acknowledgement of
-        earlier ones. If it is true, the broker can still request the delayed acknowledgements with
-        the event ACKNOWLEDGE_AT_ONCE.
+        earlier ones. The broker can ask for delayed acknowledgements at any time, with the event
+        ACKNOWLEDGE_AT_ONCE.
         """
         return not self._subscription.dispatcher.mode.ordered
 
@@ -250,8 +251,8 @@ class ConsumerSession:
     def begin(self, positions: Sequence[MessagePosition]) -> None:
         """Record that the application has started to process these messages.
 
-        If the consumer then crashes, this counts as a failed delivery for those that were already
-        suspected of crashing a consumer.
+        If the consumer then crashes, each of these messages that was already suspected of crashing
+        a consumer has its redelivery count incremented.
         """
         if len(self.begun) > 2 * len(self.held) + SPARE_BEGUN:
             self.begun = {key: mask for key, mask in self.begun.items() if key in self.held}
@@ -313,8 +314,9 @@ class ConsumerSession:
     def close(self, in_progress: Sequence[MessagePosition] = ()) -> None:
         """Close the session at the client's request, and redeliver its unacknowledged messages.
 
-        Their redelivery count is incremented. If `reports_begun` is set, that applies only to the
-        messages in `in_progress`, since the others were merely prefetched.
+        If `reports_begun` is set, only the messages in `in_progress` have their redelivery count
+        incremented, and the others count as merely prefetched. Otherwise all the messages have
+        their count incremented.
         """
         if not self.closed:
             self.closed = True

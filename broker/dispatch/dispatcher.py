@@ -129,9 +129,10 @@ class Dispatcher:
 
     @property
     def has_untracked(self) -> bool:
-        """Whether the records of some in-flight messages were dropped to save memory.
+        """Whether the dispatcher has stopped tracking some in-flight messages to save memory.
 
-        If the consumer leaves, dispatch restarts from the cursor, which redelivers them.
+        If their consumer leaves, dispatch restarts from the cursor, so these messages are still
+        redelivered.
         """
         return self.sender.has_untracked
 
@@ -231,7 +232,7 @@ class Dispatcher:
         self.schedule()
 
     def offer_all(self) -> None:
-        """Schedule dispatch, and reconsider consumers that were skipped under the old limits."""
+        """Schedule dispatch after the limits have changed, and reconsider all skipped consumers."""
         for consumer in self.consumers:
             self.sender.picker.offer(consumer)
         self.schedule()

@@ -76,17 +76,25 @@ class Expiry:
         return sum(mask.bit_count() for mask in self._dead_lettering.values())
 
     def dead_lettering_masks(self) -> Iterable[tuple[int, int]]:
-        """Return (first ordinal, mask) for the expired messages being dead-lettered."""
+        """Return the expired messages that are being dead-lettered, by entry.
+
+        Each item is the ordinal (message number) at which an entry starts, and a bitmap of its
+        messages.
+        """
         return self._dead_lettering.items()
 
     def exhausted_masks(self) -> Iterable[tuple[int, int]]:
-        """Yield (first ordinal, mask) for the messages that reached `max_deliveries`."""
+        """Yield the messages that reached `max_deliveries`, by entry.
+
+        Each item is the ordinal (message number) at which an entry starts, and a bitmap of its
+        messages.
+        """
         times, counts = self._host.max_deliveries, self._host.counts
         for first in counts.delivered_at_least(times) if times else ():
             yield first, counts.mask_delivered(first, times)
 
     def exhausted(self, entry: StoredEntry) -> int:
-        """Return the mask of the entry's messages that reached `max_deliveries`."""
+        """Return a bitmap of the entry's messages that reached `max_deliveries`."""
         times = self._host.max_deliveries
         return self._host.counts.mask_delivered(entry.first_ordinal, times) if times else 0
 
@@ -187,8 +195,8 @@ class Expiry:
 def ttls_ms_of(entry: StoredEntry) -> list[int]:
     """Return each message's own time to live, with 0 for none.
 
-    An entry that cannot be decoded gets all zeros, so that it is delivered and the consumer sees
-    the error.
+    If the entry cannot be decoded, all values are 0. The entry is then delivered, so that the
+    consumer sees the decoding error.
     """
     try:
         _, batch = parse_prefix(entry.body)

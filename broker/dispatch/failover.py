@@ -9,7 +9,7 @@ C = TypeVar("C", bound=Hashable)
 
 
 class Failover(Generic[C]):
-    """The consumers of a failover subscription. One is active, and the others are on standby.
+    """The consumers (members) of a failover subscription. One is active, and the rest stand by.
 
     On an unpartitioned topic, the active member stays active until it leaves, and then the oldest
     member takes over. On a partition, the members are sorted by name, and the active one has the
@@ -43,8 +43,8 @@ class Failover(Generic[C]):
     def leave(self, consumer: C) -> None:
         """Remove a member.
 
-        If it was active, the next one takes over at once, because the caller redelivers the
-        unacknowledged messages.
+        If it was active, the next member takes over at once. The caller must redeliver the removed
+        member's unacknowledged messages.
         """
         self._members.pop(consumer, None)
         if self.active is consumer:

@@ -18,9 +18,9 @@ Key = tuple[int, int]
 """Identifies a log entry as (ledger id, entry id)."""
 
 LATE_SPARE = 64
-"""Number of stale items allowed in the heap `_late` before it is rebuilt.
+"""Number of stale items allowed in the heap `InFlightEntries._late`.
 
-It is rebuilt when its size exceeds twice the number of entries in flight plus this number.
+The heap is rebuilt when its size exceeds twice the number of entries in flight plus this number.
 """
 
 
@@ -56,8 +56,8 @@ class InFlightEntry:
 class InFlightEntries:
     """One subscription's entries that are delivered, but not fully acknowledged.
 
-    `on_capacity` is called when messages are removed from a consumer that dispatch is skipping,
-    because that consumer may now be able to take more.
+    Dispatch skips a consumer that cannot take more messages. When such a consumer's number of
+    in-flight messages falls, `on_capacity` is called.
     """
 
     def __init__(self, on_capacity: Callable[[ConsumerSession], None]) -> None:
@@ -81,7 +81,10 @@ class InFlightEntries:
         return self.entries.values()
 
     def masks(self) -> dict[int, int]:
-        """Return the masks of the messages in flight, by the first ordinal of their entry."""
+        """Return a bitmap of the in-flight messages of each entry.
+
+        The key is the ordinal (message number) at which the entry starts.
+        """
         found: dict[int, int] = {}
         for sent in self.entries.values():
             for part in sent.parts:
@@ -210,7 +213,7 @@ class InFlightEntries:
         return removed
 
     def _remove_from_only_part(self, key: Key, part: Part, mask: int) -> int:
-        """Remove messages from an entry with a single part. This is the fast path of `_remove`."""
+        """Remove messages from an entry that has only one `Part`. This is `_remove`'s fast path."""
         hit = part.mask & mask
         if hit:
             consumer, messages = part.consumer, hit.bit_count()

@@ -70,7 +70,7 @@ class KeyState(Generic[C, T]):
 
 
 class Routed(NamedTuple, Generic[C]):
-    """The result of routing an entry's new messages, as masks."""
+    """The result of routing an entry's new messages. Each group of messages is a bitmap."""
 
     sent: dict[C, int]
     """The messages assigned to each consumer. They already count as in flight."""
@@ -218,7 +218,7 @@ class KeyOrder(Generic[C, T]):
     def first_of_all(self) -> KeyState[C, T] | None:
         """Return the next key with a sendable message, whichever consumer owns the key.
 
-        This is used when the owners accept no messages, so that another consumer can take over.
+        This is used to pass a key to another consumer when the key's owner accepts no messages.
         """
         firsts = [
             state
@@ -266,9 +266,9 @@ class KeyOrder(Generic[C, T]):
     ) -> None:
         """Record that messages in flight need redelivery.
 
-        If `now` is true, they are queued at once. Otherwise the caller queues them later with
-        `set_aside`. If `failed` and `self.hold` are true, they block later messages with the same
-        keys.
+        If `now` is true, the messages are queued at once. Otherwise the caller queues them later
+        with `set_aside`. If `failed` and `self.hold` are both true, the messages block later ones
+        with the same keys.
         """
         for index in set_bits(mask):
             key = keys[index]
@@ -280,7 +280,7 @@ class KeyOrder(Generic[C, T]):
             self._put_back(state, first + index, token, failed=failed, now=now)
 
     def kept(self, first: int, keys: Keys, mask: int, token: T, *, failed: bool, now: bool) -> None:
-        """Record that messages need redelivery, like `returned`, but for messages not in flight."""
+        """Record that messages need redelivery. Unlike in `returned`, they are not in flight."""
         for index in set_bits(mask):
             key = keys[index]
             if key is not None:

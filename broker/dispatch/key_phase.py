@@ -10,7 +10,7 @@ class Phase(IntEnum):
     IDLE = auto()
     """No message of the key is in flight. The next one goes to the owner of its hash slot."""
     FLOWING = auto()
-    """The consumer that owns the key has messages of it in flight, and gets the next ones too."""
+    """The key's owner has messages of the key in flight, and gets the next ones too."""
     DRAINING = auto()
     """Messages of the key are in flight to a consumer that does not own the key.
 
@@ -23,7 +23,7 @@ class Step(IntEnum):
 
     SENT_TO_OWNER = auto()
     SENT_TO_ANOTHER = auto()
-    """A message went to a consumer that does not own the key, because the owner accepted none."""
+    """The key's owner was accepting no messages, so a message went to another consumer."""
     LAST_SETTLED = auto()
     """The key's last message in flight was acknowledged or queued for redelivery."""
     MOVED_AWAY = auto()

@@ -30,10 +30,10 @@ def set_bits(mask: int) -> Sequence[int]:
 
 
 def in_order(masks: Iterable[int]) -> list[tuple[int, int]]:
-    """Merge disjoint masks into message order.
+    """Merge disjoint bitmaps of an entry's messages into message order.
 
-    Return a list of (index of the mask, part of the mask). A mask is split wherever a message of
-    another mask comes between two of its own.
+    Return a list of (index in `masks`, part of that bitmap). A bitmap is split wherever a message
+    of another bitmap lies between two of its messages.
     """
     heap = [(mask & -mask, place, mask) for place, mask in enumerate(masks) if mask]
     heapify(heap)

@@ -64,8 +64,9 @@ class Mode:
 
     @property
     def guarded(self) -> bool:
-        """Whether dispatch must be guarded against two brokers delivering at the same time.
+        """Whether dispatch must pause while another broker may still be delivering the topic.
 
-        That could happen while the topic moves from one broker to another.
+        Two brokers could deliver at the same time while the topic moves between them. Only shared
+        subscriptions tolerate that.
         """
         return self.kind is not SubscriptionKind.SHARED

@@ -28,11 +28,12 @@ class Unrouted(NamedTuple):
 class OrderedTurn:
     """Dispatches messages while keeping each key in order.
 
-    It sends the messages queued by key first, then messages without a key, then new messages. Up to
-    `look_ahead_messages` messages of blocked keys are queued, so that other keys can continue. If
-    nothing is in flight and the consumer that owns a key accepts nothing for `idle_owner_s`, other
-    consumers get the key's messages. `wake_in` schedules dispatch after the given number of
-    seconds.
+    The order is: messages queued by key, then messages without a key, then new messages. Up to
+    `look_ahead_messages` messages of blocked keys are queued, so that other keys can continue.
+
+    A key's owner is bypassed if it accepts nothing for `idle_owner_s` while nothing is in flight.
+    Other consumers then get the key's messages. `wake_in` schedules dispatch after the given number
+    of seconds.
     """
 
     def __init__(
@@ -140,7 +141,7 @@ class OrderedTurn:
         return run > 0 or withdrawn
 
     def _bypass_idle_owners(self, now_s: float) -> None:
-        """Send waiting messages to another consumer if the owners of their keys accept none.
+        """Send waiting messages to another consumer if their key's owner accepts no messages.
 
         Otherwise a consumer without permits could stall the whole subscription.
         """
@@ -277,8 +278,9 @@ class OrderedTurn:
         sender.cache.put(entry)
 
     def _reroute_unsent(self) -> None:
-        """Route the unsent messages again, since a message with the same key may have failed
-        meanwhile.
+        """Route the unsent messages again.
+
+        Since they were last routed, an earlier message may have failed and blocked their key.
         """
         if self._order.sticky or not len(self._order):
             return

@@ -33,7 +33,7 @@ class Failure:
 
     If `counted` is true, their redelivery count is incremented. If `holds` is true, they block
     later messages with the same keys, subject to the option `hold_failed_keys`. `suspect` means
-    that one of them may have crashed its consumer (see `broker.state.suspects`).
+    that one of the failed messages may have crashed its consumer (see `broker.state.suspects`).
     """
 
     counted: bool = True
@@ -46,9 +46,10 @@ class Failure:
 LEFT = Failure(holds=False)
 """The consumer left. Its messages count as failed, but do not block their keys."""
 LOST = Failure(counted=False, holds=False, suspect=True)
-"""The consumer's connection was lost, so any of its messages may have crashed it.
+"""The consumer's connection was lost.
 
-They do not count as failed, because they may only have been prefetched.
+Each of its messages is suspected of having crashed the consumer. None counts as failed, because the
+application may never have seen it.
 """
 UNUSED = Failure(counted=False, holds=False)
 """The messages were only prefetched, so they do not count as failed."""
@@ -94,9 +95,9 @@ class OutcomeHandler:
         self._timer_due_s = 0.0
         self._exhausted: deque[Key] = deque()
         self._dead_lettering: dict[Key, int] = {}
-        """The masks of the messages being dead-lettered, by entry.
+        """For each entry, a bitmap of the messages that are being dead-lettered.
 
-        A restart of the dispatcher keeps them.
+        `Dispatcher.restart` does not clear this.
         """
         self._closed = False
 
@@ -127,7 +128,7 @@ class OutcomeHandler:
         return True
 
     def take_all_back(self, consumer: ConsumerSession) -> None:
-        """Queue all messages of a consumer that left for redelivery.
+        """Queue all messages of a departed consumer for redelivery.
 
         Their redelivery count is incremented, unless the consumer's credentials or permissions
         became invalid.
@@ -136,8 +137,9 @@ class OutcomeHandler:
             self.take_back(consumer, key, -1, UNUSED if consumer.lost_access else LEFT)
 
     def take_back_late(self, consumer: ConsumerSession) -> None:
-        """Queue for redelivery what the active consumer did not acknowledge in time for a
-        failover.
+        """Queue the active consumer's unacknowledged messages for redelivery.
+
+        This is called when a failover has waited too long for their acknowledgements.
         """
         if consumer.reports_begun:
             self.take_back_lost(consumer)
@@ -164,7 +166,8 @@ class OutcomeHandler:
     def take_back_unused(self, consumer: ConsumerSession, in_progress: Mapping[Key, int]) -> None:
         """Queue for redelivery the messages that a consumer has only prefetched.
 
-        These are all except `in_progress`. Their redelivery count is not incremented.
+        Every message that is not in `in_progress` counts as prefetched. No redelivery count is
+        incremented.
         """
         for key in list(consumer.held):
             self.take_back(consumer, key, ~in_progress.get(key, 0), UNUSED)
@@ -180,7 +183,10 @@ class OutcomeHandler:
     def take_back_untracked(
         self, entry: StoredEntry, mask: int, before: History, failure: Failure
     ) -> None:
-        """Queue delivered messages for redelivery whose in-flight records were dropped."""
+        """Queue messages for redelivery that were delivered, but are no longer tracked.
+
+        The dispatcher may stop tracking in-flight messages to save memory.
+        """
         self._requeue(
             (entry.ledger_id, entry.entry_id),
             entry.first_ordinal,
@@ -198,7 +204,7 @@ class OutcomeHandler:
     ) -> bool:
         """Defer previously failed messages that are still delayed or must be dead-lettered.
 
-        Return True if they were deferred, and False if they can be delivered now.
+        Return True if the messages were deferred, and False if they can be delivered now.
         """
         delay_s = history.left_s(self._clock.wall_ms()) if history.due_ms else 0.0
         if not delay_s and not 0 < self._host.max_deliveries <= history.count:
@@ -385,7 +391,7 @@ class OutcomeHandler:
         return None if known is None else (known.first_ordinal, known.count)
 
     def tracked_mask(self, key: Key) -> int:
-        """Return the mask of an entry's messages that are in flight or waiting."""
+        """Return a bitmap of an entry's messages that are in flight or waiting."""
         known = 0
         for holder in (self._in_flight.entries.get(key), self._waiting.entries.get(key)):
             for part in holder.parts if holder is not None else ():

@@ -124,8 +124,8 @@ class FailoverPicker:
     """Picks the active consumer of a failover subscription, and notifies consumers of changes.
 
     Before another consumer becomes active, the current one has `drain_s` seconds to acknowledge its
-    messages. After that, the picker calls `take_back` to queue them for redelivery, and `wake` to
-    resume dispatch.
+    messages. After that, the picker calls `take_back` to queue the remaining messages for
+    redelivery, and `wake` to resume dispatch.
     """
 
     def __init__(

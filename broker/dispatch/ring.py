@@ -10,11 +10,11 @@ C = TypeVar("C", bound=Hashable)
 
 
 class Ring(Generic[C]):
-    """The consumers that may have capacity, in round-robin order.
+    """The consumers that may be able to take messages, in round-robin order.
 
-    A consumer without capacity is removed when its turn comes, so idle consumers cost nothing. It
-    rejoins at the back through `offer`. The others keep their order, so each gets a turn before any
-    gets two.
+    A consumer that cannot take messages is removed when its turn comes, so idle consumers cost
+    nothing. `offer` adds it again at the back. The other consumers keep their order, so each gets
+    one turn before any gets a second.
     """
 
     __slots__ = ("_turns",)

@@ -130,7 +130,7 @@ class Sender:
         self._found_at_bound: dict[ConsumerSession, None] = {}
         """Consumers that were skipped for having too many unacknowledged messages.
 
-        Some may have capacity again.
+        Some of these consumers may have fallen below the limit since then.
         """
 
     # --- turns
@@ -192,9 +192,7 @@ class Sender:
         return consumer.unacknowledged >= self._consumer_bound
 
     def consumer_bound_met(self) -> bool:
-        """Return whether a consumer that was skipped for having too many unacknowledged messages
-        still has too many.
-        """
+        """Return whether any skipped consumer is still at its limit of unacknowledged messages."""
         found = self._found_at_bound
         while found:
             consumer = next(reversed(found))
@@ -234,8 +232,9 @@ class Sender:
     def _may_untrack(self) -> bool:
         """Whether the oldest entries in flight may be forgotten to save memory.
 
-        That is safe for a single consumer without a limit on unacknowledged messages, since
-        dispatch restarts from the cursor when that consumer leaves.
+        This requires a single consumer, no key ordering and no limit on unacknowledged messages.
+        When that consumer leaves, dispatch restarts from the cursor, so the forgotten entries are
+        still redelivered.
         """
         return (
             self._consumer_bound == NO_BOUND and self.mode.single_consumer and not self.mode.ordered

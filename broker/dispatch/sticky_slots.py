@@ -1,8 +1,8 @@
 """Assigns keys to consumers: each key hashes to one of 65,536 slots, and each slot has an owner.
 
-All consumers own the same number of slots, give or take one. A new consumer takes slots from those
-with the most, and the slots of one that leaves go to those with the fewest. So as few keys move as
-possible.
+All consumers own the same number of slots, give or take one. A new consumer takes slots from the
+consumers that have the most. When a consumer leaves, its slots go to the consumers that have the
+fewest. This moves as few keys as possible.
 """
 
 from __future__ import annotations
@@ -86,9 +86,9 @@ class StickySlots(Generic[C]):
         return taken
 
     def _resize(self, size: int, new_size: int) -> int:
-        """Record that one member with `size` slots now has `new_size`, and return its number.
+        """Pick a member that has `size` slots, record that it has `new_size`, and return its id.
 
-        The member that has had `size` slots the longest is chosen.
+        The member that has had `size` slots the longest is picked.
         """
         numbers = self._by_size[size]
         number = next(iter(numbers))

@@ -10,9 +10,9 @@ from broker.dispatch.in_flight import Key
 from broker.state.cursor import full_mask
 
 SPARE = 64
-"""Number of stale items allowed in a heap before it is rebuilt.
+"""Number of stale items allowed in a heap.
 
-It is rebuilt when its size exceeds twice the number of valid items plus this number.
+The heap is rebuilt when its size exceeds twice the number of valid items plus this number.
 """
 
 

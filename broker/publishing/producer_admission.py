@@ -1,7 +1,7 @@
 """Admits producers to one topic, and records durably which exclusive producer may reconnect.
 
-The rules are in `broker.state.producer_access`. This module adds the waiting, both for the record
-to become durable and for a queued producer's turn.
+The admission rules are in `broker.state.producer_access`. This module applies them, and makes each
+producer wait until its turn has come and the record is durable.
 """
 
 from __future__ import annotations
@@ -72,8 +72,8 @@ class ProducerAdmission:
             if not self._reserved:
                 raise
             raise ConnectionFailed(
-                f"{error}; the topic is briefly reserved for a producer that is reconnecting with"
-                " new credentials (setting exclusive_return_s); try again"
+                "the topic is briefly reserved for a producer that is reconnecting with new"
+                f" credentials (setting exclusive_return_s): {error}; try again"
             ) from None
         try:
             if entered.fenced:

@@ -90,8 +90,9 @@ class ProducerSession:
         self.held: deque[Arrived] = deque()
         """Batches that wait so that the producer's sequence ids are stored in order.
 
-        Delayed and immediate batches go to different ledgers, so one kind waits for pending writes
-        of the other. Later batches queue behind them.
+        Delayed and immediate batches go to different ledgers, whose writes can finish in any order.
+        A batch of one kind therefore waits here for pending writes of the other kind. All later
+        batches wait too.
         """
         self.closed = False
         self._held_up = ""
@@ -100,9 +101,10 @@ class ProducerSession:
         self.on_pace: Callable[[], None] = lambda: None
         """Called when the publish rate, or whether this producer is throttled, has changed."""
         self.barred = False
-        """Whether further batches are dropped, because a resent batch was only partly a duplicate.
+        """Whether all further batches of this session are dropped.
 
-        The new messages of that batch were not stored, and later batches must not overtake them.
+        This is set when a resent batch mixes duplicates with new messages. Those new messages are
+        not stored, so storing a later batch would break the producer's order.
         """
 
     @property

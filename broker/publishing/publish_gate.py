@@ -79,14 +79,17 @@ class PublishGate:
         The backlog quota does not apply to replicated messages.
         """
         if self._terminating is not None:
-            raise ConnectionFailed("the topic is about to be terminated")
+            raise ConnectionFailed(
+                "cannot accept replicated messages: the topic is about to be terminated"
+            )
         if (error := self._termination()) is not None:
             raise error
 
     def refuse_from_now(self) -> None:
-        """Reject new messages from now on, because the topic's other partitions are terminated.
+        """Reject new messages from now on, without terminating this partition yet.
 
-        This is for a partition that cannot terminate yet because it has delayed messages.
+        This is used when the topic's other partitions are terminated, but this one still has
+        delayed messages.
         """
         self._refusing = True
 

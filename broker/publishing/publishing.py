@@ -436,10 +436,10 @@ class Publishing:
     def _waits_for_other_chain(self, session: ProducerSession, header: EntryHeader) -> bool:
         """Return whether the batch must wait for the producer's writes to another ledger.
 
-        Delayed batches are written to the schedule, and immediate batches to the log. Deduplication
-        assumes that if a sequence id is stored, all lower ones are too. So a batch of one kind
-        waits for pending writes of the other kind. If it must wait, this arranges for the session
-        to resume after those writes.
+        Delayed batches are written to the schedule's ledger, and immediate batches to the log.
+        Deduplication requires a producer's sequence ids to be stored in order. A batch of one kind
+        therefore waits for pending writes of the other kind. The session resumes automatically
+        after those writes.
         """
         other = self._newest_in_flight(session, delayed=not header.delayed)
         if other is None:
@@ -585,9 +585,9 @@ class Publishing:
 def _taken_over(name: str, same_producer: bool) -> MagnetarError:
     """Return the error for a session that a newer one has replaced.
 
-    The error is retryable if both sessions belong to the same producer. The newer session may then
-    come from a connection attempt that the client has already given up, so the client must be able
-    to reconnect.
+    The error is retryable if both sessions belong to the same producer. An abandoned connection
+    attempt can reach the broker late and replace the session that the client really uses. The
+    client must then be able to reconnect.
     """
     if same_producer:
         return ConnectionFailed(

@@ -55,11 +55,11 @@ def _settle(
     header: EntryHeader,
     overlap: SequenceOverlap | None = None,
 ) -> None:
-    """Complete the receipt of a duplicate batch with the ids under which it was first stored.
+    """Complete the receipt of a duplicate batch with the message ids of the original.
 
-    A client derives each message id from the receipt's entry and the message's index in the batch.
-    That works only if the indexes are the same as in the stored batch. Otherwise the receipt lists
-    the stored entries in `parts`.
+    A client derives each message id from the entry id in the receipt and the message's index in the
+    batch. That works only if the resent and the stored batch have the same indexes. If they do not,
+    the receipt lists the stored entries in `parts`.
     """
     stored = source.overlapping(header.first_sequence_id, header.last_sequence_id)
     if overlap is None and len(stored) == 1 and _same_indexes(stored[0], header):

@@ -1,9 +1,11 @@
 """Limits the producers of a topic to its publish rate, with a token bucket.
 
 Producers take turns, one batch each. A batch takes its tokens even if that makes the balance
-negative, and then waits until the balance is back at zero. So the rate holds for batches of any
-size. The stream of a waiting producer is not read. That limits the queue to one frame per producer,
-and does not affect the other streams of its connection.
+negative, and then waits until the balance is back at zero. This enforces the rate even for a batch
+that is larger than the bucket.
+
+The broker does not read the stream of a waiting producer, so at most one frame per producer is
+queued. Other streams on the same connection are not affected.
 """
 
 from __future__ import annotations

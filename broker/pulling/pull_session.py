@@ -253,7 +253,7 @@ class PullSession:
     def extend(self, positions: Sequence[MessagePosition], lease_s: float) -> None:
         """Renew the leases of these messages.
 
-        If one has expired, raises InvalidArgument and renews none.
+        If any lease has expired, raise InvalidArgument and renew none.
         """
         self.last_used_s = self._clock.monotonic_s()
         for position in positions:
@@ -263,8 +263,8 @@ class PullSession:
             wanted = bits_of(position)
             if not held or (wanted != -1 and wanted & ~held):
                 raise InvalidArgument(
-                    f"the lease of message {position.ledger_id}:{position.entry_id} has expired;"
-                    " the message will be redelivered"
+                    f"cannot extend the lease of message {position.ledger_id}:{position.entry_id}:"
+                    " the lease has expired; the message will be redelivered"
                 )
         for position in positions:
             key = (position.ledger_id, position.entry_id)
@@ -300,7 +300,7 @@ def position_of(key: Key, mask: int) -> MessagePosition:
 
 
 def bits_of(position: MessagePosition) -> int:
-    """Return the position's message mask, or -1 if it selects the whole entry."""
+    """Return a bitmap of the messages that the position selects, or -1 for the whole entry."""
     if position.batch_mask:
         return position.batch_mask
     return -1 if position.batch_index < 0 else 1 << position.batch_index

@@ -1,8 +1,8 @@
 """The pull consumers of one topic, with one session per subscription and consumer name.
 
 A session begins with its first call. It ends when it has had no calls and no leased messages for
-some time. Its messages can still be acknowledged afterwards, even if the topic has moved to another
-broker.
+some time. Messages can still be acknowledged after their session has ended, even if the topic has
+moved to another broker.
 """
 
 from __future__ import annotations
@@ -107,8 +107,8 @@ class PullSessions:
             return PullResult(None, [], False)
         if self.calls >= self.limits.calls:
             raise ConsumerBusy(
-                f"limit of waiting pull calls of {self._host.name} reached"
-                f" ({self.limits.calls:,} per topic; setting pull.calls)"
+                f"too many pull calls are waiting on {self._host.name}: the limit is"
+                f" {self.limits.calls:,} per topic (setting pull.calls)"
             )
         self.calls += 1
         try:
@@ -156,7 +156,10 @@ class PullSessions:
         session = None if found is None or found[1].closed else found[1]
         if settlement.extend:
             if session is None:
-                raise InvalidArgument("the leases have expired; the messages will be redelivered")
+                raise InvalidArgument(
+                    "cannot extend the leases: the leases have expired; the messages will be"
+                    " redelivered"
+                )
             session.extend(settlement.extend, settlement.lease_s or self.limits.lease_s)
         if session is not None:
             for failed in settlement.negative:
@@ -206,17 +209,17 @@ class PullSessions:
         if found is not None and not found[1].closed:
             if (found[0].kind, found[0].filter) != (opening.kind, opening.filter):
                 raise ConsumerBusy(
-                    f"consumer {opening.consumer_name!r} already pulls from"
-                    f" {opening.subscription!r} with another type or filter; wait until its"
-                    " session ends, or use another consumer name"
+                    f"consumer name in use: {opening.consumer_name!r} already pulls from"
+                    f" subscription {opening.subscription!r} with another type or filter; wait"
+                    " until that consumer's session ends, or use another consumer name"
                 )
             return found[1]
         task = self._opening.get(name)
         if task is None:
             if len(self._sessions) + len(self._opening) >= self.limits.sessions:
                 raise ConsumerBusy(
-                    f"limit of pull consumers of {self._host.name} reached"
-                    f" ({self.limits.sessions:,} per topic; setting pull.sessions)"
+                    f"too many pull consumers on {self._host.name}: the limit is"
+                    f" {self.limits.sessions:,} per topic (setting pull.sessions)"
                 )
             task = self._opening[name] = asyncio.get_running_loop().create_task(self._open(opening))
             task.add_done_callback(lambda done: self._opened(name, done))

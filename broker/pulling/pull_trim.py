@@ -11,7 +11,7 @@ from magnetar.errors import InvalidFrame, NotSupported
 
 
 def delivered_mask(delivery: Delivery) -> int:
-    """Return the mask of the delivered messages within their entry."""
+    """Return a bitmap of the delivered messages within their entry."""
     if delivery.picked:
         return int.from_bytes(delivery.picked, "little")
     count = parse_header(parse_prefix(delivery.entry)[1]).count
@@ -47,8 +47,9 @@ def isolate_last_attempt(
 ) -> tuple[list[Delivery], list[MessagePosition]]:
     """Trim deliveries so that a failed message on its last attempt is sent alone.
 
-    If that message crashes the worker, it cannot cause others in the same response to be
-    dead-lettered too. Return the deliveries to send and the positions of the rest.
+    If that message crashes the worker, the whole response counts as failed. Sending it alone keeps
+    other messages from being dead-lettered with it. Return the deliveries to send and the positions
+    of the rest.
     """
     for number, delivery in enumerate(deliveries):
         if delivery.redelivery_count > 0 and 0 < max_deliveries <= delivery.redelivery_count + 1:

@@ -12,8 +12,8 @@ from tenants.policies import TopicPolicies
 NAME_CHARACTERS: Final = 600
 """The maximum length of the text that identifies a consumer for rate limiting.
 
-The text is truncated because it contains client-chosen names and stays in memory after the consumer
-has left.
+The text contains names that the client chooses, and stays in memory after the consumer has left.
+Truncating it bounds that memory.
 """
 
 
@@ -57,7 +57,8 @@ class SubscribeRate:
         if wait_s := bucket.wait_s(1, now_s):
             self._held_until_s[consumer] = now_s + wait_s
             raise ConnectionFailed(
-                f"{consumer} is limited to {self} on {request.topic}; try again in {wait_s:.1f} s"
+                f"connecting too often: {consumer} is limited to {self} on topic {request.topic};"
+                f" try again in {wait_s:.1f} s"
             )
         bucket.tokens -= 1
 

@@ -229,7 +229,7 @@ def _like(expression: Like) -> Condition:
 
 
 def _converted(expression: Expression, kind: ValueKind) -> Evaluate:
-    """Compile an expression. If it is a string that can be coerced (OPEN), convert it to `kind`."""
+    """Compile an expression. If its type is `ValueKind.OPEN`, convert its value to `kind`."""
     value = _value(expression)
     if kind_of(expression) is not ValueKind.OPEN or kind is ValueKind.TEXT:
         return value

@@ -62,7 +62,11 @@ class Literal:
 
 @dataclass(frozen=True, slots=True)
 class TruthLiteral:
-    """TRUE or FALSE. It is separate from `Literal`, since 1 equals True in Python."""
+    """The literal TRUE or FALSE.
+
+    If `Literal` held these values, the nodes for TRUE and 1 would compare equal, as True and 1 do
+    in Python.
+    """
 
     value: bool
 

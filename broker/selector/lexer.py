@@ -87,7 +87,7 @@ def tokens_of(text: str) -> list[Token]:
     """Return the tokens of `text`, followed by END. Raises FilterSyntaxError."""
     if len(text) > MAX_FILTER_CHARACTERS:
         raise FilterSyntaxError(
-            f"the filter is too long: {len(text)} characters, at most {MAX_FILTER_CHARACTERS}",
+            f"the filter is too long: {len(text)} characters, the limit is {MAX_FILTER_CHARACTERS}",
             text,
             MAX_FILTER_CHARACTERS,
         )
@@ -132,5 +132,5 @@ def _token(match: re.Match[str], text: str, at: int) -> Token | None:
                 raise FilterSyntaxError("a quoted name must not be empty", text, at)
             return Token(Kind.NAME, name, at, quoted=True)
     if word == "=" and text[at : at + 2] == "==":
-        raise FilterSyntaxError("unexpected '=='; write = for equal", text, at)
+        raise FilterSyntaxError("unexpected '=='; write = to test for equality", text, at)
     return Token(Kind.SIGN, word, at)

@@ -37,5 +37,5 @@ def parse_tags(text: str) -> frozenset[str] | None:
         found.add(tag)
         at += len(part) + 2
     if len(found) > MAX_TAGS:
-        raise FilterSyntaxError(f"too many tags: {len(found)}, at most {MAX_TAGS}", text, 0)
+        raise FilterSyntaxError(f"too many tags: {len(found)}, the limit is {MAX_TAGS}", text, 0)
     return frozenset(found)

@@ -1,13 +1,12 @@
 """Keeps the unacknowledged messages of disconnected consumers, in case they reconnect.
 
 During the grace period, no other consumer gets these messages. A consumer that reconnects lists the
-messages that its application is processing, and keeps them. The others were only prefetched, and
-are redelivered. No redelivery count is incremented, since the messages did not cause the
-disconnect.
+messages that its application is processing, and keeps them. Its other messages were only
+prefetched, and are redelivered. No redelivery count is incremented.
 
-If the consumer does not reconnect in time, it may have crashed, and its messages are marked as
-suspected of causing that. A message counts as failed only if it was already suspected and the
-application had started to process it (see `broker.state.suspects`).
+A consumer that does not reconnect in time may have crashed. Its messages are marked as suspected of
+causing the crash. A message counts as failed only if it was already suspected and the application
+had started to process it (see `broker.state.suspects`).
 
 A consumer whose credentials expired gets a grace period even if it has no messages, and remains the
 exclusive or active consumer.

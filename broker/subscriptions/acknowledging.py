@@ -329,7 +329,7 @@ class Acknowledging:
         self._delta = OrdinalBitmap()
 
     def complete(self, error: MagnetarError | None) -> None:
-        """Complete all pending acknowledgements: successfully if `error` is None, or else with it.
+        """Complete all pending acknowledgements. They fail with `error`, or succeed if it is None.
 
         Later calls of `flushed` raise the same error.
         """

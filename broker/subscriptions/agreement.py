@@ -1,8 +1,9 @@
 """Decides which filter and options a subscription has after a consumer joins.
 
 If no other consumer is connected or expected to reconnect, the new consumer's filter and options
-replace the stored ones, even if it only uses the defaults. Otherwise it must request the same
-filter, and either the same options or none. A consumer that reconnects changes nothing.
+replace the stored ones. This holds even if the consumer only uses the defaults. If there are other
+consumers, the new one must request the same filter. It may omit the options, but must not request
+different ones. A consumer that reconnects changes nothing.
 """
 
 from __future__ import annotations
@@ -81,17 +82,19 @@ def agreed_settings(
     name, (has, requested) = group_of(subscription.name), conflict
     if joining is Joining.RECONNECTING:
         raise InvalidArgument(
-            f"subscription {name!r} was changed while this consumer was disconnected: it is used"
-            f" {has}, not {requested}; subscribe again with its new settings, or under another name"
+            f"cannot reconnect: subscription {name!r} was changed while this consumer was"
+            f" disconnected; it is now used {has}, not {requested}; subscribe again with the new"
+            " settings, or use another subscription name"
         )
     if subscription.in_use and not subscription.consumers:
         raise ConnectionFailed(
-            f"subscription {name!r} is reserved for a disconnected consumer that uses it {has},"
-            f" not {requested}; try again after its grace period (policy consumer_return_ms)"
+            f"conflicting settings: subscription {name!r} is reserved for a disconnected consumer"
+            f" that uses it {has}, not {requested}; try again after that consumer's grace period"
+            " (policy consumer_return_ms)"
         )
     raise ConsumerBusy(
-        f"subscription {name!r} is in use {has}, not {requested}; all its consumers must use"
-        " the same type and filter, and the same options or none"
+        f"conflicting settings: subscription {name!r} is in use {has}, not {requested}; use the"
+        " same settings as its other consumers"
     )
 
 

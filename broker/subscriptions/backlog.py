@@ -41,7 +41,9 @@ async def clear_backlog(log: TopicLog, subscription: Subscription) -> int:
 async def expire_messages(subscription: Subscription, older_than_ms: int) -> int:
     """Skip the messages appended more than `older_than_ms` ago. Raises InvalidArgument."""
     if older_than_ms < 0:
-        raise InvalidArgument(f"the age must not be negative, got {older_than_ms} ms")
+        raise InvalidArgument(
+            f"the age of the messages to expire must not be negative, got {older_than_ms} ms"
+        )
     expired = await subscription.backlog_expiry.expire_older_than(older_than_ms)
     await subscription.flushed()
     return expired

@@ -1,9 +1,10 @@
 """Expires the backlog of subscriptions whose consumers are absent or stuck.
 
 Normally messages expire on delivery (see `broker.dispatch.expiry`). This module periodically scans
-the oldest unacknowledged messages. It applies the topic's time to live by binary search, since
-append times never decrease. For messages with their own time to live, it reads from the start of
-the backlog to the first unexpired message, with a limit on the reads per scan.
+the oldest unacknowledged messages. The log is sorted by append time, so a binary search finds the
+messages that are older than the topic's time to live. For messages with their own time to live, the
+scan reads from the start of the backlog to the first unexpired message. The number of reads per
+scan is limited.
 """
 
 from __future__ import annotations
@@ -93,9 +94,9 @@ class BacklogExpiry:
     async def run_without_consumers(self) -> int | None:
         """Scan the backlog of a subscription without consumers for expired messages.
 
-        Unlike `run`, this also scans if the cursor has moved since the last scan. Return the
-        wall-clock time at which to scan again, or None if no scan is needed until the backlog
-        changes.
+        Unlike `run`, this also scans whenever the cursor has moved since the last scan. Return the
+        wall-clock time of the next scan in milliseconds, or 0 to scan again soon. Return None if no
+        scan is needed until the backlog changes.
         """
         if not self._host.backlog_messages:
             return None

@@ -1,7 +1,7 @@
 """Detects which limits (bounds) a subscription has reached.
 
-Reaching a limit is logged. The consumers are also asked to send any acknowledgements that they are
-batching, since those may let dispatch continue.
+Reaching a limit is logged. The consumers are also asked to flush their batched acknowledgements,
+which may bring the subscription back under the limit.
 """
 
 from __future__ import annotations

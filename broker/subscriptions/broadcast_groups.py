@@ -33,13 +33,13 @@ def check_free(name: str, existing: Subscriptions[Any]) -> None:
     if member_of(name):
         if group_of(name) in existing:
             raise ConsumerBusy(
-                f"subscription {group_of(name)!r} is not a broadcast group; use another name, or"
-                " delete it first"
+                f"name conflict: the existing subscription {group_of(name)!r} is not a broadcast"
+                " group; use another name, or delete that subscription first"
             )
     elif name not in existing and (members := existing.members_of(name)):
         raise ConsumerBusy(
-            f"subscription {name!r} is a broadcast group of {len(members)} members; use another"
-            " name, or delete it first"
+            f"name conflict: subscription {name!r} is a broadcast group of {len(members)} members;"
+            " use another name, or delete the group first"
         )
 
 

@@ -2,7 +2,7 @@
 
 A consumer is expected back for `consumer_return_ms` after its connection broke. During that time,
 new consumers cannot change the subscription's filter or options. The number of consumers is stored
-in the state ledger, so that the topic's next owner expects them too.
+in the state ledger, so that the next broker to own the topic also waits for them.
 """
 
 from __future__ import annotations

@@ -12,9 +12,11 @@ from magnetar.errors import MagnetarError, SubscriptionNotFound
 def start_of(request: OpenConsumer, topic_created_ms: int) -> InitialPosition:
     """Return the start position of a new subscription.
 
-    Normally this is the requested position. It is the earliest message in two cases, so that the
-    consumer misses nothing: the topic was created after the consumer subscribed to a pattern, or
-    the topic was re-created while the consumer was disconnected.
+    Normally this is the requested position. In two cases it is the earliest message, so that the
+    consumer misses nothing:
+
+    - The topic was created after the consumer subscribed to a pattern.
+    - The topic was re-created while the consumer was disconnected.
     """
     re_created = request.joining is Joining.RECONNECTING and request.must_exist
     if re_created or is_later_topic(request, topic_created_ms):

@@ -153,10 +153,11 @@ class Subscription:
         self.created_ms = created_ms
         self.cursor = Cursor(floor)
         self.start = floor
-        """The ordinal at which the subscription started, or a later one if that is not known.
+        """The ordinal (message number) at which the subscription started.
 
-        Acknowledged messages from here on were really consumed. Earlier ones may only have been
-        skipped when the subscription was created.
+        If the true start is unknown, this is a later ordinal. Acknowledged messages from here on
+        were really consumed. Earlier messages may only have been skipped when the subscription was
+        created.
         """
         self.counts = RedeliveryCounts(recorded=durable)
         self.epoch = 0
@@ -196,9 +197,9 @@ class Subscription:
         self._recalled = False
         self.dead_lettered_messages = 0
         self.forward_plans: dict[str, ForwardPlanned] = {}
-        """The batch of dead letters or redriven messages in flight, for each target topic.
+        """For each target topic, the batch of dead letters or redriven messages being published.
 
-        It is not known yet whether these batches have arrived.
+        It is not known yet whether the target topics have stored these batches.
         """
         self.created: asyncio.Future[None] | None = None
         """The write that creates a durable subscription. Await it before the first use."""
@@ -413,8 +414,8 @@ class Subscription:
     async def change_settings(self, settings: SubscriptionSettings) -> None:
         """Store settings that were chosen for all partitions of the topic.
 
-        If the connected consumers use conflicting settings, they are disconnected, and get an error
-        when they reconnect.
+        Consumers that use conflicting settings are disconnected, and get an error when they
+        reconnect.
         """
         async with self._start:
             for consumer in list(self.consumers):
@@ -457,8 +458,9 @@ class Subscription:
             return
         if kind is not self.kind:
             raise ConsumerBusy(
-                f"subscription {name!r} is in use as {self.kind.name.lower()}, not as"
-                f" {kind.name.lower()}; use the same type or close its consumers"
+                f"conflicting subscription types: subscription {name!r} is in use as"
+                f" {self.kind.name.lower()}, not as {kind.name.lower()}; use the same type or"
+                " close its consumers"
             )
         if kind is SubscriptionKind.EXCLUSIVE:
             raise ConsumerBusy(f"exclusive subscription {name!r} already has a consumer")
@@ -577,9 +579,10 @@ class Subscription:
     def since_seek(
         self, individual: Sequence[MessagePosition], cumulative: MessagePosition | None
     ) -> tuple[Sequence[MessagePosition], MessagePosition | None]:
-        """Return the positions without those that were delivered before the last seek.
+        """Filter out the positions of messages that were delivered before the last seek.
 
-        Acknowledging those would undo the seek.
+        A late acknowledgement of such a message would keep it from being delivered again after the
+        seek.
         """
 
         def counts(position: MessagePosition) -> bool:
@@ -598,8 +601,8 @@ class Subscription:
     def dropping(self, below: int) -> None:
         """Report that unconsumed messages below this ordinal are about to be discarded.
 
-        They are discarded by acknowledging them, but these acknowledgements must not be replicated
-        to other clusters.
+        The broker discards messages by acknowledging them. This call keeps those acknowledgements
+        from being replicated to other clusters.
         """
         if self.cursor.floor < below:
             self._host.dropping(self, below)

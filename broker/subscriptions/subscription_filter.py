@@ -1,7 +1,8 @@
 """A subscription's filter, which is stored with its cursor.
 
-Messages that the filter rejects are acknowledged for the whole subscription, so all consumers must
-use the same filter (see `agreement`). They stay acknowledged if the filter changes later.
+A message that the filter rejects is acknowledged, so no consumer of the subscription can get it.
+All consumers must therefore use the same filter (see `agreement`). Rejected messages stay
+acknowledged if the filter changes later.
 """
 
 from __future__ import annotations

@@ -103,7 +103,8 @@ class BacklogQuota:
         self.evicted_below = 0
         """The ordinal (message number) below which the quota has evicted all messages.
 
-        It records evictions while the topic has no subscription whose cursor could be advanced.
+        Eviction normally advances the subscriptions' cursors. This value replaces them in a topic
+        that has no subscriptions.
         """
 
     # --- checks on publishing
@@ -145,9 +146,9 @@ class BacklogQuota:
         self._check()
 
     def moved(self, subscription: Subscription) -> None:
-        """Handle a cursor move by checking the quota again soon, if the backlog may now fit.
+        """Handle a move of a subscription's cursor.
 
-        That is the case if the quota is exceeded and `subscription` is the slowest one.
+        If the quota is exceeded and `subscription` is the slowest one, check the quota again soon.
         """
         if self._over and (subscription is self._slowest or self._slowest is None):
             self.check_soon()

@@ -15,8 +15,9 @@ from magnetar.runtime.clock import Clock
 
 
 class DispatchGate(Protocol):
-    """Reports whether this broker certainly still owns its topics, as exclusive dispatch
-    requires.
+    """Reports whether this broker can be sure that it still owns its topics.
+
+    Only shared subscriptions may dispatch without that certainty.
     """
 
     @property

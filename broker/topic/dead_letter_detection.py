@@ -1,7 +1,7 @@
 """Recognises a dead-letter topic by the dead letters that brokers have published to it.
 
 The topic's name is no indication, because any topic can be configured to receive dead letters. The
-check needs no stored flag, so it also works for topics written by earlier releases.
+check uses only data that earlier releases also stored, so it works for their topics too.
 """
 
 from __future__ import annotations
@@ -31,9 +31,11 @@ def is_dead_letter_batch(producer_name: str, batch: Buffer) -> bool:
 async def has_dead_letters(state: TopicState, log: TopicLog) -> bool:
     """Return whether the topic has received dead letters.
 
-    This reads the last batch of each internal producer that brokers use for dead letters and
-    redrives. An unreadable batch counts as dead letters. That is the safe answer, because a
-    dead-letter topic ignores inherited policies that would discard its messages.
+    Brokers publish dead letters and redriven messages through internal producers. This reads the
+    last batch of each such producer.
+
+    If a batch is unreadable, return True. The topic is then treated as a dead-letter topic, which
+    ignores inherited policies that would discard its messages.
     """
     for name in filter(is_forwarding, state.sources.names):
         source = state.sources.get(name)

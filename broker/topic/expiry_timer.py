@@ -1,8 +1,8 @@
 """Moves expired messages to the dead-letter topic on time, in subscriptions without consumers.
 
-In a subscription with consumers, the dispatcher does this. The timer is needed only with the policy
-`dead_letter_expired`. Without that policy, late expiry affects only the size of the backlog, so
-periodic maintenance is enough.
+In a subscription with consumers, the dispatcher does this. The timer runs only with the policy
+`dead_letter_expired`. Without that policy, expired messages are simply dropped, which can wait for
+periodic maintenance.
 """
 
 from __future__ import annotations

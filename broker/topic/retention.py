@@ -1,4 +1,4 @@
-"""Deletes ledgers that every durable subscription has consumed and retention no longer keeps.
+"""Deletes ledgers that are consumed by all durable subscriptions and are past their retention.
 
 A topic without subscriptions keeps messages as its retention policy allows. Without such a policy,
 its backlog quota is the limit.
@@ -7,8 +7,8 @@ Entries after the last durable checkpoint are never deleted, because recovery ne
 the deduplication state and the message numbering. Ledgers are first removed from the topic's record
 by compare-and-set, and then deleted.
 
-Only closed ledgers can be deleted. So the open one is closed early if it is idle and fully
-consumed, or if much of it is consumed.
+Only closed ledgers can be deleted. To free space, the open ledger is closed early in two cases: it
+is idle and fully consumed, or much of it is consumed.
 """
 
 from __future__ import annotations
@@ -84,8 +84,8 @@ class Retention:
     async def _skip_deleted_messages(self) -> None:
         """Advance any cursor that points at deleted messages, which can never be acknowledged.
 
-        A subscription may have been created at such a message, or a seek may have moved there,
-        while the ledgers were being deleted.
+        A cursor can get there if a subscription is created or seeks while ledgers are being
+        deleted.
         """
         if not self._state.subscriptions:
             return

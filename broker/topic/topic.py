@@ -104,8 +104,7 @@ class Topic:
         self.standby = ""
         """Why this cluster is on standby for the topic and refuses producers, or "" if it is not.
 
-        A topic enters standby only while it loads, so it never has connected producers at that
-        time.
+        A topic enters standby only while it loads, before any producer can connect.
         """
         self._limits = limits
         self._clock = clock
@@ -254,7 +253,7 @@ class Topic:
 
     def refuse_if_closing(self) -> None:
         if self.closing:
-            raise NotOwner(f"this broker is closing {self._name}; look it up again")
+            raise NotOwner(f"this broker is closing {self._name}; look up the topic's owner again")
 
     # --- producers
 
@@ -397,7 +396,9 @@ class Topic:
         - It has never connected to this partition, which can happen with brokers of release 0.2.
         """
         if request.joining is Joining.AGREED:
-            raise ConnectionFailed(f"a subscription of {self._name} was just deleted; try again")
+            raise ConnectionFailed(
+                f"cannot subscribe to {self._name}: the subscription was just deleted; try again"
+            )
         had_it = request.return_token or not request.whole_topic
         if request.joining is Joining.RECONNECTING and had_it and not request.must_exist:
             raise missing_subscription(self._name, group_of(request.subscription))
@@ -769,7 +770,7 @@ class Topic:
                         reason = TopicMoved(str(reason), str(self.successor.address))
         except TimeoutError:
             raise OperationTimeout(
-                f"{self._name} did not finish its pending writes before the timeout for closing"
+                f"timed out while closing {self._name}: it did not finish its pending writes"
             ) from None
         finally:
             if not self.closed:

@@ -130,8 +130,8 @@ class TopicState:
     def _skip_lost_end(self, hole: Hole) -> None:
         """Skip every ordinal (message number) that the lost entries could have used.
 
-        The last entries of the log are unreadable, so their message count is unknown. Their
-        ordinals must not be reused, because a copy of the entries may become readable again.
+        The last entries of the log are unreadable, so their message count is unknown. A copy of
+        those entries may become readable again, and new messages must not have the same ordinals.
         """
         acknowledged = [one.cursor.highest for one in self.subscriptions.values()]
         known = max([self._log.end_ordinal, *acknowledged])
@@ -187,11 +187,13 @@ class TopicState:
                 self.replication.apply(record)
 
     def write(self, record: StateRecord, on_done: OnDone) -> None:
-        """Append a record to the state ledger. A failure goes to `on_done` and closes the topic.
+        """Append a record to the state ledger.
 
-        LedgerClosed only means that the topic is already closing. During a rolling upgrade, a
-        record that the older brokers cannot read is not written, so that they can still load the
-        topic.
+        A write error is passed to `on_done`, and closes the topic. The exception is LedgerClosed,
+        which means that the topic is already closing.
+
+        During a rolling upgrade, records that older brokers cannot read are skipped, so that those
+        brokers can still load the topic.
         """
         if not self._is_readable_by_all(record):
             asyncio.get_running_loop().call_soon(on_done, None)

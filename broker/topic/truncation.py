@@ -54,7 +54,9 @@ async def truncate(
 
 
 async def _ordinal_after(log: TopicLog, ledgers: int) -> int:
-    """Return the ordinal (message number) that follows the given number of oldest ledgers."""
+    """Return the ordinal (message number) of the first message after the oldest `ledgers`
+    ledgers.
+    """
     following = log.managed.record.ledgers[ledgers:]
     first = await log.first_ordinal_of(following[0].ledger_id) if following else None
     return log.end_ordinal if first is None else first

@@ -238,7 +238,7 @@ async def test_what_cannot_be_watched_is_refused() -> None:
         with pytest.raises(ConnectionFailed, match="watched by name"):
             await Watching.open(node, topics=[full("other")])
         await Watching.open(node, ANY)
-        with pytest.raises(ConnectionFailed, match=r"reached \(.*setting topic_watchers\)"):
+        with pytest.raises(ConnectionFailed, match=r"too many .*\(setting topic_watchers\)"):
             await Watching.open(node, ANY)
         node.broker.parts.topic_watches.close(first.watcher)
         wide = await Watching.open(node, ANY)

@@ -481,11 +481,11 @@ async def test_bounds_and_bad_requests_are_reported() -> None:
             await Puller(node, "").pull(1)
 
         await puller.pull(1)
-        with pytest.raises(ConsumerBusy, match=r"reached \(.*setting pull.sessions\)"):
+        with pytest.raises(ConsumerBusy, match=r"too many .*\(setting pull.sessions\)"):
             await Puller(node, "other").pull(1)
         waiting = asyncio.ensure_future(puller.pull(1, wait_s=5))
         await settle()
-        with pytest.raises(ConsumerBusy, match=r"reached \(.*setting pull.calls\)"):
+        with pytest.raises(ConsumerBusy, match=r"too many .*\(setting pull.calls\)"):
             await puller.pull(1)
         waiting.cancel()
         await asyncio.gather(waiting, return_exceptions=True)

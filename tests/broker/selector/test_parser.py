@@ -37,7 +37,7 @@ DIFFERENT = [
 REFUSED = [
     ("", 1, 1, "expected a property"),
     ("price >", 1, 8, "the end"),
-    ("a = 1\n AND b == 2", 2, 8, "write = for equal"),
+    ("a = 1\n AND b == 2", 2, 8, "write = to test for equality"),
     ("a = NULL", 1, 5, "IS NULL"),
     ("a != 1", 1, 3, "<>"),
     ("a = 'x", 1, 5, "unterminated"),
