@@ -13,9 +13,10 @@ from magnetar.entry import parse_header, parse_prefix
 from magnetar.errors import InvalidFrame
 
 OnSettled = Callable[[int], None]
-"""Called with a mask of messages that were copied to the target topic, or acknowledged meanwhile.
+"""Called with a bitmask of the messages that need no more copying.
 
-Each message is reported once.
+These messages were copied to the target topic, or were acknowledged while they waited. Each message
+is reported once.
 """
 
 

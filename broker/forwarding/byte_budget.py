@@ -9,9 +9,9 @@ from contextlib import asynccontextmanager
 
 
 class ByteBudget:
-    """A semaphore over bytes that grants claims in FIFO order.
+    """A semaphore that counts bytes and serves its waiters in FIFO order.
 
-    A claim larger than the whole budget is granted when no other claim is held.
+    A request for more than the whole budget is granted when no other task holds any bytes.
     """
 
     def __init__(self, limit_bytes: int) -> None:

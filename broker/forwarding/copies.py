@@ -75,8 +75,8 @@ def copy_of(view: EntryView, entry: StoredEntry, index: int, labels: Labels) -> 
     properties = labels.properties(view, entry, index)
     if len(properties) > MAX_PROPERTIES:
         raise NotSupported(
-            f"the copied message would have {len(properties):,} properties, more than the limit of"
-            f" {MAX_PROPERTIES:,}; skip the message"
+            f"cannot copy the message to another topic: the copy would have {len(properties):,}"
+            f" properties, and the limit is {MAX_PROPERTIES:,}; skip the message"
         )
     return Copy(
         view.payload(index),

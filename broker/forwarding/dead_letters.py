@@ -79,9 +79,9 @@ class DeadLetterLabels:
         properties = view.properties(index)
         if is_forwarding(view.header.producer_name) and self._is_endless(properties):
             raise NotSupported(
-                "cannot dead-letter this message again, because it could loop forever; skip the"
-                " message or delete the subscription, and make sure that the consumer does not"
-                " subscribe to its own dead-letter topics"
+                "cannot dead-letter a message that is already a dead letter: it could loop"
+                " forever between topics; skip the message, and stop the consumer from subscribing"
+                " to its own dead-letter topics"
             )
         producer_name, sequence_id, time_ms, _ = view.origin(index)
         message_id = MessageId(self.partition, entry.ledger_id, entry.entry_id, index)
@@ -228,7 +228,8 @@ class TopicDeadLetters:
 def _renew_roles(queue: ForwardQueue, host: DeadLetterSource) -> None:
     """Update the roles that authorize the queue to publish to the dead-letter topic.
 
-    A queue for a former dead-letter topic keeps the roles of the client that configured that topic.
+    The roles are left unchanged if the queue's target is no longer the subscription's dead-letter
+    topic.
     """
     if _belongs(queue.target, host.dead_letter_target):
         queue.roles = host.dead_letter_roles

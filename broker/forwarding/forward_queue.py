@@ -56,7 +56,7 @@ UNREADABLE = (CorruptRecord, InvalidFrame, NotSupported)
 """The errors that mean that a message cannot be copied, although the target may be reachable."""
 
 TARGET_GONE = (TopicNotFound, ResourceNotFound, InvalidTopicName, TopicTerminated, Unauthorized)
-"""The errors after which the target can no longer confirm whether a batch arrived."""
+"""The errors after which the target topic can no longer be asked whether a batch arrived."""
 
 
 @dataclass(slots=True)
@@ -146,7 +146,9 @@ class ForwardQueue:
         self._sending = 0
         self._producer: ForwardProducer | None = None
         self._released = False
-        """Whether the last producer was released without an error, and so may be reused."""
+        """Whether the last producer was returned to the pool without an error. Only then may it be
+        reused.
+        """
         self._wakeup = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self._closed = False
@@ -198,8 +200,9 @@ class ForwardQueue:
     def take_all(self) -> list[Piece]:
         """Remove and return the pending messages, so that another queue can send them.
 
-        While it is unknown whether the last batch arrived, nothing is returned, because that could
-        duplicate messages. The exception is a target topic that can no longer be asked.
+        Return nothing while it is unknown whether the last batch arrived, since another queue could
+        send that batch a second time. If the target topic can no longer be asked about the batch,
+        return the messages anyway.
         """
         plan = self.plan
         if plan is not None:
@@ -221,10 +224,10 @@ class ForwardQueue:
             )
 
     def close(self) -> None:
-        """Stop at once.
+        """Stop at once, without waiting for a batch in flight.
 
-        If a batch is in flight, the topic's next owner finds its record in the state ledger and
-        checks whether it arrived.
+        Such a batch is recorded in the state ledger, so the topic's next owner can check whether
+        the batch arrived.
         """
         self._closed = True
         if self._task is not None:

@@ -53,7 +53,8 @@ class PartitionRoutes:
     """Routes one queue's messages to the partitions of its target topic.
 
     `pass_on` hands messages to a partition's queue. A message that may already have been sent goes
-    to the same partition again, because only that partition knows whether it arrived.
+    to the same partition again, because only that partition can tell whether the first attempt
+    arrived.
     """
 
     def __init__(

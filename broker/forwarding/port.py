@@ -53,10 +53,12 @@ class Forwarder(Protocol):
     async def open(self, topic: str, producer_name: str, *, fresh: bool) -> ForwardProducer:
         """Open a producer, waiting while all producers of the pool are in use.
 
-        On a partitioned topic, the producer publishes to partition 0. If `fresh` is true, a new
-        producer is opened and fences earlier ones with this name, so that none of their batches is
-        still in flight. Otherwise a pooled producer may be reused. Raises the same errors as
+        On a partitioned topic, the producer publishes to partition 0. Raises the same errors as
         opening a client's producer.
+
+        If `fresh` is false, a pooled producer may be reused. If it is true, a new producer is
+        opened. The new producer fences earlier ones with the same name, so their batches can no
+        longer arrive.
         """
 
     async def redrive(self, principal: Principal, request: RedriveRequest) -> RedriveProgress:
@@ -71,13 +73,25 @@ class NoForwarder:
     """The `Forwarder` of a broker that cannot publish to other topics. It raises NotSupported."""
 
     async def partitions(self, topic: str) -> int:
-        raise NotSupported(f"this broker cannot look up {topic}: it has no forwarder")
+        raise NotSupported(
+            f"cannot look up topic {topic}: this broker was started without support for publishing"
+            " to other topics"
+        )
 
     async def ensure_subscription(self, topic: str, subscription: str) -> None:
-        raise NotSupported(f"this broker cannot subscribe to {topic}: it has no forwarder")
+        raise NotSupported(
+            f"cannot subscribe to topic {topic}: this broker was started without support for"
+            " publishing to other topics"
+        )
 
     async def open(self, topic: str, producer_name: str, *, fresh: bool) -> ForwardProducer:
-        raise NotSupported(f"this broker cannot publish to {topic}: it has no forwarder")
+        raise NotSupported(
+            f"cannot publish to topic {topic}: this broker was started without support for"
+            " publishing to other topics"
+        )
 
     async def redrive(self, principal: Principal, request: RedriveRequest) -> RedriveProgress:
-        raise NotSupported(f"this broker cannot redrive {request.topic}: it has no forwarder")
+        raise NotSupported(
+            f"cannot redrive topic {request.topic}: this broker was started without support for"
+            " publishing to other topics"
+        )

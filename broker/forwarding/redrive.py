@@ -72,8 +72,9 @@ class RedriveLabels:
     def properties(self, view: EntryView, entry: StoredEntry, index: int) -> dict[str, str]:
         """Return the properties for a redriven message.
 
-        The properties added by dead-lettering are removed, back to the state in which the message
-        was in the target topic. The number of redrives and the source of this one are added.
+        The properties that dead-lettering added since the message left the target topic are
+        removed. Two properties are set: how often the message was redriven, and from which topic
+        and message id.
         """
         kept = without_dead_letter(view.properties(index), self.to)
         before = kept.get(REDRIVEN_COUNT, "")
@@ -135,7 +136,9 @@ class Redrive:
         self._permitted = Recent(clock, PERMITTED_S, MAX_PERMITTED)
         self._used: set[str] = set()
         self._labels: dict[str, RedriveLabels] = {}
-        """The supplier of the redriven messages' properties, for each target topic."""
+        """For each target topic, the object that computes the properties of the redriven
+        messages.
+        """
 
     async def run(self) -> RedriveProgress:
         """Move the dead letters back, and return the final counts.
@@ -147,7 +150,8 @@ class Redrive:
         request = self._request
         if not request.subscription:
             raise InvalidArgument(
-                "the subscription name is empty; a redrive needs one to store its progress"
+                "cannot redrive: the subscription name is empty; name the subscription that is to"
+                " store the redrive's progress"
             )
         if request.to and TopicName.parse(request.to).base == TopicName.parse(request.topic).base:
             raise InvalidArgument(
@@ -290,7 +294,7 @@ class Redrive:
         return name.with_partition(partition_of(view, entry, index, partitions)).full
 
     async def _is_gone(self, partition: TopicName) -> bool:
-        """Return whether the partition's topic was recreated without this partition."""
+        """Return whether this partition no longer exists because its topic was re-created."""
         try:
             return partition.partition >= await self._partitions_of(partition.base.full)
         except TopicNotFound:
@@ -328,8 +332,8 @@ class Redrive:
             left_s = self._last_move_s + self._request.stall_timeout_s - self._clock.monotonic_s()
             if left_s <= 0:
                 raise ConnectionFailed(
-                    f"the redrive moved nothing for {self._request.stall_timeout_s:g} s:"
-                    f" {self.progress.problem or 'the targets do not respond'}"
+                    f"the redrive has moved no messages for {self._request.stall_timeout_s:g}"
+                    f" s: {self.progress.problem or 'the target topics do not respond'}"
                 )
             self._moved.clear()
             with suppress(TimeoutError):

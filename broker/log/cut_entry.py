@@ -26,13 +26,18 @@ class Cut(NamedTuple):
 
 
 CUT_MESSAGE_COST_BYTES = 250
-"""The CPU cost of extracting one message from a batch, in equivalent bytes sent."""
+"""The CPU cost of extracting one message from a batch, given as the number of bytes that cost as
+much to send.
+"""
 WHOLE_BYTES = 4_096
 """An entry is sent whole unless removing unwanted messages saves more than this many bytes."""
 
 
 def cutting_cost_bytes(entry: StoredEntry, messages: int) -> int:
-    """Return the cost of reducing an entry to this many messages, in equivalent bytes sent."""
+    """Return the CPU cost of reducing an entry to this many messages.
+
+    The cost is given as the number of bytes that cost as much to send.
+    """
     header = parse_header(parse_prefix(entry.body)[1])
     decompressed = 0 if header.codec is Codec.NONE else header.uncompressed_bytes
     return decompressed + messages * CUT_MESSAGE_COST_BYTES
@@ -46,7 +51,7 @@ def cutting_pays(entry: StoredEntry, mask: int) -> bool:
 
 
 def bitmap(bits: int, count: int) -> bytes:
-    """Encode a mask for the wire."""
+    """Encode the bitmask `bits`, which covers `count` messages, as bytes for the wire."""
     return bits.to_bytes((count + 7) // 8, "little")
 
 

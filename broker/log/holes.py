@@ -20,9 +20,10 @@ from metadata.topics import LedgerInfo
 LOST: Final = (EntryDamaged, EntryNotFound, LedgerNotFound)
 """The read errors that mean that an entry is lost, and not merely unavailable."""
 TRIED_ONE_BY_ONE: Final = 64
-"""Number of lost entries that the search for a readable entry tries one by one.
+"""The number of lost entries that are tried one by one in the search for a readable entry.
 
-After that it doubles its step each time, because losses are usually contiguous.
+After that many, the search doubles its step each time. Lost entries are usually contiguous, so this
+rarely skips a readable one.
 """
 
 

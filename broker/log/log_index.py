@@ -57,7 +57,9 @@ class LogIndex:
         self._samples: dict[LedgerId, _Samples] = {}
         self._first_ordinals: dict[LedgerId, int] = {}
         self._learned_from: object = None
-        """The ledger list from which first ordinals were last copied."""
+        """The topic's list of ledgers, as it was when the index last copied each ledger's first
+        ordinal from it.
+        """
         self.end_ordinal = 0
 
     def stored(
@@ -97,8 +99,9 @@ class LogIndex:
         end_ordinal: int,
         size_bytes: int,
     ) -> None:
-        """Record the first entries of the newest ledger from their totals, without replaying
-        them."""
+        """Record the entry count, ordinals and size of the part of the newest ledger that recovery
+        does not replay.
+        """
         self.set_first_ordinal(ledger_id, first_ordinal)
         samples = _Samples()
         samples.add(first_ordinal, end_ordinal, size_bytes)

@@ -26,8 +26,8 @@ class LogReader:
     read of up to `read_ahead_bytes` runs at a time.
 
     The reader stops at lost entries, and calls `on_held_up` with the reason every `LOST_RETRY_S`.
-    It continues once an operator has skipped the lost messages, which raises `given_up_below()`
-    past their ordinals.
+    It continues once an operator has skipped the lost messages. `given_up_below()` returns the
+    ordinal (message number) below which messages were skipped.
     """
 
     def __init__(

@@ -170,7 +170,7 @@ class MemoryLog(LogPositions):
         return 0 if segment is None else segment.size_bytes
 
     def note_first_ordinal(self, ledger_id: LedgerId, ordinal: int) -> None:
-        """Do nothing, because the caller's index already has the ordinal."""
+        """Do nothing. An in-memory log need not store the number of a segment's first message."""
 
     def set_ledger_size(self, ledger_id: LedgerId, size_bytes: int) -> None:
         """Do nothing, because the sizes of segments are always known."""
@@ -264,12 +264,12 @@ class MemoryLog(LogPositions):
         """Do nothing, because no metadata is stored."""
 
     async def terminate(self) -> None:
-        raise NotSupported(f"{self._record.name} is not persistent, so it cannot be terminated")
+        raise NotSupported(f"cannot terminate topic {self._record.name}: it is not persistent")
 
     async def mark_deleting(self) -> None:
         raise NotSupported(
-            f"{self._record.name} is not persistent, so it cannot be deleted; it disappears when"
-            " it is no longer in use"
+            f"cannot delete topic {self._record.name}: it is not persistent, and disappears by"
+            " itself when no longer in use"
         )
 
     async def close(self, _successor: object = None) -> None:

@@ -30,10 +30,10 @@ from magnetar.runtime.network import Buffer
 OnStored = Callable[[StoredEntry | MagnetarError], None]
 
 NEAR_END_ENTRIES = 4
-"""The binary search of a ledger starts this many entries before its end.
+"""The binary search of a ledger first tries the entry that lies this many entries before the end.
 
-After a topic moves to another broker, the cursors of consumers that keep up are usually near the
-end.
+Searches are often for a cursor's position after the topic moved to another broker. That position is
+near the end if the consumers keep up.
 """
 
 
@@ -121,9 +121,11 @@ class TopicLog:
         """Append one batch. The `on_stored` callbacks are called in the order of the appends.
 
         For delayed messages that have become due, `mark` is the due time and sequence number of the
-        last one. For a batch replicated from another cluster, `copied` identifies its origin. Such
-        a batch uses `origin_time_ms` as its append time, if known, so that a seek by time selects
-        the same messages in every cluster (G10).
+        last one.
+
+        For a batch replicated from another cluster, `copied` identifies its origin.
+        `origin_time_ms`, if known, becomes the batch's append time. A seek by time then selects the
+        same messages in every cluster (G10).
 
         Append times never decrease, even if the clock goes back or a new owner's clock is behind.
         """
@@ -187,7 +189,9 @@ class TopicLog:
         """
         cached = self._cache.get(ledger_id, entry_id)
         if not self.has_ledger(ledger_id):
-            raise InvalidArgument(f"{ledger_id}:{entry_id} is not a message of this topic")
+            raise InvalidArgument(
+                f"invalid message id: {ledger_id}:{entry_id} is not a message of this topic"
+            )
         if cached is not None:
             return cached
         wanted = Position(LedgerId(ledger_id), EntryId(entry_id))
@@ -195,7 +199,9 @@ class TopicLog:
             found = await self.managed.read(wanted, 1, 1)
             if found and found[0].position == wanted:
                 return parse_stored(wanted, found[0].body)
-        raise InvalidArgument(f"{ledger_id}:{entry_id} is not a message of this topic")
+        raise InvalidArgument(
+            f"invalid message id: {ledger_id}:{entry_id} is not a message of this topic"
+        )
 
     async def last_message(self) -> MessagePosition | None:
         """Return the position of the newest message, or None if the topic is empty."""
@@ -209,9 +215,9 @@ class TopicLog:
         return any(info.ledger_id == ledger_id for info in self.managed.record.ledgers)
 
     def was_trimmed(self, ledger_id: int) -> bool:
-        """Return whether the ledger is older than all that the topic still has.
+        """Return whether the ledger is older than the topic's oldest remaining ledger.
 
-        If the topic ever had this ledger, it has been trimmed.
+        Such a ledger was either trimmed, or never belonged to the topic.
         """
         record = self.managed.record
         oldest = record.ledgers[0].ledger_id if record.ledgers else record.last_ledger_id + 1

@@ -37,9 +37,10 @@ class Comparison:
         self._end = replica.end
 
     def cursor_after(self, reply: pb.ReplicateReply, first_kept: int) -> PeerCursor:
-        """Return the peer's replication cursor, rewound if its reply shows that it lacks messages.
+        """Return the replication cursor for the peer, rewound if `reply` shows that the peer lacks
+        messages.
 
-        `first_kept` is the ordinal of the oldest retained message.
+        `first_kept` is the ordinal (message number) of the oldest retained message.
         """
         before = self._replica.state.cursors[self._route.peer]
         cursor = replace(before, topic_created_ms=reply.topic_created_ms)
@@ -101,11 +102,14 @@ class Comparison:
         return self._replica.topic.policies.replication_start is ReplicationStart.EARLIEST
 
     def _must_relay(self, origin: str, ended_ms: int) -> bool:
-        """Return whether to send the peer messages from an origin that is normally not sent to it.
+        """Return whether messages from `origin` must be sent to the peer as an exception to the
+        normal routes.
 
-        This is needed if the peer cannot get them from the topic where they were published, for
-        example because that cluster no longer replicates. `ended_ms` is the creation time of the
-        newest topic that the peer deleted on purpose.
+        They must if the peer cannot get them from the topic where they were published, for example
+        because that topic's cluster no longer replicates.
+
+        `ended_ms` is the creation time of the newest topic that the peer deleted on purpose.
+        Messages published to that topic or an older one are not sent back to the peer.
         """
         cluster, replica = cluster_of(origin), self._replica
         if self._route.carries(origin):
@@ -200,8 +204,10 @@ class Comparison:
         )
 
     def _once_held(self, run: Run, check: PeerCheck) -> int:
-        """Return how many of these messages the peer once had, because it published or confirmed
-        them.
+        """Return how many of these messages the peer is known to have had.
+
+        These are the messages that were published in the peer cluster, or whose receipt the peer
+        confirmed.
         """
         if run.length <= 0:
             return 0

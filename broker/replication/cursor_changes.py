@@ -23,7 +23,8 @@ from magnetar.admin.topic_values import SubscriptionLag
 from magnetar.wire import broker_pb2 as pb
 
 MAX_SAMPLES: Final = 256
-"""The maximum number of timestamps kept to measure the age of unconfirmed acknowledgements.
+"""The maximum number of timestamps kept to measure how long acknowledgements have waited for the
+peer's confirmation.
 
 At this limit, new acknowledgements share the newest timestamp.
 """
@@ -33,7 +34,9 @@ OnConfirmed = Callable[[], None]
 
 @dataclass(slots=True)
 class _PeerView:
-    """What a peer was sent and has confirmed about one subscription since its last seek."""
+    """The replication progress of one subscription to one peer, since the subscription's last
+    seek.
+    """
 
     generation: int
     sent: Cursor | None = None
@@ -43,7 +46,10 @@ class _PeerView:
     failures: set[tuple[int, int, int]] = field(default_factory=set)
     failures_version: int = -1
     samples: deque[tuple[int, float]] = field(default_factory=deque)
-    """Pairs of (total acknowledged messages, time first seen) that the peer has not confirmed."""
+    """Samples of (number of acknowledged messages, time when that number was first seen).
+
+    A sample is kept until the peer has confirmed that many acknowledgements.
+    """
 
     def age_s(self, size: int, now_s: float) -> float:
         """Return the age of the oldest acknowledgement that the peer has not confirmed.
@@ -182,11 +188,11 @@ class CursorChanges:
     def _add(
         self, update: pb.SubscriptionUpdate, skipped: Watermarks, run: Run, mask: int = 0
     ) -> None:
-        """Add the acknowledged messages of a range to an update: those in `mask`, or all if it is
-        0.
+        """Add acknowledgements for the message range `run` to an update for the peer.
 
-        Messages from before the subscription's start are listed separately, in `before_start`.
-        Messages that this cluster dropped from the backlog are left out (G6).
+        `mask` selects the acknowledged messages, and 0 selects all. Messages that precede the
+        subscription's start go into `update.before_start`. Messages that this cluster dropped from
+        the backlog are left out (G6).
         """
         count = skipped.passed(run.ledger, run.number, run.length)
         if count:
@@ -207,8 +213,8 @@ class CursorChanges:
     def _failures(self, subscription: Subscription, view: _PeerView, below: int) -> list[pb.Failed]:
         """Return the redelivery counts that changed since they were last sent.
 
-        Counts are capped at `max_deliveries - 1`. Otherwise the peer would also send the message to
-        the dead-letter topic.
+        Counts are capped at `max_deliveries - 1`. With the full count, both clusters would
+        dead-letter the same message.
         """
         counts, limit = subscription.counts, subscription.max_deliveries
         if counts.version == view.failures_version:

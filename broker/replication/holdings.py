@@ -67,8 +67,9 @@ class Holdings:
     def is_ahead_of(self, own: Collection[OriginLedger]) -> bool:
         """Return whether the peer has seen ledger ids that the sender has not reached.
 
-        `own` are the sender's ledgers. The result is true if the peer's newest ledger from the
-        sender's log or schedule is not among them, and has a higher id than one of them.
+        `own` are the sender's ledgers. The check takes the newest ledger that the peer has received
+        from the sender. The result is true if that ledger is not in `own` and has a higher id than
+        some ledger in `own`. The log and the schedule are checked separately.
         """
         return any(
             ledger not in own
@@ -84,9 +85,11 @@ class Holdings:
         return Watermarks([*self._ends.items(), *self._forgotten])
 
     def newest(self, like: OriginLedger) -> list[tuple[OriginLedger, int]]:
-        """Return the peer's newest ledger from the same origin log or schedule as `like`.
+        """Return the peer's newest ledger with the same origin topic and kind (log or schedule) as
+        the ledger `like`.
 
-        The result is one (ledger, number after its last message) pair, or an empty list.
+        The result is a list with one (ledger, number after its last message) pair, or an empty
+        list.
         """
         return [
             (ledger, end)

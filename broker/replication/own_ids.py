@@ -1,9 +1,9 @@
 """Keeps the cross-cluster ids of locally published messages unique after a restore (G8).
 
 These *origin ids* consist of a ledger id and a message number. A cluster that was restored from a
-backup reuses both, and cannot detect this until it reaches a peer. So the broker that loads a topic
-derives a large number from its clock, the *offset*, and adds it to the ledger id in each new origin
-id.
+backup reuses both, and cannot detect the reuse until it reaches a peer. To be safe, the broker
+derives a large number from its clock whenever it loads a topic. It adds this *offset* to the ledger
+id in each new origin id.
 """
 
 from __future__ import annotations

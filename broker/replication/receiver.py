@@ -43,8 +43,8 @@ MAX_ORIGIN_BYTES: Final = 255
 class _ReceivedFrame(NamedTuple):
     """A received frame that has not been confirmed to the sender yet.
 
-    Its messages are durable once the receiver has completed a total of `entries` log appends and
-    `records` schedule appends.
+    `entries` and `records` are the values that the receiver's counts of completed log appends and
+    schedule appends must reach. The frame's messages are then durable.
     """
 
     frame: pb.ReplicateRequest
@@ -53,10 +53,11 @@ class _ReceivedFrame(NamedTuple):
 
 
 class _Appended(NamedTuple):
-    """How far the messages from one origin ledger were submitted for writing.
+    """Tracks the messages from one origin ledger that were submitted for writing.
 
-    `end` is the number after the last such message. Duplicate detection sees these messages only
-    once the receiver has completed a total of `entries` log appends and `records` schedule appends.
+    `end` is the number after the last such message. `entries` and `records` are the values that the
+    receiver's counts of completed log appends and schedule appends must reach. Only then does
+    duplicate detection know these messages.
     """
 
     end: int
@@ -133,7 +134,10 @@ class Receiver:
     async def _end(self, ended: asyncio.Event) -> None:
         await ended.wait()
         self._topic.refuse_if_closing()
-        raise ConnectionFailed("the peer opened a newer link, or replication_clusters changed")
+        raise ConnectionFailed(
+            "replication link closed: either the peer cluster opened a newer link, or the"
+            " replication_clusters policy changed"
+        )
 
     async def _until(self, condition: Callable[[], bool]) -> None:
         while not condition():
@@ -179,8 +183,10 @@ class Receiver:
     def _copied(self, copy: pb.Copy, skipped: int = 0, *, delayed: bool) -> Copied:
         """Validate and return the origin id (cross-cluster id) of a replicated batch.
 
-        `skipped` is the number of leading messages to leave out. A batch that was first published
-        in this cluster is valid, because peers resend lost messages, but it must not be delayed.
+        `skipped` is the number of leading messages to leave out.
+
+        The origin may be this cluster itself, because peers send back messages that this cluster
+        has lost. Such a batch is invalid if it is `delayed`.
         """
         cluster, replica = cluster_of(copy.origin), self._replica
         is_refill = cluster == replica.site.peers.own_name or copy.entry_id == DUE
@@ -191,8 +197,8 @@ class Receiver:
             or copy.number > MAX_NUMBER
         ):
             raise InvalidFrame(
-                f"invalid origin id in a replicated batch: origin {copy.origin!r}, number"
-                f" {copy.number}"
+                f"invalid origin in a replicated batch: origin topic {copy.origin!r}, message"
+                f" number {copy.number}"
             )
         return Copied(Origin(copy.origin, copy.ledger_id, copy.entry_id), copy.number + skipped)
 
@@ -296,5 +302,8 @@ def replicate_request(frame: bytes) -> pb.ReplicateRequest:
         raise InvalidFrame(f"invalid ReplicateRequest: {error}") from error
     for update in request.subscriptions:
         if not update.name or update.type not in pb.SubscriptionType.values():
-            raise InvalidFrame(f"invalid subscription {update.name!r} of type {update.type}")
+            raise InvalidFrame(
+                "invalid subscription update from a peer cluster: empty name or unknown type"
+                f" (name {update.name!r}, type {update.type})"
+            )
     return request

@@ -58,7 +58,8 @@ class Replicator:
         """A lower bound for the append times in the backlog, or 0 if unknown."""
         self._dated: Progress | None = None
         self._scanned: ScheduleMark | None = NOTHING
-        """The sort key of the last delayed message that `check_missed` found the peer to have.
+        """The sort key up to which `check_missed` has found that the peer has every delayed
+        message.
 
         It is None once the whole schedule has been checked.
         """
@@ -124,8 +125,8 @@ class Replicator:
     async def _open(self) -> tuple[OutboundLink, pb.ReplicateReply]:
         """Open a link, creating the topic at the peer if necessary.
 
-        If the peer deleted its topic on purpose, the topic is recreated only when there are new
-        messages to send. If the peer lost it, for example in a restore, it is recreated at once.
+        A topic that the peer deleted on purpose is re-created only when there are new messages to
+        send. A topic that the peer lost, for example in a restore, is re-created at once.
         """
         site, name = self._replica.site, self._replica.topic.name
         opening = pb.OpenReplication(

@@ -38,14 +38,16 @@ class SdkDialer:
                     await topics.create(*shape)
             except (ResourceNotFound, TopicNotFound) as error:
                 raise TopicNotFound(
-                    "the namespace does not exist at the peer yet; if this lasts, check that"
-                    " `magnetar admin clusters list` shows both clusters at both sites"
+                    f"cannot create the topic in cluster {peer}: the namespace does not exist"
+                    " there yet; if this persists, check that `magnetar admin clusters list` shows"
+                    " both clusters at both sites"
                 ) from error
             found = await topics.get(shape.name)
         if bool(found.partitions) != bool(shape.partitions):
             raise InvalidArgument(
-                f"{shape.name} has {shape.partitions or 'no'} partitions here and"
-                f" {found.partitions or 'none'} in {peer}; delete one of the two topics"
+                f"cannot replicate topic {shape.name}: it is partitioned in only one of the two"
+                f" clusters ({shape.partitions or 'no'} partitions here,"
+                f" {found.partitions or 'none'} in cluster {peer}); delete the topic in one cluster"
             )
         if found.partitions < shape.partitions:
             await topics.grow(shape.name, shape.partitions)

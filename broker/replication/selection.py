@@ -56,10 +56,10 @@ class Selection:
         self._route = route
         self._sent = Watermarks()
         self.peer_verifies = False
-        """Whether the peer supports comparing topics (G9).
+        """Whether the peer supports comparing topics to detect lost messages (G9).
 
-        Such a peer also accepts a delayed message that is sent only after it became due, and
-        recognises it by the id that it had while delayed.
+        Such a peer also accepts a delayed message that is replicated only after it became due. The
+        peer recognises the message by its id in the schedule.
         """
         self.ids_went_back = False
 
@@ -165,8 +165,8 @@ class Selection:
         """Return a delayed batch with its current delivery times, and a mask of the messages to
         send.
 
-        Later cancellations and changes of delivery time are already applied. Otherwise a peer that
-        is catching up could deliver a message before it learns of the change.
+        The result reflects all cancellations and reschedulings so far. If they were only sent
+        afterwards, a peer that is catching up could deliver a message at its old time.
         """
         history, batch = self._replica.topic.schedule.core.history, record.batch
         times_ms = list(EntryView(batch, verify=False).delivery_times_ms())

@@ -136,8 +136,8 @@ class Sender:
                     reply = pb.ReplicateReply.FromString(await link.read())
             except TimeoutError:
                 raise OperationTimeout(
-                    f"the peer confirmed nothing for {self._limits.timeout_s:g} s (setting"
-                    " replication.timeout_s)"
+                    "replication timed out: the peer cluster did not reply for"
+                    f" {self._limits.timeout_s:g} s (setting replication.timeout_s)"
                 ) from None
             if reply.HasField("error"):
                 raise to_exception(reply.error)

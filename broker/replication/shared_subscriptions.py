@@ -30,7 +30,9 @@ class SharedSubscriptions:
         self._subscriptions = replica.ledger.subscriptions
         self._applying = asyncio.Lock()
         self.arriving: set[tuple[str, int]] = set()
-        """The (origin, ledger id) pairs of the replicated batches that are being written."""
+        """The origin ledgers of the replicated batches that are being written, as (origin, ledger
+        id) pairs.
+        """
 
     def __contains__(self, name: str) -> bool:
         return name in self._state.shared and not self._state.shared[name].deleted
@@ -61,10 +63,11 @@ class SharedSubscriptions:
             )
 
     def _own_scope(self) -> tuple[tuple[OriginLedger, int], ...]:
-        """Return the id after the newest message from each origin that the log has or once had.
+        """Return the message ids that limit the effect of a seek made now, one for each origin.
 
-        A seek applies only to the messages before these ids. An empty result would mean all
-        messages, so even an empty log yields one id.
+        Each id follows the newest message from that origin, even if the message has been deleted.
+        The seek applies only to messages before these ids. An empty result means "all messages", so
+        an empty log yields a placeholder id.
         """
         if not self._state.verifies:
             return ()
@@ -79,10 +82,10 @@ class SharedSubscriptions:
             self._replica.record(BacklogDropped(name, below))
 
     def rewound(self, name: str, floor: int) -> None:
-        """Record that a subscription was rewound to the ordinal `floor`.
+        """Record that a subscription was rewound to the ordinal (message number) `floor`.
 
-        Messages from there on no longer count as dropped from its backlog. Call this once the
-        cursor reset is durable.
+        Messages from there on no longer count as dropped from the subscription's backlog. Call this
+        once the cursor reset is durable.
         """
         if floor < self._state.dropped_below.get(name, 0):
             self._replica.record(BacklogDropped(name, floor))
@@ -90,8 +93,8 @@ class SharedSubscriptions:
     def deleting(self, name: str) -> None:
         """Record that a subscription is being deleted.
 
-        The deletion is not sent to peers if this cluster is not in `replication_clusters`.
-        Generation 0 in the record indicates this.
+        If this cluster is not in `replication_clusters`, the record gets `generation` 0, which
+        means that the deletion is not sent to peers.
         """
         if name in self and self._replica.is_listed:
             self._replica.record(replace(self._next_generation(name), deleted=True))
@@ -150,10 +153,11 @@ class SharedSubscriptions:
                 self._acknowledge(subscription, [*self._skipped(update), *update.acknowledged])
 
     def _skipped(self, update: pb.SubscriptionUpdate) -> Sequence[pb.Span]:
-        """Record and return the messages from before the start of the peer's subscription.
+        """Record and return the messages that precede the start of the peer's subscription.
 
-        The caller acknowledges them. The result is empty unless the local subscription was created
-        by replication, because one that a local client created has its own start (G6).
+        The caller acknowledges these messages. Only a subscription that was created by replication
+        starts where the peer's does. For a subscription that a local client created, the result is
+        empty (G6).
         """
         shared = self._state.shared[update.name]
         if not shared.adopted:
@@ -177,17 +181,18 @@ class SharedSubscriptions:
     def _is_outdated(self, update: pb.SubscriptionUpdate) -> bool:
         """Return whether a peer's update predates the latest seek or deletion known here.
 
-        The result is always false if this cluster only receives. Its peers never learn of its
-        seeks, so all their updates would be ignored forever.
+        The result is always false if this cluster sends to no peer. Peers never learn of such a
+        cluster's seeks, so after one seek all their updates would look outdated.
         """
         shared = self._state.shared.get(update.name)
         sends = any(cursor.active for cursor in self._state.cursors.values())
         return sends and shared is not None and update.generation < shared.generation
 
     def _acknowledge_beyond_seek(self, update: pb.SubscriptionUpdate) -> None:
-        """Apply those acknowledgements of an outdated update that the last seek did not undo.
+        """Apply part of a peer's update that predates the subscription's last seek.
 
-        A seek affects only the messages that its cluster had at the time (G6).
+        A seek affects only the messages that the seeking cluster had at the time (G6).
+        Acknowledgements of all other messages are still valid, and are applied.
         """
         shared, subscription = self._state.shared[update.name], self._subscriptions.get(update.name)
         if subscription is None or not shared.seek_scope:
@@ -263,11 +268,12 @@ class SharedSubscriptions:
     def _consumed_beyond(
         self, subscription: Subscription, scope: Watermarks
     ) -> Iterator[tuple[int, int, int]]:
-        """Yield the acknowledged messages that a seek does not affect, as (first, end, mask).
+        """Yield the acknowledged messages that a seek does not affect, as (first ordinal, end
+        ordinal, mask).
 
-        The seek affects only the messages before the ids in `scope`. Messages that were skipped or
-        dropped are left out, because acknowledging them again would tell peers that they were
-        consumed.
+        The seek affects only the messages before the ids in `scope`. The caller acknowledges the
+        yielded messages again, which tells peers that they were consumed. Messages that were
+        skipped or dropped were not consumed, so they are left out.
         """
         shared, cursor = self._state.shared[subscription.name], subscription.cursor
         skipped = Watermarks(shared.skipped)
@@ -289,8 +295,9 @@ class SharedSubscriptions:
                     yield at, run.end, bits
 
     def _find(self, spans: Iterable[pb.Span]) -> Iterator[tuple[Run, int]]:
-        """Yield (range, mask) for the messages of `spans` that are in the log. Mask -1 means
-        all.
+        """Find the messages of `spans` in the local log, and yield them as (range, mask) pairs.
+
+        The mask selects messages within the range, and -1 selects all.
         """
         for span in spans:
             ledger, mask = self._replica.ledger_of(span), int.from_bytes(span.mask, "little")
@@ -357,8 +364,9 @@ class SharedSubscriptions:
                 )
 
     def prune(self) -> None:
-        """Forget old subscription deletions, and acknowledgements for messages that will never
-        arrive.
+        """Forget old records of deleted subscriptions.
+
+        Also forget peers' acknowledgements of messages that will never arrive here.
         """
         state = self._state
         for (name, ledger), held in list(state.held.items()):

@@ -27,9 +27,9 @@ from metadata.levels import REPLICATION, VERIFIED_REPLICATION
 from tenants.policies import ReplicationStart
 
 TRIMMED_RUNS: Final = 1_000
-"""The number of ranges of already deleted messages whose cross-cluster ids are remembered.
+"""The number of id ranges that are remembered after their messages were deleted from the log.
 
-A peer may still have these messages.
+The cross-cluster ids of deleted messages remain useful while a peer still has the messages.
 """
 
 _log = logging.getLogger(__name__)
@@ -107,8 +107,9 @@ class TopicReplication:
             return
         if site.level() < REPLICATION:
             raise NotSupported(
-                f"a broker of {site.peers.own_name} runs an older version without replication;"
-                " replication begins ten minutes after all brokers are upgraded"
+                f"cannot replicate yet: a broker in cluster {site.peers.own_name} runs an older"
+                " version that does not support replication; replication begins ten minutes after"
+                " all brokers are upgraded"
             )
         for info in log.managed.record.ledgers:
             await log.first_ordinal_of(info.ledger_id)
@@ -166,8 +167,9 @@ class TopicReplication:
         self._follow_routes()
         if opening.ring and not any(route.ring for route in self._replicators):
             raise InvalidArgument(
-                f"{opening.receiver} is not configured to pass messages on in a ring; give"
-                f" {self._topic.name} the same replication_clusters and replication_topology there"
+                "conflicting replication policies: the sending cluster replicates topic"
+                f" {self._topic.name} in a ring, but cluster {opening.receiver} does not; set the"
+                " same replication_clusters and replication_topology in both clusters"
             )
         await self._replica.record_durably(Received((), ((opening.sender, 0),)))
         await self.receiver.serve(opening.sender, link)

@@ -44,7 +44,7 @@ _log = logging.getLogger(__name__)
 class Frozen:
     """The input of a flush: a frozen memtable, and the recent cancellations and reschedulings.
 
-    `covered` identifies the last schedule record that is reflected in them.
+    `covered` identifies the last schedule record that this input includes.
     """
 
     table: Memtable
@@ -130,8 +130,8 @@ class Compactor:
     def _obsolete(self, passed: ScheduleMark) -> list[LedgerId]:
         """Return the ledger ids of the sorted runs that have nothing after the sort key `passed`.
 
-        A run is left out if it is being merged. It is also left out if it records the cancellation
-        or rescheduling of a message whose old state is still stored elsewhere.
+        Two kinds of run are still needed, and are left out: a run that is being merged, and a run
+        whose record of a cancellation or rescheduling overrides older data stored elsewhere.
         """
         oldest_ledger = self._oldest_ledger()
         obsolete: list[Run] = []
@@ -260,9 +260,9 @@ class Compactor:
     async def _until_written(self, write: Callable[[], Awaitable[Run]]) -> Run:
         """Call `write` until it succeeds, and return the sorted run that it wrote.
 
-        LedgerFenced is retried too, because it does not always mean a new owner: a bookie that lost
-        its disk also fences its ledgers. If there is a new owner, the topic closes, which cancels
-        this task.
+        LedgerFenced is retried too. It may only mean that a bookie lost its disk and fenced its
+        ledgers. If it means that the topic has a new owner, this broker closes the topic, and the
+        retries end.
         """
         while True:
             try:
@@ -283,7 +283,7 @@ class Compactor:
     def _busy(self) -> bool:
         """Whether both a flush and a merge are in progress.
 
-        If so, neither may delete unfinished sorted runs, because the other may be writing one.
+        If so, unfinished sorted runs must not be deleted, because they may still be being written.
         """
         return self._flushing is not None and self._merging is not None
 
@@ -349,8 +349,9 @@ class Compactor:
     async def _kept_names(self, runs: Sequence[Run], fired: ScheduleMark) -> AsyncIterator[Name]:
         """Yield the entries of the message id index that a merge must keep.
 
-        Entries of pending messages are kept. So are entries of cancelled or rescheduled messages
-        whose old state may still be stored in another sorted run or in the schedule's ledgers.
+        The entry of a pending message is always kept. The entry of a cancelled or rescheduled
+        message is kept while another sorted run or a schedule ledger may still have the message's
+        old state.
         """
         merged = {run.ledger_id for run in runs}
         others = [

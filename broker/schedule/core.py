@@ -48,15 +48,16 @@ from magnetar.runtime.network import Buffer
 NOTHING: Final = ScheduleMark(-1, -1)
 """A sort key that is lower than that of any message."""
 CATCH_UP_MS: Final = 1_000
-"""How far past the first pending message the minimum due time for new messages may be raised.
+"""Limit on raising the minimum due time for new messages, relative to the first pending message's
+due time.
 
-The minimum is raised while delivery waits for a write. This limit ensures that new overdue messages
-queue behind at most this many milliseconds of backlog.
+The minimum is raised while delivery waits for a write. With this limit, a new message that is
+already overdue queues behind at most this many milliseconds of backlog.
 """
 SWEEP_AT: Final = 1_024
-"""Slack before the heap is rid of finished batches and sorted runs.
+"""The number of spare items tolerated in the heap of batches and sorted runs.
 
-That happens when its size exceeds twice the number of live items by this much.
+Finished items are removed once the heap's size exceeds `SWEEP_AT + 2 * live items`.
 """
 
 
@@ -101,7 +102,7 @@ class Source(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Taken:
-    """Due messages for one log entry, and the sort key up to which the schedule was consumed."""
+    """The due messages for one log entry, and the sort key that delivery has reached with them."""
 
     messages: list[Due]
     mark: ScheduleMark
@@ -132,12 +133,15 @@ class ScheduleCore:
 
     def __init__(self) -> None:
         self.taken_up_to = NOTHING
-        """The sort key up to which all messages were returned by `take`, or skipped as cancelled or
-        rescheduled.
+        """The sort key (due time and sequence number) that delivery has reached.
+
+        Every message up to this key was either returned by `take` or skipped. A message is skipped
+        if it was cancelled or rescheduled.
         """
         self.logged = NOTHING
-        """The sort key that `take` returned with its latest messages, which may not be
-        durable yet.
+        """The sort key of the latest result of `take`.
+
+        The messages of that result may not be durable in the topic's log yet.
         """
         self.next_sequence = 0
         self.stored_sequence = 0
@@ -170,20 +174,23 @@ class ScheduleCore:
 
     @property
     def floor_ms(self) -> int:
-        """The minimum due time for new messages. Earlier delivery times are raised to it.
+        """The minimum due time for new messages. Earlier delivery times are raised to this value.
 
-        It is at least the due time of the last message taken, so that new messages sort after that
-        one. It also rises while delivery waits for a write. Otherwise a steady stream of overdue
-        messages could block delivery forever.
+        The minimum is at least the due time of the last message taken, so new messages sort after
+        that message.
+
+        Delivery waits for any write that adds an earlier message, so a steady stream of overdue
+        messages could block delivery forever. To prevent that, the minimum also rises during such a
+        wait.
         """
         return max(self.taken_up_to.due_ms, self._held_back_ms, 0)
 
     def floor_for(self, deliver_at_ms: Sequence[int], now_ms: int) -> int:
         """Return the minimum due time for a new record with these delivery times.
 
-        This is normally `floor_ms`. After the clock jumps backwards, `floor_ms` may be later than a
-        requested time that is still in the future. The result is then one millisecond more, so that
-        the record's messages sort behind those that are already due.
+        This is normally `floor_ms`. After the clock jumps backwards, a requested time may lie
+        between now and `floor_ms`. The result is then `floor_ms + 1`, so that the record's messages
+        sort after the messages that are already due.
         """
         floor_ms = self.floor_ms
         if floor_ms > now_ms and any(now_ms < due <= floor_ms for due in deliver_at_ms):
@@ -372,7 +379,9 @@ class ScheduleCore:
 
     @property
     def is_ready(self) -> bool:
-        """Whether the first pending message is loaded, along with any tombstone that cancels it."""
+        """Whether the first pending message is in memory, along with the tombstones needed to tell
+        if it was cancelled.
+        """
         head = self._head()
         if head is None:
             return True
@@ -401,8 +410,9 @@ class ScheduleCore:
     def _is_due(self, head: tuple[int, int], now_ms: int) -> bool:
         """Return whether the first pending message, whose sort key is `head`, is due.
 
-        After the clock jumps backwards, the due time in `head` may have been raised to `floor_ms`,
-        which is then in the future. Such a message is due at the time that its producer requested.
+        Normally the due time in `head` decides. After the clock jumps backwards, that due time may
+        have been raised to a `floor_ms` that lies in the future. The time that the producer
+        requested then decides instead.
         """
         if head[0] <= now_ms:
             return True
@@ -413,10 +423,11 @@ class ScheduleCore:
         return not now_ms < due.view.deliver_at_ms(due.batch_index) < head[0]
 
     def blocking(self, now_ms: int) -> Late | None:
-        """Return the first pending message if it is not due but may keep due messages waiting.
+        """Return the first pending message if it is not due yet and due messages may be stuck
+        behind it.
 
         This happens only after the clock jumps backwards. New messages then all get the due time
-        `floor_ms` and are ordered by arrival, whatever time they requested.
+        `floor_ms` and are ordered by arrival, regardless of their requested times.
         """
         head = self._head()
         if head is None or not now_ms < head[0] <= self.floor_ms:
@@ -447,8 +458,9 @@ class ScheduleCore:
     def take(self, now_ms: int, max_messages: int, max_bytes: int) -> Taken | None:
         """Remove and return due messages for one log entry.
 
-        The first message may exceed `max_bytes`. The result stops at a message that is not loaded
-        yet, or that a record still being written could affect or precede.
+        The first message may exceed `max_bytes`. The result ends before a message that is not
+        loaded yet. It also ends before a message that must wait for a record being written (see
+        `held_back`).
         """
         barrier = self._in_flight.barrier
         messages: list[Due] = []
@@ -515,7 +527,7 @@ class ScheduleCore:
         """Freeze the memtable for a flush.
 
         All messages returned by `take` must already be durable in the topic's log. The flush omits
-        them, so a crash could otherwise lose them.
+        these messages, so after a crash the log has their only copy.
         """
         assert self._frozen is None, "a memtable is already frozen"
         self._frozen, self._active = self._active, Memtable()
@@ -541,8 +553,9 @@ class ScheduleCore:
     def drop_tombstones(self, fired: ScheduleMark) -> None:
         """Drop the memtable's tombstones that delivery has already passed.
 
-        `fired` is the sort key up to which delivery is durable in the log. Later tombstones up to
-        `taken_up_to` are dropped too if no sorted run exists or is being written.
+        `fired` is the sort key up to which delivered messages are durable in the log. Tombstones up
+        to `fired` are always dropped. If there is no sorted run and no flush in progress, all
+        tombstones up to `taken_up_to` are dropped.
         """
         unneeded = fired if self.runs or self._frozen is not None else self.taken_up_to
         self._active.drop_tombstones(unneeded)
@@ -550,16 +563,17 @@ class ScheduleCore:
     def has_tombstone_after(self, fired: ScheduleMark) -> bool:
         """Return whether a memtable has a tombstone with a sort key after `fired`.
 
-        If so, the sorted run with that message must be kept, because recovery expects to find the
-        message of each such tombstone.
+        Recovery expects to find the message that such a tombstone cancels. The sorted run that has
+        the message must therefore be kept.
         """
         return any(mark > fired for table in self._tables for mark in table.tombstones)
 
     def is_needed(self, place: SchedulePlace, oldest_ledger: int) -> bool:
         """Return whether a message's cancellation or rescheduling must still be remembered.
 
-        It must be while the message's old state may be stored in a sorted run, or in a schedule
-        ledger with an id of at least `oldest_ledger`.
+        The change is needed as long as the message's old state may be stored in a sorted run or in
+        a schedule ledger. `oldest_ledger` is the id of the oldest schedule ledger that still
+        exists.
         """
         if place.ledger_id >= oldest_ledger:
             return True

@@ -19,16 +19,17 @@ Record = tuple[int, int]
 class History:
     """Maps each rescheduled message to its latest sort key, and each cancelled one to None.
 
-    A change is *fresh* until it is flushed to a sorted run on the bookies. A fresh change is kept,
-    with the position of its record, as long as a lookup could otherwise find the message's old
-    state.
+    A change that is not flushed to a sorted run yet is called *fresh*, and includes the position of
+    its record. A fresh change is kept as long as the message's old state is still stored somewhere.
     """
 
     def __init__(self) -> None:
         self._changes: dict[SchedulePlace, ScheduleMark | None] = {}
         self._fresh: dict[SchedulePlace, Record] = {}
         self._requested_ms: dict[SchedulePlace, int] = {}
-        """The requested delivery time of each rescheduled message that got a later due time."""
+        """The requested delivery times of rescheduled messages, where the actual due time is later
+        than requested.
+        """
 
     def __len__(self) -> int:
         return len(self._changes)

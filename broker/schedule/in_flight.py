@@ -11,17 +11,21 @@ Item = TypeVar("Item")
 
 
 class InFlight(Generic[Item]):
-    """A FIFO queue of records being written, which knows the lowest sort key that they affect.
+    """A FIFO queue of the schedule records being written. Tracks the lowest sort key that they
+    affect.
 
-    Delivery must stop before that sort key. Recovery treats all messages up to the last delivered
-    one as delivered, so it would skip an earlier message that such a record adds.
+    Delivery must stop before that sort key. Recovery assumes that every message before the last
+    delivered one was delivered too. If delivery went ahead, recovery would skip the earlier message
+    that such a record adds.
     """
 
     def __init__(self) -> None:
         self._items: deque[tuple[int, Item]] = deque()
         self._lowest: deque[tuple[int, ScheduleMark]] = deque()
-        """Candidates for the lowest sort key, in increasing order, each with its record's
-        number.
+        """The (record number, sort key) pairs that may become the minimum as older records are
+        removed.
+
+        The sort keys are in increasing order.
         """
         self._pushed = 0
 

@@ -20,8 +20,8 @@ class ScheduleResult(Enum):
     UNKNOWN = "unknown"
     """The message never existed, or its ledger was deleted after delivery or cancellation.
 
-    A retry may give a different result. The answer may have come from a broker that no longer owns
-    the topic, has not noticed that yet, and so does not know newer messages.
+    A retry may give a different result. A broker that has lost the topic without noticing also
+    answers UNKNOWN, for messages that the new owner stored.
     """
 
 

@@ -1,9 +1,9 @@
 """Delivers delayed messages on time after the clock has jumped backwards.
 
-The schedule delivers in order of due time, and has then already reached a time that is now in the
-future. A new message cannot be inserted before that point, so it gets a due time later than
-requested. When the requested time comes, this module reschedules the message to the front of the
-schedule, using an ordinary `Moved` record.
+The schedule delivers in order of due time. After the jump, the due time that delivery has reached
+lies in the future. A new message cannot be inserted before that point, so it gets a due time later
+than requested. When the requested time comes, this module reschedules the message to the front of
+the schedule, using an ordinary `Moved` record.
 """
 
 from __future__ import annotations
@@ -55,7 +55,8 @@ class LateMessages:
     def take(self, now_ms: int, limit: int) -> list[Late]:
         """Remove the messages whose requested time has come, and return up to `limit` of them.
 
-        Those whose due time has come as well are not returned, since they need no rescheduling.
+        A message is not returned if its later due time in the schedule has also come. It will be
+        delivered without rescheduling.
         """
         found: list[Late] = []
         while self._heap and self._heap[0].requested_ms <= now_ms and len(found) < limit:

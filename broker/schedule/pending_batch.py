@@ -23,8 +23,8 @@ Waiting = tuple[ScheduleMark, Due]
 def _resident_bytes(batch: Buffer) -> int:
     """Return the size of a batch plus that of its decompressed payloads.
 
-    The payloads stay in memory from the first read until the batch is released, and a flush reads
-    all batches of a memtable at once.
+    The payloads are counted because they stay in memory from the first read until the batch is
+    released. A flush reads every batch of a memtable, so all may be decompressed at once.
     """
     header = parse_header(batch)
     return len(batch) + (header.uncompressed_bytes if header.codec is not Codec.NONE else 0)
@@ -72,8 +72,9 @@ class PendingBatch:
         """The cursor's position in the delivery order."""
         self.ledger_id = self.entry_id = -1
         self.requested_ms: Sequence[int] | None = None
-        """The requested delivery times, if a message got a due time more than `LATE_MS` later.
+        """The delivery times that were requested for the batch's messages, or None.
 
+        They are set only if some message's due time is more than `LATE_MS` later than requested.
         They are cleared once the batch is stored.
         """
         self.size_bytes = (
@@ -88,7 +89,9 @@ class PendingBatch:
 
     @property
     def view(self) -> EntryView:
-        """The decoded batch. It is cached, because its messages are usually due together."""
+        """The decoded batch, cached so that delivering its messages one by one decodes it only
+        once.
+        """
         if self._view is None:
             self._view = EntryView(self.batch, verify=False)
         return self._view

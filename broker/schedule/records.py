@@ -169,7 +169,8 @@ def decode_schedule_record(data: Buffer) -> ScheduleRecord:
 def _targets(view: memoryview, count: int) -> tuple[Target, ...]:
     if len(view) != count * _TARGET.size:
         raise CorruptRecord(
-            f"invalid schedule record: expected {count} targets, got {len(view)} bytes"
+            f"invalid schedule record: the list of {count} messages to cancel or reschedule has"
+            f" the wrong size ({len(view)} bytes)"
         )
     return tuple(
         Target(ScheduleMark(due_ms, sequence), SchedulePlace(ledger_id, entry_id, index))

@@ -11,6 +11,6 @@ def delayed_messages_error(topic: str, messages: int, alternative: str) -> Resou
     `alternative` says what the user can do instead of cancelling them.
     """
     return ResourceInUse(
-        f"{topic} still has delayed messages ({messages}); `magnetar admin schedule list"
-        f" {topic}` shows them: cancel them, or {alternative}"
+        f"topic {topic} still has delayed messages ({messages}); cancel them, or {alternative} (to"
+        f" list them, run `magnetar admin schedule list {topic}`)"
     )

@@ -221,5 +221,8 @@ def _parse_cursor(cursor: str) -> ScheduleMark:
         return ScheduleMark(-1, -1)
     due_ms, point, sequence = cursor.partition(".")
     if not (point and cursor.isascii() and due_ms.isdigit() and sequence.isdigit()):
-        raise InvalidArgument(f"invalid cursor {cursor!r}; use one from an earlier page")
+        raise InvalidArgument(
+            f"invalid page cursor {cursor!r}; pass the cursor that was returned with the previous"
+            " page"
+        )
     return ScheduleMark(int(due_ms), int(sequence))

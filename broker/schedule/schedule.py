@@ -151,8 +151,8 @@ class Schedule:
     async def load(self) -> None:
         """Recover the schedule from its sorted runs and its ledgers of records.
 
-        Load the topic's state and log first, since they record which messages were already
-        delivered. Read errors propagate.
+        Load the topic's state and log before calling this. Recovery needs both to know which
+        messages were already delivered. Read errors propagate.
         """
         core, runs = self.core, self._store.runs
         covered = runs.covered
@@ -217,8 +217,10 @@ class Schedule:
 
     @property
     def congested(self) -> bool:
-        """Whether producers must wait, because schedule memory is full and this topic uses some of
-        it.
+        """Whether this topic's producers must wait for memory.
+
+        They must if the broker's memory for delayed messages is full and this topic uses some of
+        that memory.
         """
         return self._memory.full and self.core.memory_bytes > 0
 
@@ -275,8 +277,8 @@ class Schedule:
     def record_cancelled(self, targets: tuple[Target, ...]) -> asyncio.Future[None]:
         """Write a record that cancels pending messages.
 
-        This is not a coroutine, so the messages are protected from delivery as soon as it is
-        called. The future completes when the record is durable, or raises NotOwner if the topic
+        Delivery of the messages is blocked as soon as this is called, even if the future is not
+        awaited. The future completes when the record is durable, or raises NotOwner if the topic
         closes first. Cancelling the future does not stop the write.
         """
         body = encode_schedule_record(Cancelled(self._header(), targets))
@@ -588,7 +590,8 @@ class Schedule:
     def _arm(self) -> None:
         """Set the timer for the next due time.
 
-        No timer is set if delivery is waiting for a write or a read, whose completion resumes it.
+        No timer is set while delivery waits for a write or a read. Delivery resumes when that
+        operation completes.
         """
         core, loop = self.core, asyncio.get_running_loop()
         now_ms = self._clock.wall_ms()

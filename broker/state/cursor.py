@@ -185,8 +185,10 @@ class Cursor:
         self._settle()
 
     def reset(self, floor: int) -> None:
-        """Make `floor` the first unacknowledged ordinal and unacknowledge all later ones (a
-        seek).
+        """Move the cursor to the ordinal `floor`, as in a seek.
+
+        All earlier messages become acknowledged, and all messages from `floor` on become
+        unacknowledged.
         """
         self._floor = floor
         self._chunks.clear()

@@ -22,7 +22,10 @@ from ledger.position import Position
 from magnetar.errors import InvalidArgument, ProducerFenced, SequenceOverlap
 
 CERTAIN_BATCHES = 1_024
-"""If this many batches of a producer are restored, older ones may have been forgotten."""
+"""The number of restored batches from which a producer's history is assumed to be incomplete.
+
+With this many, older batches may have been forgotten before the state was written.
+"""
 AUTOMATIC_PREFIX = "~"
 """The prefix reserved for producer names that brokers generate."""
 
@@ -79,9 +82,11 @@ class Source:
     ) -> BatchInFlight | StoredBatch | None:
         """Return None if the batch is new, and otherwise the earlier batch that contains it.
 
-        The result's entry id is -1 if its position is no longer known. Pass `ids` if the sequence
-        ids have gaps. Raises SequenceOverlap if only the first part of the batch is stored, and
-        InvalidArgument if later batches are stored but this one was rejected.
+        The result's entry id is -1 if the earlier batch's position is no longer known. Pass `ids`
+        if the sequence ids have gaps.
+
+        Raises SequenceOverlap if only the first part of the batch is stored. Raises InvalidArgument
+        if the batch was rejected before and later batches have been stored since.
         """
         pushed = self.last_pushed
         if first > pushed:
@@ -105,7 +110,8 @@ class Source:
     def _expect_all(self, ids: Iterable[int]) -> None:
         """Raise InvalidArgument if one of these sequence ids was skipped rather than stored.
 
-        Only ids within the remembered batches, up to `last_pushed`, can be checked.
+        Ids older than the remembered batches are not checked. Neither are ids above `last_pushed`,
+        the highest id submitted for writing.
         """
         ranges = sorted(
             [
@@ -123,8 +129,9 @@ class Source:
                 at += 1
             if at == len(ranges) or number < ranges[at][0]:
                 raise InvalidArgument(
-                    f"sequence id {number} of producer {self.name!r} was rejected earlier, and"
-                    " later ones are already stored; resend the message with a new sequence id"
+                    f"cannot store sequence id {number} of producer {self.name!r}: that id was"
+                    " rejected earlier, and higher ids have been stored since; resend the message"
+                    " with a new sequence id"
                 )
 
     def push(self, first: int, last: int, count: int = 0) -> BatchInFlight:
@@ -181,19 +188,20 @@ class Deduplication:
         the name is reserved.
 
         A new epoch is at least `now_ms`, so that epochs are not reused after the topic is
-        re-created or restored. Two producers with the same name and epoch would have their messages
-        mistaken for duplicates.
+        re-created or restored. If two producers had the same name and epoch, the messages of one
+        would be mistaken for duplicates of the other's.
         """
         automatic = name.startswith(AUTOMATIC_PREFIX)
         if automatic and epoch == 0 and not new_name:
             raise InvalidArgument(
-                f"producer names beginning with {AUTOMATIC_PREFIX!r} are reserved; choose another"
+                f"invalid producer name {name!r}: names beginning with {AUTOMATIC_PREFIX!r} are"
+                " reserved for names that brokers generate"
             )
         source = self._sources.get(name)
         if source is None:
             source = self._sources[name] = Source(name, automatic)
         if epoch and epoch < source.epoch:
-            raise ProducerFenced(f"a newer producer took over the name {name!r}")
+            raise ProducerFenced(f"producer fenced: a newer producer took over the name {name!r}")
         source.epoch = epoch or max(source.epoch + 1, now_ms)
         source.idle_since_ms = 0
         self._dirty[name] = source
@@ -214,9 +222,10 @@ class Deduplication:
         return source
 
     def add_names(self, names: Iterable[str]) -> None:
-        """Add empty state for those of these producer names that have none.
+        """Create empty deduplication state for each of these producer names that is unknown.
 
-        This lets a name that only the log or only the schedule knows expire from both.
+        Only the log's `Deduplication` tracks idle times. Names that only the schedule knows must be
+        added to it, or they would never expire.
         """
         for name in names:
             if name not in self._sources:

@@ -96,8 +96,8 @@ def place_of(key: int) -> SchedulePlace:
 class OriginMap:
     """A map between local message numbers and origin ids, which are the same in all clusters.
 
-    Add every message, in order. Ranges are merged across gaps in the numbering, so a message that
-    was left out could be mapped to a wrong id.
+    The caller must add every message, in order. The map may merge two ranges across a gap in the
+    numbers. A message that was never added could lie in such a gap, and would get a wrong id.
     """
 
     def __init__(self) -> None:

@@ -185,9 +185,9 @@ class ProducerAccess:
     def enter(self, grant: ProducerGrant, *, returning: bool = False) -> AccessResult:
         """Decide on a producer's request for access.
 
-        A shared producer is normally refused while others wait for exclusive access. `returning`
-        lifts that rule, for a producer that reconnects to a slot reserved for it. Raises
-        ProducerBusy, ProducerFenced or InvalidArgument.
+        A shared producer is normally refused while others wait for exclusive access. Pass
+        `returning` to admit it anyway, if it is reconnecting and the topic has reserved a producer
+        slot for it. Raises ProducerBusy, ProducerFenced or InvalidArgument.
         """
         kind = self._classify(grant)
         decision = DECISIONS[self.state][kind]
@@ -248,7 +248,10 @@ class ProducerAccess:
         if not grant.topic_epoch:
             return _REQUEST_KINDS[grant.mode]
         if grant.mode is AccessMode.SHARED:
-            raise InvalidArgument("a shared producer must not present a topic epoch")
+            raise InvalidArgument(
+                "a topic epoch is not allowed with shared access; only an exclusive producer may"
+                " send one"
+            )
         if grant.topic_epoch != self.epoch or grant.name != self.claimant:
             raise _outdated(grant, self.epoch)
         return RequestKind.RECONNECTING

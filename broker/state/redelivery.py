@@ -39,7 +39,8 @@ class History:
     def left_s(self, now_ms: int) -> float:
         """Return the remaining redelivery delay.
 
-        It is capped at `delay_ms`, since `due_ms` may come from another broker's clock.
+        The result never exceeds the full delay, `delay_ms`. The due time may have been set by
+        another broker whose clock is ahead.
         """
         return max(0, min(self.due_ms - now_ms, self.delay_ms)) / 1000
 
@@ -93,8 +94,8 @@ class RedeliveryCounts:
     def set(self, first_ordinal: int, mask: int, history: History) -> None:
         """Record a failure of the messages in `mask`.
 
-        A message whose `holds` flag is set keeps the flag, so later messages with its key still
-        wait for it.
+        If a message already blocks later messages with the same key (its `holds` flag), it
+        continues to block them.
         """
         for part, before in self.split(first_ordinal, mask):
             self._put(first_ordinal, part, replace(history, holds=history.holds or before.holds))

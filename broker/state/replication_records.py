@@ -72,7 +72,9 @@ class PeerCheck:
     sent: tuple[tuple[OriginLedger, int], ...] = ()
     """For each origin, the id after the last message that the peer has confirmed."""
     counted_below: int = 0
-    """The ordinal below which messages that the peer lost are already counted as dropped."""
+    """Messages below this ordinal that the peer lost have already been counted as dropped, and are
+    not counted again.
+    """
     refill_below: int = 0
     origins: tuple[str, ...] = ()
     """The origins whose messages are normally not sent to this peer, but must be resent to it."""
@@ -95,9 +97,10 @@ class PeerCursor:
     """
     dropped_messages: int = 0
     missed: tuple[tuple[int, int], ...] = ()
-    """The delayed messages that the peer lost, or that predate its addition as a peer.
+    """The delayed messages that the peer lacks, as ranges of `schedule_key` values.
 
-    They are given as ranges of `schedule_key` values.
+    Either the peer lost these messages, or they were scheduled before replication to the peer
+    began.
     """
     check: PeerCheck | None = None
     """The state for detecting messages that the peer lost, or None until both clusters support
@@ -113,8 +116,8 @@ class SubscriptionShared:
     generation: int = 0
     """A version number that increases with each seek and deletion of the subscription.
 
-    Peers' acknowledgements with a lower version are ignored, except for messages outside
-    `seek_scope`.
+    A peer's acknowledgements with a lower version are ignored for the messages that the latest seek
+    applies to (see `seek_scope`).
     """
     start: int = 0
     """The ordinal at which the subscription began. Earlier messages were skipped, not consumed."""
@@ -171,9 +174,11 @@ class LedgerOffset:
 
 @dataclass(frozen=True, slots=True)
 class OriginsForgotten:
-    """A record that the topic once had all messages before these ids, one per origin.
+    """A record that the topic once had all messages before these ids. There is one id for each
+    origin.
 
-    It lets duplicates be recognised after the individual ids were dropped from memory.
+    The record lets duplicates be recognised after the ids of the individual messages were dropped
+    from memory.
     """
 
     watermarks: tuple[tuple[OriginLedger, int], ...]

@@ -41,12 +41,16 @@ from magnetar.runtime.network import Buffer
 RUNS_PER_RECORD: Final = 2_000
 CHUNKS_PER_RECORD: Final = 256
 DUE: Final = -1
-"""The placeholder for the origin's entry id if a delayed message is replicated once it is due."""
+"""The value sent in place of the origin's entry id for a delayed message that is replicated only
+after it became due.
+"""
 
 
 class Copied(NamedTuple):
-    """The origin of a replicated batch: the entry that first stored it, and its first number
-    there.
+    """The origin of a replicated batch.
+
+    It consists of the entry in which the origin cluster stored the batch, and the number of the
+    batch's first message in that cluster.
     """
 
     origin: Origin
@@ -75,8 +79,9 @@ class Watermarks:
         """Return how many of these messages are at or before the highest one seen from their
         origin.
 
-        Ledger ids are compared before message numbers. An origin that was restored from a backup
-        reuses message numbers, but never the ledger ids that it reports to peers (G8).
+        Messages are compared by ledger id first, and then by message number. Numbers alone are not
+        enough: an origin that was restored from a backup reuses them. The ledger ids that it
+        reports are never reused (G8).
         """
         last, end = self._ends.get((ledger.origin, ledger.scheduled), (ledger, 0))
         if ledger != last:
@@ -95,7 +100,7 @@ class ReplicationState:
         """The name by which peers identify this topic as an origin. Local state uses `HERE`
         instead.
 
-        It is needed to recognise this topic's own messages when peers send them back after a
+        The name is needed to recognise this topic's own messages when peers send them back after a
         restore.
         """
         self.log = OriginMap()
@@ -134,7 +139,10 @@ class ReplicationState:
         return OriginLedger(name, origin.ledger_id, scheduled=origin.entry_id == DUE)
 
     def listed(self, ledger: OriginLedger, number: int, length: int) -> int:
-        """Return a mask of those of these messages whose ids are mapped to local messages."""
+        """Return a bitmask that shows which of these origin ids are mapped to local messages.
+
+        The ids are the `length` consecutive ones that start at `number` in the origin `ledger`.
+        """
         mask = 0
         for origins in (self.log, self.schedule):
             for run in origins.find(ledger, number, length):
@@ -153,8 +161,8 @@ class ReplicationState:
         return bisect_right(self.offsets, ledger_id, key=first)
 
     def forget_offsets(self, log: Iterable[int], schedule: Iterable[int]) -> None:
-        """Drop the `LedgerOffset` records that apply to none of these ledgers, except the
-        newest.
+        """Drop the `LedgerOffset` records that none of these ledgers uses. The newest record is
+        always kept.
         """
         used = {len(self.offsets), *(self._offsets_up_to(one, False) for one in log)}
         used.update(self._offsets_up_to(one, True) for one in schedule)
@@ -171,10 +179,11 @@ class ReplicationState:
         self._add(ledger_id, prefix, count, fired_keys(prefix, batch))
 
     def entry_replayed(self, ledger_id: int, prefix: Prefix, count: int, batch: Buffer) -> None:
-        """Queue a log entry that was replayed during recovery, to be applied by `loaded`.
+        """Queue a log entry that was replayed during recovery. The `loaded` method applies it
+        later.
 
-        It cannot be applied yet, because the cross-cluster ids of formerly delayed messages come
-        from the schedule, which is loaded after the log.
+        Applying the entry may need the cross-cluster ids of delayed messages. These ids are stored
+        in the schedule, which is loaded after the log.
         """
         if self.tracking:
             self._replayed.append((ledger_id, prefix, count, fired_keys(prefix, batch)))

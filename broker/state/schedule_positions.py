@@ -33,7 +33,8 @@ class SchedulePositions:
         self.durable_position = BEFORE_FIRST
         """The last schedule record reflected in a durable checkpoint.
 
-        Recovery does not need the records up to it to rebuild the deduplication state.
+        Recovery rebuilds the deduplication state from the checkpoint and the records after this
+        one.
         """
 
     def restore(self, record: ScheduleProgress | ScheduleSourcesAdvanced) -> None:

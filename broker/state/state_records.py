@@ -75,7 +75,7 @@ class OptionsSet:
     `hold_failed_keys` is 0 for the subscription type's default, 1 to hold later messages of the
     same key, and 2 to let them pass. `max_deliveries` is 0 for no limit. `dead_letter_topic` is
     empty for the default topic. `roles` are the roles of the client that chose the dead-letter
-    topic. They are written only if all brokers can read them.
+    topic. The `roles` field is written only if all brokers can read it.
     """
 
     name: str
@@ -111,11 +111,12 @@ class SeeksCounted:
 
 @dataclass(frozen=True, slots=True)
 class RedeliveryCount:
-    """The redelivery count of the messages in `mask` of the entry at `first_ordinal`.
+    """The redelivery count of some messages of one entry.
 
-    `reason` is the cause of their last failure. They are due again `delay_ms` after that failure,
-    at the wall-clock time `due_ms`. With `holds`, later messages of their keys wait for them, if
-    the subscription's options allow that.
+    `first_ordinal` identifies the entry, and `mask` selects the messages. `reason` is the cause of
+    their last failure. They are due again `delay_ms` after that failure, at the wall-clock time
+    `due_ms`. If `holds` is true, they block later messages with the same keys, provided that the
+    subscription's options allow it.
     """
 
     first_ordinal: int
@@ -141,7 +142,7 @@ class Redelivered:
 
 @dataclass(frozen=True, slots=True)
 class Suspected:
-    """A record of messages that may have crashed a consumer, since it was lost while it had them.
+    """A record of messages that were in flight to a lost consumer, and may have crashed it.
 
     `marks` has (first ordinal of the entry, mask) pairs. The record is written only if all brokers
     can read it (see `metadata.levels`).
@@ -286,7 +287,8 @@ class ScheduleSourcesAdvanced:
 class LogLength:
     """A record of a log ledger's size and range of ordinals, up to and including this entry.
 
-    They are stored here because ledger recovery cannot determine them.
+    Recovering a ledger that was left open does not yield these values, so they are kept in the
+    state ledger.
     """
 
     ledger_id: int

@@ -32,7 +32,8 @@ def member_name(group: str, member: str) -> str:
     """
     if not member:
         raise InvalidArgument(
-            "a broadcast consumer needs a consumer name, under which its position is stored"
+            "a broadcast consumer needs a consumer name; the broker stores the consumer's"
+            " position under that name"
         )
     return (
         check_name("a subscription name", group) + SEPARATOR + check_name("a consumer name", member)

@@ -1,9 +1,11 @@
-"""Tracks *suspects*: messages that were in flight to a consumer when it was lost.
+"""Tracks *suspects*: messages that were in flight to a consumer when that consumer was lost.
 
-Any of them may have crashed the consumer's process. They may also only have been prefetched, so the
-loss does not count as a delivery. They stay marked until they are acknowledged, even if the topic
-moves to another broker. The next consumer reports when its application starts to process a suspect,
-so that a second loss is counted only for the messages that were being processed.
+Any suspect may have crashed the consumer's process. But a suspect may also have been merely
+prefetched, so its delivery count is not increased. A message stays a suspect until it is
+acknowledged, even if the topic moves to another broker.
+
+The next consumer reports when its application starts to process a suspect. If that consumer is lost
+too, the delivery count increases only for the reported messages.
 """
 
 from __future__ import annotations

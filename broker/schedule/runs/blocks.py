@@ -167,14 +167,17 @@ def _with_checksum(kind: Kind, count: int, *parts: Buffer) -> bytes:
 def _verify_header(data: Buffer, kind: Kind) -> tuple[int, memoryview]:
     view = memoryview(data)
     if len(view) < _HEAD.size:
-        raise CorruptRecord(f"truncated run block: only {len(view)} bytes")
+        raise CorruptRecord(
+            f"truncated block in a ledger of delayed messages: only {len(view)} bytes"
+        )
     crc, version, found, _, count = _HEAD.unpack_from(view)
     if version != _VERSION or found != kind:
         raise CorruptRecord(
-            f"expected a run block of kind {kind.name}, got version {version}, kind {found}"
+            f"unexpected block in a ledger of delayed messages: expected version {_VERSION} and"
+            f" kind {kind.value} ({kind.name}), got version {version} and kind {found}"
         )
     if crc32c(view[4:]) != crc:
-        raise CorruptRecord("checksum mismatch in a run block")
+        raise CorruptRecord("checksum mismatch in a block of a ledger of delayed messages")
     return count, view[_HEAD.size :]
 
 
@@ -191,9 +194,12 @@ def decode_messages(data: Buffer) -> MarkBlock:
         view = EntryView(rest[8 * count :], verify=False)
         dues_ms = array("q", view.delivery_times_ms())
     except InvalidFrame as error:
-        raise CorruptRecord(f"cannot decode a block of messages: {error}") from error
+        raise CorruptRecord(f"cannot decode a block of delayed messages: {error}") from error
     if not view.header.delayed or view.count != count:
-        raise CorruptRecord("invalid block of messages: wrong count, or no delivery times")
+        raise CorruptRecord(
+            "invalid block of delayed messages: its batch has the wrong number of messages or"
+            " lacks delivery times"
+        )
     return MarkBlock(dues_ms, sequences, view)
 
 
@@ -234,7 +240,10 @@ def decode_names(data: Buffer) -> list[Name]:
     try:
         unpacked = memoryview(zlib.decompressobj().decompress(rest, count * _NAME_BYTES + 1))
         if len(unpacked) != count * _NAME_BYTES:
-            raise CorruptRecord(f"invalid index block: wrong size for {count} entries")
+            raise CorruptRecord(
+                "invalid block in the index of delayed messages: its size does not match its"
+                f" {count} entries"
+            )
         ledger_ids = read_column(unpacked, 0, "q", count)
         entry_ids = read_column(unpacked, 8 * count, "q", count)
         indexes = read_column(unpacked, 16 * count, "I", count)
@@ -242,7 +251,9 @@ def decode_names(data: Buffer) -> list[Name]:
         sequences = read_column(unpacked, 28 * count, "q", count)
         statuses = [Status(status) for status in unpacked[36 * count :]]
     except (InvalidFrame, ValueError, zlib.error) as error:
-        raise CorruptRecord(f"cannot decode an index block: {error}") from error
+        raise CorruptRecord(
+            f"cannot decode a block in the index of delayed messages: {error}"
+        ) from error
     return [
         Name(SchedulePlace(*place), ScheduleMark(*mark), status)
         for place, mark, status in zip(
@@ -303,9 +314,11 @@ def decode_footer(data: Buffer) -> Footer:
                 columns.append(read_column(rest, at, typecode, count))
                 at += count * columns[-1].itemsize
     except (struct.error, InvalidFrame) as error:
-        raise CorruptRecord(f"cannot decode the footer of a run: {error}") from error
+        raise CorruptRecord(
+            f"cannot decode the footer of a ledger of delayed messages: {error}"
+        ) from error
     if at != len(rest):
-        raise CorruptRecord("unexpected bytes after the footer of a run")
+        raise CorruptRecord("unexpected bytes after the footer of a ledger of delayed messages")
     (
         dues,
         sequences,

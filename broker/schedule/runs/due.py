@@ -10,8 +10,8 @@ from magnetar.entry import EntryView, SchedulePlace
 class Due(NamedTuple):
     """A delayed message inside a decoded entry.
 
-    `place` is the message's id. It is None if the id is stored in the entry itself; `name` returns
-    the id in both cases.
+    The `name` property returns the message's id. The `place` field holds that id, or None if the id
+    must be read from the entry.
     """
 
     view: EntryView

@@ -26,9 +26,9 @@ class _Scan:
         self.block: MarkBlock | None = None
 
     async def next(self) -> tuple[int, int] | None:
-        """Advance to the next item and return its sort key, or None at the end.
+        """Advance to the next message or tombstone, and return its sort key, or None at the end.
 
-        In a scan of messages, `due` is then the message itself.
+        When scanning messages, read the current message from the `due` property.
         """
         self._at += 1
         while self.block is None or self._at >= len(self.block):

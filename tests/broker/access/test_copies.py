@@ -44,7 +44,7 @@ async def test_only_a_superuser_of_a_registered_peer_stores_a_valid_copy(made: M
         assert "for superusers" in await refusal("app")
         assert "for superusers" in await refusal("boss")
         assert "west has no peer north" in await refusal(sender="north")
-        assert "invalid origin id" in await refusal(origin=HERE)
+        assert "invalid origin in a replicated batch" in await refusal(origin=HERE)
         assert "checksum" in await refusal(batch=BATCH[:-1] + b"x")
         assert (await root.admin.topics.stats(ORDERS)).messages == 0
         assert [await refusal(), await refusal()] == ["", ""]

@@ -281,7 +281,7 @@ async def test_nothing_is_written_while_a_broker_of_either_cluster_is_too_old() 
         await east.publish("one")
 
         for cluster, site in zip((east, west), sites, strict=True):
-            reason = f"a broker of {cluster.name} runs"
+            reason = f"a broker in cluster {cluster.name} runs"
             await east.until_link(lambda link, reason=reason: reason in link.waiting)
             assert not (await cluster.topic()).state.replication.snapshot()
             site.level = lambda: REPLICATION

@@ -11,7 +11,8 @@ from tests.broker.administered import DirectPeers
 from tests.broker.schedule.scheduled import HOUR_MS, pass_time, place_of, schedule, until_stored
 from tests.broker.world import TOPIC, Node, Publisher, World, settle, until, world
 
-WAITS = r"delayed messages \(2\); `magnetar admin schedule list .*orders` shows them: cancel them,"
+WAITS = r"delayed messages \(2\); cancel them,"
+LIST = r"\(to list them, run `magnetar admin schedule list .*orders`\)"
 
 
 async def with_two_waiting(made: World) -> tuple[Node, Publisher]:
@@ -26,7 +27,7 @@ async def test_it_is_not_terminated_before_they_are_delivered() -> None:
     async with world() as made:
         node, publisher = await with_two_waiting(made)
 
-        with pytest.raises(ResourceInUse, match=f"{WAITS} or terminate it after that"):
+        with pytest.raises(ResourceInUse, match=f"{WAITS} or terminate it after that {LIST}"):
             await node.broker.lifecycle.terminate(TOPIC)
 
         await publisher.publish(b"c")
@@ -72,7 +73,7 @@ async def test_it_is_deleted_by_force_only() -> None:
         node, publisher = await with_two_waiting(made)
         publisher.session.close()
 
-        with pytest.raises(ResourceInUse, match=f"{WAITS} or delete by force"):
+        with pytest.raises(ResourceInUse, match=f"{WAITS} or delete by force {LIST}"):
             await node.broker.lifecycle.delete(TOPIC)
 
         await node.broker.lifecycle.delete(TOPIC, force=True)
@@ -91,7 +92,7 @@ async def test_nor_is_a_partitioned_one() -> None:
         publisher.session.close()
         await until(lambda: publisher.session.closed)
 
-        with pytest.raises(ResourceInUse, match=f"{WAITS} or delete by force"):
+        with pytest.raises(ResourceInUse, match=f"{WAITS} or delete by force {LIST}"):
             await admin.topics.delete(TOPIC)
 
         await admin.topics.delete(TOPIC, force=True)

@@ -38,7 +38,7 @@ def test_what_was_refused_is_not_taken_for_stored() -> None:
     source.push(12, 20)  # in flight
 
     for first, last in ((0, 1), (4, 5), (1, 2), (3, 6), (5, 12), (10, 11), (11, 12), (11, 25)):
-        with pytest.raises(InvalidArgument, match="was rejected earlier, and later ones are"):
+        with pytest.raises(InvalidArgument, match="was rejected earlier, and higher ids have"):
             source.check(first, last)
     assert source.check(7, 8) == StoredBatch(6, 9, 1, 6)
     assert source.check(2, 9, [2, 3, 6, 9]) == StoredBatch(2, 9, 0, -1)
