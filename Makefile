@@ -2,7 +2,7 @@
 SHELL := bash
 .SHELLFLAGS := -eu -o pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: bytecode zookeeper help setup demo test test-all lint format types sim sim-mutants lifecycle lifecycle-mutants chaos bench proto reference docs packages images clean
+.PHONY: bytecode zookeeper help setup demo test test-extended test-all lint format types sim sim-mutants lifecycle lifecycle-mutants chaos bench proto reference docs packages images clean
 
 python := .venv/bin/python
 packages := client/magnetar serverlib metadata ledger bookie tenants broker server
@@ -28,7 +28,10 @@ zookeeper: $(installed) ## Download the ZooKeeper that tests run into .cache
 		|| echo "tests use Debian's ZooKeeper if it is installed, or the jars in ZOOKEEPER_JARS" >&2
 
 test: bytecode zookeeper lint types ## Run what every change must pass: style, types, architecture, tests
-	@$(python) -m pytest -n 3 --dist loadfile -m "not slow"
+	@$(python) -m pytest -n 4 --dist loadfile -m "not slow and not extended"
+
+test-extended: bytecode ## Run the further seeds and heavier loads that CI runs after `make test`
+	@$(python) -m pytest -n 3 -m "extended and not slow"
 
 test-all: bytecode zookeeper lint types ## Run all tests, including the slow ones
 	@$(python) -m pytest -n 2 --dist loadfile

@@ -1,15 +1,19 @@
 """Settings and fixtures for all tests.
 
 No test asserts how long something takes: tests pass in clocks, random generators, networks and
-disks, or wait for a condition. A test that takes long is marked `slow` and runs in `make test-all`.
+disks, or wait for a condition. A test that takes long is marked `extended` or `slow`.
 """
 
 from __future__ import annotations
 
+import functools
+import gc
 import os
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+import typer.testing
 from hypothesis import settings
 
 pytest_plugins = ["tests.programs"]
@@ -32,3 +36,17 @@ def _children_import_this_tree() -> None:
 def _no_saved_contexts(tmp_path_factory: pytest.TempPathFactory) -> None:
     """Keep commands from reaching the cluster that the developer works with."""
     os.environ["MAGNETAR_CONTEXTS_FILE"] = str(tmp_path_factory.mktemp("contexts") / "none.json")
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _commands_are_built_once() -> Iterator[None]:
+    """`CliRunner` would build the parsers of all commands again for each invocation."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(typer.testing, "_get_command", functools.cache(typer.main.get_command))
+        yield
+
+
+def pytest_collection_finish() -> None:
+    """Keep the garbage collector from scanning the collected tests and modules again and again."""
+    gc.collect()
+    gc.freeze()

@@ -7,8 +7,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
 from magnetar.cli.server_packages import SERVER_PACKAGES
 
 REPOSITORY = Path(__file__).resolve().parent.parent
@@ -58,9 +56,11 @@ def test_imports_follow_the_dependency_rules() -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-@pytest.mark.parametrize("core", CORES)
-def test_cores_load_nothing_that_cannot_be_simulated(core: str) -> None:
-    code = f"import sys, {core}; print(*[m for m in {UNSIMULATED!r} if m in sys.modules])"
+def test_cores_load_nothing_that_cannot_be_simulated() -> None:
+    code = (
+        f"import sys\nfor core in {CORES!r}:\n    __import__(core)\n"
+        f"    print(*[f'{{core}}:{{m}}' for m in {UNSIMULATED!r} if m in sys.modules])"
+    )
 
     done = subprocess.run(
         [sys.executable, "-c", code], cwd=REPOSITORY, capture_output=True, text=True

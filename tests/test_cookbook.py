@@ -81,6 +81,7 @@ def test_pages_do_not_share_topics() -> None:
     assert {topic: pages for topic, pages in used.items() if len(pages) > 1} == {}
 
 
+@pytest.mark.extended
 @pytest.mark.timeout(SESSION_LIMIT_S + 30)
 @pytest.mark.parametrize("times", TIMES)
 @pytest.mark.parametrize("session", SESSIONS)

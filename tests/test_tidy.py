@@ -76,7 +76,9 @@ def test_metadata_paths_are_built_in_one_file() -> None:
         for path in _source_files():
             if _shown(path) == "metadata/paths.py" or {"http", "rest"} & {path.stem, *path.parts}:
                 continue
-            for node in ast.walk(ast.parse(path.read_text())):
+            if '"/' not in (text := path.read_text()):
+                continue
+            for node in ast.walk(ast.parse(text)):
                 if not isinstance(node, ast.Constant) or not isinstance(node.value, str):
                     continue
                 if re.match(PATH_ROOTS, node.value):

@@ -15,6 +15,8 @@ from magnetar.errors import InvalidArgument
 from magnetar.message_id import stored_id
 from tests.features.cluster import FeatureCluster, client_of, kill_owner
 
+pytestmark = pytest.mark.extended
+
 PRODUCERS, MESSAGES_EACH, KILL_AFTER, READERS = 4, 400, 100, 2
 PARTITIONS = 4
 """What a topic of the namespace gets without the policy."""

@@ -16,7 +16,7 @@ from magnetar import Client, Consumer, InitialPosition, Producer
 from server.process import raise_file_limit
 from tests.features.cluster import FeatureCluster
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.extended, pytest.mark.timeout(300)]
 
 PAIRS, TOPICS = 1_000, 50
 PAIRS_IN_PROCESS = 300

@@ -14,6 +14,8 @@ import pytest
 from magnetar import Consumer, ConsumerType, InitialPosition
 from tests.features.cluster import FeatureCluster, client_of
 
+pytestmark = pytest.mark.extended
+
 GROUP, CHANGES, BETWEEN = 20, 5, 400
 KEYS = 200
 

@@ -7,8 +7,12 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from magnetar import InitialPosition
 from tests.features.cluster import FeatureCluster, client_of
+
+pytestmark = pytest.mark.extended
 
 BURST, RATE, SECONDS = 200_000, 500, 4
 PAYLOAD_BYTES = 100

@@ -7,9 +7,13 @@ import functools
 import operator
 from collections import defaultdict
 
+import pytest
+
 from magnetar import ConsumerType, InitialPosition
 from tests.client.waiting import drain_group
 from tests.features.cluster import FeatureCluster, client_of
+
+pytestmark = pytest.mark.extended
 
 MESSAGES, KEYS, QUIET_MS = 1_000, 20, 1_000
 

@@ -13,7 +13,6 @@ import pytest
 from tests.sim.mutant_catalog import CATALOG
 from tests.sim.mutants import ROOT
 
-SEEDS = 12
 ONCE_FAILED = (
     (305221181, "cluster"),  # a topic with a full memtable is fenced while it loads
     (305221201, "cluster"),
@@ -46,17 +45,21 @@ def run_seeds(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.timeout(400)
-def test_seeds_are_clean_and_repeat_exactly_in_another_process() -> None:
-    first = run_seeds("--seeds", str(SEEDS), "--seed", "1")
+@pytest.mark.parametrize(
+    ("seeds", "repeated"), [(3, 1), pytest.param(12, 4, marks=pytest.mark.extended)]
+)
+def test_seeds_are_clean_and_repeat_exactly_in_another_process(seeds: int, repeated: int) -> None:
+    first = run_seeds("--seeds", str(seeds), "--seed", "1")
     assert first.returncode == 0, first.stdout + first.stderr
     digests = re.findall(r"^seed \d+ .* trace \S+$", first.stdout, re.MULTILINE)
-    assert len(digests) == SEEDS
+    assert len(digests) == seeds
 
-    again = run_seeds("--seeds", "4", "--seed", "1")
+    again = run_seeds("--seeds", str(repeated), "--seed", "1")
 
-    assert re.findall(r"^seed \d+ .* trace \S+$", again.stdout, re.MULTILINE) == digests[:4]
+    assert re.findall(r"^seed \d+ .* trace \S+$", again.stdout, re.MULTILINE) == digests[:repeated]
 
 
+@pytest.mark.extended
 @pytest.mark.timeout(200)
 @pytest.mark.parametrize(("seed", "workload"), ONCE_FAILED)
 def test_a_seed_that_once_failed_is_clean(seed: int, workload: str) -> None:

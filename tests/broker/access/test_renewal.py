@@ -74,7 +74,7 @@ class Cluster(SimpleNamespace):
         )
         await self.root.admin.access.revoke_token(token_id(old))
         for node in self.nodes:
-            node.broker.parts.reauthorizer._note_change()
+            node.broker.parts.reauthorizer._mark_changed()
             await node.broker.parts.reauthorizer.reauthorize()
 
     async def lapse(self, new=None):

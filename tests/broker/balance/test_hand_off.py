@@ -113,7 +113,7 @@ async def test_a_grant_lapses_if_another_broker_took_the_topic_before_the_load()
         await Publisher.open(old)
         await new.broker.balancer.expect(TOPIC)
         with patch.object(
-            new.broker.registry, "check_room", side_effect=ConnectionFailed("full")
+            new.broker.registry, "check_capacity", side_effect=ConnectionFailed("full")
         ) as refusal:
             await old.broker.registry.unload(await old.topic(), new.broker.directory.all()[1])
             await until(lambda: refusal.called)

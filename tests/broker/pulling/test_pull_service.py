@@ -80,6 +80,7 @@ async def test_who_waits_for_long_asks_again_and_again(monkeypatch: pytest.Monke
         await send(client, b"a")
         assert contents(await waiting) == [b"a"]
 
+        monkeypatch.setattr(pull_session, "READING_S", 0.01)
         assert await puller.pull(10, wait_millis=50) == []
 
 

@@ -457,7 +457,9 @@ ScheduleMachine.TestCase.settings = settings(max_examples=80, stateful_step_coun
 TestScheduleMachine = ScheduleMachine.TestCase
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize(
+    "seed", [*range(6), *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(6, 40))]
+)
 def test_long_lives(seed: int) -> None:
     model = Model()
     model.chance = random.Random(seed)

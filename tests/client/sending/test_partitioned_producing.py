@@ -277,7 +277,7 @@ async def test_a_partition_alone_is_a_topic_like_any_other(client: Client) -> No
 
     assert isinstance(producer, Producer)
     assert (await producer.send(b"x")).partition == 5
-    with pytest.raises(TopicNotFound, match="no 8"):
+    with pytest.raises(TopicNotFound, match="partition 8 is out of range"):
         await client.create_producer("orders-partition-8")
 
 
