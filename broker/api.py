@@ -244,7 +244,7 @@ class Receipt:
     request_id: str = ""
     """The id under which the result is logged. Empty unless debug logging is on."""
     parts: tuple[tuple[int, int, int, int], ...] = ()
-    """Where a resent batch's messages are stored, if they were first sent in other batches.
+    """The locations of the messages of a resent batch that were already stored in other batches.
 
     Each part describes one entry as (first sequence id, count, ledger id, entry id). An entry is
     listed only if the sequence ids of its messages are consecutive.
@@ -292,10 +292,10 @@ class Access:
     waiting: Callable[[], None] = lambda: None
     """Called if the producer has to wait for exclusive access."""
     partitions: int = 0
-    """The number of partitions that the producer knows the topic to have.
+    """The topic's number of partitions, as far as the producer knows.
 
-    The broker stores it when an application-chosen producer name is first used, and reports it to
-    later producers with that name.
+    The broker stores this number when an application first uses a producer name of its own choice.
+    Later producers with the same name are told the stored number.
     """
 
 
@@ -483,9 +483,9 @@ class LookupResult:
 def found_here(address: Address, topic: str, unreachable_address: str) -> LookupResult:
     """Return the lookup result for a topic that this broker owns.
 
-    `here` tells the client to keep using the address at which it reached this broker. Clients of
-    release 0.1.0 ignore that field. So if the client could not reach the advertised address,
-    `relay` is set too, which has the same effect.
+    The result's `here` flag tells the client to keep using its current address for this broker.
+    Clients of release 0.1.0 ignore `here`, but also keep their address if `relay` is set. So
+    `relay` is set too if the client could not reach the advertised address.
     """
     own = str(address)
     return LookupResult(own, topic, relay=own == unreachable_address, here=True)

@@ -122,8 +122,8 @@ class Maintenance:
     async def maintain(self, topic: Topic) -> None:
         """Run the topic's periodic maintenance, or unload the topic.
 
-        It is unloaded if it is idle, or if this cluster has gone on standby and must refuse its
-        producers.
+        An idle topic is unloaded. So is a topic for which this cluster has gone on standby, which
+        means that the cluster must refuse the topic's producers.
         """
         try:
             if topic.closing:
@@ -163,7 +163,7 @@ class Maintenance:
     async def _follow_policies(self) -> None:
         """Apply the current policies to all topics.
 
-        A topic keeps its old ones if the read fails.
+        A topic keeps its old policies if the new ones cannot be read.
         """
         self._policies_stale = True
         while self._policies_stale:

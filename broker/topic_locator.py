@@ -111,8 +111,9 @@ class TopicLocator:
         record = await self._record(name, create, must_exist)
         if isinstance(record, PartitionedTopicRecord):
             raise InvalidArgument(
-                f"{name.full} is partitioned; open its partitions {name.with_partition(0).local}"
-                f" to {name.with_partition(record.partitions - 1).local}"
+                f"cannot open the topic as a whole: {name.full} is partitioned; open its partitions"
+                f" {name.with_partition(0).local} to"
+                f" {name.with_partition(record.partitions - 1).local}"
             )
         return record
 

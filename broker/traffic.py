@@ -14,7 +14,7 @@ WINDOW_S = 60.0
 SAMPLES = 64
 """The maximum number of samples kept for computing rates.
 
-At the default maintenance interval, one minute needs far fewer.
+At the default maintenance interval, this is far more than the one-minute rate window needs.
 """
 
 

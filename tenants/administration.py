@@ -159,11 +159,10 @@ class TenantAdministration:
         return _tenant_info(changed)
 
     async def _refuse_losing_peers(self, before: TenantRecord, after: TenantRecord) -> None:
-        """Raise ResourceInUse if the change removes an allowed cluster that the tenant still
-        replicates to.
+        """Raise ResourceInUse if the change disallows a cluster that the tenant replicates to.
 
-        Replication checks only the policy `replication_clusters`, not the allowed clusters, so it
-        would not stop.
+        Replication follows only the policy `replication_clusters`. It would therefore keep sending
+        messages to the disallowed cluster.
         """
         peers = {*(await self._peers.get())[0].peers}
         allowed = peers.intersection(before.allowed_clusters or peers)
@@ -173,9 +172,9 @@ class TenantAdministration:
         async for name, policies in self._own_policies(before.name):
             if used := lost & {*cluster_names(policies.get("replication_clusters", ""))}:
                 raise ResourceInUse(
-                    f"{name} is replicated to {min(used)}, so tenant {before.name} must be allowed"
-                    " to use that cluster; remove the cluster from the policy replication_clusters"
-                    " first"
+                    f"cannot remove {min(used)} from the allowed clusters of tenant {before.name}:"
+                    f" {name} is replicated to {min(used)}; remove the cluster from the policy"
+                    " replication_clusters first"
                 )
 
     async def _own_policies(self, tenant: str) -> AsyncIterator[tuple[str, Mapping[str, object]]]:
@@ -250,8 +249,8 @@ class TenantAdministration:
         record, version = await self._existing_namespace(tenant, name)
         if len(cluster_names(record.policies.get("replication_clusters", ""))) > 1:
             raise ResourceInUse(
-                f"namespace {tenant}/{name} is replicated, so a peer would create it again; remove"
-                " its replication_clusters first"
+                f"cannot delete namespace {tenant}/{name}: it is replicated, so a peer cluster"
+                " would create it again; remove its replication_clusters policy first"
             )
         await self._refuse_topics(tenant, name)
         try:
@@ -393,8 +392,8 @@ class TenantAdministration:
                 if name not in (*allowed, registry.own_name):
                     raise PolicyError(
                         policy,
-                        f"tenant {tenant} may use only {', '.join(allowed)}; add {name} to"
-                        " its allowed clusters",
+                        f"cluster {name} is not allowed: tenant {tenant} may use only"
+                        f" {', '.join(allowed)}; add {name} to the tenant's allowed clusters",
                     )
 
     async def _partitions(self, topic: str) -> int:

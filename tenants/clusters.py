@@ -47,8 +47,9 @@ class ClusterAdministration:
         def renamed(record: PeersRecord) -> PeersRecord:
             if record.name_fixed and name != record.own_name:
                 raise ResourceInUse(
-                    f"cannot rename cluster {record.own_name}: it has had a peer, and replicated"
-                    " messages are identified by the name of their origin"
+                    f"cannot rename cluster {record.own_name}: the name is fixed once a peer has"
+                    " been registered, because replicated messages carry the name of their origin"
+                    " cluster"
                 )
             return replace(record, own_name=name)
 
@@ -59,8 +60,8 @@ class ClusterAdministration:
         def created(record: PeersRecord) -> PeersRecord:
             if name == record.own_name:
                 raise ResourceExists(
-                    f"{name} is the name of this cluster; give each cluster a name of its own with"
-                    " `magnetar admin clusters rename`"
+                    f"cannot register the peer: {name} is the name of this cluster; give each"
+                    " cluster a name of its own with `magnetar admin clusters rename`"
                 )
             if name in record.peers:
                 raise ResourceExists(f"cluster {name} is already registered; update it instead")
@@ -100,9 +101,9 @@ def peer_of(record: PeersRecord, name: str) -> Peer:
     """Return the peer with this name. Raises ResourceNotFound."""
     if name not in record.peers:
         raise ResourceNotFound(
-            f"cluster {record.own_name} has no peer {name} (it has"
-            f" {', '.join(sorted(record.peers)) or 'none'}); register it there with `magnetar"
-            " admin clusters create`"
+            f"cluster {record.own_name} has no peer {name} (its peers:"
+            f" {', '.join(sorted(record.peers)) or 'none'}); register {name} in cluster"
+            f" {record.own_name} with `magnetar admin clusters create`"
         )
     return record.peers[name]
 
@@ -111,14 +112,15 @@ def _changed(before: Peer, fields: Mapping[str, Any]) -> Peer:
     for name, value in fields.items():
         if name not in PEER_FIELDS or len(value.encode()) > MAX_FIELD_BYTES:
             raise InvalidArgument(
-                f"cannot store {name}: the fields of a peer are {', '.join(PEER_FIELDS)}, each of"
-                f" up to {MAX_FIELD_BYTES:,} bytes"
+                f"invalid peer field {name}: it is unknown or longer than {MAX_FIELD_BYTES:,}"
+                f" bytes; the fields of a peer are {', '.join(PEER_FIELDS)}"
             )
     peer = replace(before, **{name: value.strip() for name, value in fields.items()})
     url = ServiceUrl.parse(peer.service_url)
     if url.other_sites:
         raise InvalidArgument(
-            "a peer's service URL must name one site; separate its brokers with commas"
+            "invalid service URL: a peer's URL must name one site (cluster), not several; to list"
+            " several brokers of that cluster, separate them with commas"
         )
     if not _ADMIN_URL.fullmatch(peer.admin_url):
         raise InvalidArgument("invalid admin URL: expected http(s)://host:port, without a password")

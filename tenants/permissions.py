@@ -61,7 +61,10 @@ class PermissionAdministration:
             )
         check_prefix(subscription_prefix)
         if subscription_prefix and "consume" not in wanted:
-            raise InvalidArgument("a subscription prefix requires the action consume")
+            raise InvalidArgument(
+                "a subscription prefix requires the `consume` action; grant `consume` too, or omit"
+                " the prefix"
+            )
         if tenant:
             return await self._change_tenant(tenant, lambda roles: (*roles, role))
         namespace, topic = _place(namespace, topic)

@@ -1,7 +1,7 @@
-"""A cache of metadata records, which watches invalidate.
+"""A cache of metadata records. A watch on each record invalidates the cached value.
 
-The watch is set before the read, so a change is either included in the read or invalidates it.
-Every watch fires after a lost connection, so no stale value survives a reconnect.
+The watch is set before the record is read, so no change is missed. Every watch fires after a lost
+connection, so no stale value survives a reconnect.
 """
 
 from __future__ import annotations
@@ -26,12 +26,11 @@ class _Entry(Generic[Value]):
     changes: int = 0
     """The number of times that the watch has fired."""
     reported: bool = False
-    """Whether changes to this record trigger the `on_change` callbacks. It is False during the
-    first read.
+    """Whether changes to this record trigger the `on_change` callbacks.
 
-    With ZooKeeper, a new watch fires once even without a change. The callbacks are expensive,
-    because the broker then visits all its topics. So if the watch fires during the first read, the
-    record is only read again.
+    It is False during the first read, because ZooKeeper fires a new watch once even without a
+    change. That event only causes the record to be read again. Running the callbacks would make the
+    broker visit all its topics for nothing.
     """
 
 

@@ -23,8 +23,9 @@ MAX_CACHED_LEVELS: Final = 200_000
 is evicted.
 """
 _SHARED_POLICIES: Final = 1_024
-"""Size of the cache of merged policies. It avoids slow validation, since most topics have identical
-policies.
+"""The size of the cache of merged policies.
+
+Most topics have identical policies, so the cache saves repeating their slow validation.
 """
 
 Read = Callable[[], Awaitable[Mapping[str, Any]]]

@@ -31,7 +31,7 @@ from tenants.policies import SETTINGS, Level, checked_from_store
 POLICY: Final = "policy "
 _GRANT: Final = "grant "
 _ENDED: Final = "ended_grants"
-"""The namespace record's field for grants that were removed when their topic was deleted.
+"""The field of a namespace record that remembers the grants of deleted topics.
 
 It stores when each grant last changed, so that a peer cluster's old copy does not bring the grant
 back.
@@ -79,9 +79,9 @@ class SharedSettings:
         """Merge a peer cluster's settings (`theirs`) into the local ones, and return the result.
 
         For each setting the latest change wins. `changes` are local changes to store in the same
-        write. They get the current time even if their values are unchanged. If `sender` names the
-        peer, changes that it made after leaving `replication_clusters` are ignored. Raises
-        NotFound, InvalidArgument or InvalidFrame.
+        write. They get the current time even if their values are unchanged. `sender` is the peer's
+        name. If it is given, changes that the peer made after its removal from
+        `replication_clusters` are ignored. Raises NotFound, InvalidArgument or InvalidFrame.
         """
         path, empty = _place(name)
         shared = [one for one in theirs if one.key not in _LOCAL]
@@ -93,8 +93,8 @@ class SharedSettings:
             offered = await self._after_deletion(name, mark, shared)
             if version is None and "://" not in name and offered != shared:
                 raise InvalidArgument(
-                    f"{name} was deleted in {own_name}; create it there again, or stop replicating"
-                    " it to that cluster"
+                    f"cannot replicate the settings of {name}: it was deleted in cluster"
+                    f" {own_name}; create it there again, or stop replicating it to that cluster"
                 )
             ended = record.get(_ENDED, {})
             offered = [one for one in offered if one.time_ms > ended.get(one.key, -1)]
@@ -124,11 +124,11 @@ class SharedSettings:
     async def _after_deletion(
         self, name: str, mark: DeletionMark, offered: list[Stamped]
     ) -> list[Stamped]:
-        """Filter a peer cluster's settings, dropping those for a tenant, namespace or topic that
-        this cluster deleted.
+        """Filter a peer's settings, so that they do not restore what this cluster has deleted.
 
-        Settings that are newer than those of the deleted resource are kept. For a topic, that
-        applies only once it has been recreated.
+        If the tenant, namespace or topic `name` was deleted here, keep only the offered settings
+        that are newer than the deleted ones. For a deleted topic, keep none until the topic is
+        created again.
         """
         if not mark.created_ms:
             return offered
@@ -188,7 +188,7 @@ def without_grants_of(record: NamespaceRecord, topic: str) -> NamespaceRecord:
     """Return the namespace's record without the grants on a deleted topic.
 
     The removal is not replicated, so a peer cluster keeps the grants for its own copy of the topic.
-    This cluster accepts such a grant from the peer again only if it is changed there.
+    The peer's copy of a removed grant is ignored here until the peer changes that grant.
     """
     fields = dict(record.unknown_fields)
     for one in record.grants:
@@ -246,14 +246,16 @@ def _stamped(
 
 
 def _checked(name: str, record: Mapping[str, Any], settings: Iterable[Stamped]) -> bytes:
-    """Encode the record with these settings, and raise if this cluster could not read it."""
+    """Encode the record with these settings. Raise if the result would not be a valid record."""
     values, stamps = _values(record), {}
     for one in settings:
         stamps[one.key] = [one.time_ms, one.cluster, _digest(one.value)]
         try:
             values[one.key] = json.loads(one.value)
         except ValueError as error:
-            raise InvalidArgument(f"{one.key} of {name} is not JSON: {error}") from error
+            raise InvalidArgument(
+                f"invalid setting: {one.key} of {name} is not JSON: {error}"
+            ) from error
     fields: dict[str, Any] = {
         field: value
         for field, value in record.items()

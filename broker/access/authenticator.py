@@ -27,8 +27,8 @@ _log = logging.getLogger(__name__)
 def credentials_of(header: str, certificate: bytes) -> Credentials:
     """Extract the credentials from an `Authorization` header or a client certificate.
 
-    The header takes precedence, because the certificate may belong to a proxy. Raises Unauthorized
-    for a malformed header.
+    If both are present, the header is used, because the certificate may be that of a proxy in front
+    of the client. Raises Unauthorized for a malformed header.
     """
     if not header:
         return Credentials(certificate=certificate)
@@ -152,7 +152,7 @@ class Authenticator:
     def _failed(self, name: str, reason: str, cause: Exception | None = None) -> ConnectionFailed:
         """Log a provider's failure, and return the error for the client.
 
-        The error omits the cause, because the client is not authenticated yet.
+        The error omits `cause`, so that an unauthenticated client learns no internal details.
         """
         if name not in self._logged:
             self._logged.add(name)

@@ -40,9 +40,10 @@ def access_control(
     providers = dict(providers_of(settings, clock))
     if not providers:
         raise InvalidArgument(
-            f"--access-control {settings.mode} needs --token-key (`magnetar token create-key FILE`"
-            " creates one), --oidc-issuer, --certificate-role, --users-file, --ldap-url or"
-            " --authentication-provider"
+            f"no authentication is configured: --access-control {settings.mode} needs --token-key,"
+            " --oidc-issuer, --certificate-role, --users-file, --ldap-url or"
+            " --authentication-provider; to create a token key, run `magnetar token create-key"
+            " FILE`"
         )
     return AccessControl(
         settings.mode,

@@ -1,7 +1,7 @@
 """Caches rejected passwords, so that a repeated attempt needs no hashing and no LDAP bind.
 
-The cache matches only the same user name with the same password, so guessing cannot lock a user
-out.
+An entry rejects only one pair of user name and password. An attacker's wrong guesses therefore
+never block the user's correct password.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ MAX_CHECKS: Final = 2
 """The number of connections that may try the same wrong password before the cache rejects it for
 all connections.
 
-It is above 1 so that a client that reconnects gets a real check, in case its account was unlocked
-meanwhile.
+A provider also rejects the right password while an account is locked. A value above 1 lets a client
+reconnect and be checked again after the account was unlocked.
 """
 PROMPT_REFUSALS: Final = 5
 DELAY_S: Final = 1.0

@@ -73,7 +73,7 @@ class AccessAdministration:
         oldest_ms = self._broker.clock.wall_ms() - KEPT_AFTER_EXPIRY_MS
         if expires_ms and expires_ms <= oldest_ms:  # also catches a time in seconds
             raise InvalidArgument(
-                f"the token need not be revoked: it expired at {expires_ms} ms since 1970"
+                f"cannot revoke an expired token: its expiry time is {expires_ms} ms since 1970"
             )
 
         async def attempt() -> None:
@@ -87,8 +87,9 @@ class AccessAdministration:
                 tokens[token_id] = expires_ms
             if len(tokens) > MAX_REVOKED:
                 raise InvalidArgument(
-                    f"limit of revoked tokens reached ({MAX_REVOKED:,}); replace their signing"
-                    " key, then remove them from the list with `magnetar admin access restore`"
+                    f"limit of revoked tokens reached ({MAX_REVOKED:,}); replace the key that"
+                    " signed the revoked tokens, then remove those tokens from the revocation list"
+                    " with `magnetar admin access restore`"
                 )
             await self._revoked.put(replace(record, tokens=tokens), version)
 

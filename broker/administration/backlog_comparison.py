@@ -15,8 +15,8 @@ def missing_backlogs(
 ) -> list[str]:
     """Describe each subscription whose backlog is incomplete at the target cluster.
 
-    `sources` holds the topic statistics of each other cluster. The target's statistics are read
-    twice: `before` the sources were read, and `after`.
+    `sources` holds the topic statistics of each other cluster. `before` and `after` hold the
+    target's statistics, read before and after those of the sources.
     """
     earlier = {topic.topic: topic for topic in before}
     published = {topic.topic: topic.incoming.messages for topic in after}
@@ -34,8 +34,8 @@ def missing_backlogs(
 def _gaps(here: TopicStats, there: TopicStats, new: int, target: str) -> Iterator[str]:
     """Describe the subscriptions of one topic that are missing or incomplete at the target cluster.
 
-    Delayed messages are counted as backlog, because one cluster may already have moved a due
-    message into the backlog while the other has not.
+    Delayed messages are counted as backlog. Each cluster moves a due message into the backlog at a
+    slightly different time, so the backlogs alone could differ although no message is missing.
     """
     backlogs = {one.name: one.backlog_messages for one in there.subscriptions}
     for one in here.subscriptions:

@@ -122,7 +122,7 @@ def _persistent(topic: str) -> TopicName:
     name = TopicName.parse(topic)
     if not name.persistent:
         raise NotSupported(
-            f"{name.full} is not persistent, so administration cannot create or change it"
+            f"cannot create or change {name.full} with an admin call: the topic is not persistent"
         )
     return name
 

@@ -93,7 +93,8 @@ class Failover:
         _, active, pending = await self._state(namespace, target)
         if active != target:
             raise InvalidArgument(
-                f"the active cluster of {namespace} was changed to {active or 'all'} meanwhile"
+                "cannot finish the failover: another request changed the active cluster of"
+                f" namespace {namespace} to {active or 'all clusters'}"
             )
         if pending:
             await self._set(namespace, target, pending=False)
@@ -140,8 +141,8 @@ class Failover:
         clusters = cluster_names(policies.get("replication_clusters", ""))
         if target not in clusters:
             raise InvalidArgument(
-                f"{namespace} is not replicated to {target}: its replication_clusters are"
-                f" {', '.join(clusters) or 'not set'}"
+                f"cannot fail over: namespace {namespace} is not replicated to {target}; its"
+                f" replication_clusters are {', '.join(clusters) or 'not set'}"
             )
         at = clusters.index(target)
         return (
@@ -153,8 +154,8 @@ class Failover:
     async def _set(self, namespace: str, target: str, *, pending: bool) -> None:
         """Set the policies `active_cluster` and `failover_pending` with the same timestamp.
 
-        Clusters keep the newest value of each policy, so both values then come from the same
-        failover.
+        When clusters merge their policies, the newest value of each policy wins. The shared
+        timestamp keeps a merge from mixing the values of two failovers.
         """
         await self._sharing.settings.merge(
             self._peers.own_name,
@@ -191,10 +192,12 @@ class Failover:
     async def _acknowledgements_left(
         self, namespace: str, cluster: str, target: str, topics: Sequence[TopicStats]
     ) -> str:
-        """Wait briefly for `cluster` to replicate the acknowledgements pending in `topics`.
+        """Wait briefly for `cluster` to replicate the acknowledgements that `topics` lists as
+        pending.
 
-        Return a description of one subscription that still has some pending, or "". Later
-        acknowledgements are not awaited, because consumers keep acknowledging during a failover.
+        Return a description of one subscription that is still behind, or "". Newer acknowledgements
+        are not awaited: consumers keep acknowledging during a failover, so the wait might never
+        end.
         """
         owed = {
             key: lag.confirmed_acknowledgements + lag.pending_acknowledgements

@@ -1,7 +1,7 @@
 """The interfaces for operations on a topic's subscriptions, messages and delayed messages.
 
-Each is implemented at the topic's owner, by a client of another broker, and by a router that
-chooses between those two.
+Each interface has three implementations. One runs at the topic's owner, one calls another broker,
+and one chooses between those two.
 
 Topic names may be short or full. On a partitioned topic, a call applies to all partitions and
 counts are summed. A missing topic raises TopicNotFound and is not created.

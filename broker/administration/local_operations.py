@@ -85,7 +85,10 @@ class LocalOperations:
         async with self._locks.setdefault((topic, key), asyncio.Lock()):
             operation = await self._operations.find(key)
             if operation is None or operation.id != operation_id or operation.targets is None:
-                raise ConnectionFailed(f"another broker has finished the operation on {topic}")
+                raise ConnectionFailed(
+                    f"cannot apply the operation to {topic}: another broker has finished the"
+                    " operation already"
+                )
             found.refuse_if_closing()
             number = TopicName.parse(topic).partition
             targets = operation.targets[number] if number < len(operation.targets) else {}

@@ -163,7 +163,7 @@ class LocalSubscriptions:
             if one.name not in owner.replication.subscriptions:
                 raise NotSupported(
                     f"subscription {subscription!r} cannot be replicated: it must be durable, and"
-                    " all brokers must run a release with replication"
+                    " all brokers must run a release that supports replication"
                 )
         await owner.write_checkpoint()
 
@@ -193,8 +193,8 @@ class LocalSubscriptions:
         owner, selected = await self._select(topic, subscription, member)
         if len(selected) > 1:
             raise InvalidArgument(
-                f"{subscription!r} is a broadcast group: name one of its {len(selected)} members,"
-                f" such as {selected[0].member!r}"
+                f"cannot peek at subscription {subscription!r}: it is a broadcast group; name one"
+                f" of its {len(selected)} members, such as {selected[0].member!r}"
             )
         start = position_of(max(after), TopicName.parse(topic)) if after else None
         return await peek(selected[0], owner, max_messages, start)
@@ -208,8 +208,9 @@ async def _sum_over(
 ) -> int:
     """Call `discard` for each subscription, and return the sum of the results.
 
-    Once one call has succeeded, NotOwner is raised as ConnectionFailed. NotOwner means that nothing
-    was changed, so the caller would retry and discard messages twice.
+    If a call raises NotOwner after an earlier call has succeeded, raise ConnectionFailed instead.
+    Callers retry after NotOwner, and a retry would discard more messages from the subscriptions
+    that are already done.
     """
     found: list[int] = []
     for one in selected:
@@ -219,6 +220,7 @@ async def _sum_over(
             if not found:
                 raise
             raise ConnectionFailed(
-                f"{error} ({len(found)} of {len(selected)} members were done)"
+                f"the call was applied to only {len(found)} of {len(selected)} members of the"
+                f" broadcast group: {error}"
             ) from error
     return sum(found)

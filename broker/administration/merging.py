@@ -107,7 +107,7 @@ def _sum_of_lags(parts: Sequence[SubscriptionLag]) -> SubscriptionLag:
 
 
 def _origins(partitions: Sequence[TopicStats]) -> tuple[OriginStats, ...]:
-    """Return, for each origin cluster, the earliest `complete_until_ms` of all partitions."""
+    """Return, for each origin cluster, the time up to which all partitions have its messages."""
     times = [{one.cluster: one.complete_until_ms for one in part.origins} for part in partitions]
     return tuple(
         OriginStats(cluster, min(one.get(cluster, 0) for one in times))

@@ -177,8 +177,9 @@ class PartitionedOperations:
             await self._operations.delete(operation)
         except MagnetarError as error:
             raise ConnectionFailed(
-                f"the {operation.kind} operation on {operation.topic} is recorded and will be"
-                f" finished, but not all partitions are done: {error}"
+                f"the {operation.kind} operation on {operation.topic} has not reached all"
+                f" partitions yet: {error}; the operation is recorded and will be finished"
+                " automatically"
             ) from error
         return discarded
 
@@ -187,8 +188,9 @@ class PartitionedOperations:
     ) -> None:
         """Write or delete the subscription's topic-wide record in the metadata store.
 
-        Call this before reading the number of partitions for the apply step. A concurrently added
-        partition is then either included in that step, or finds the record when it loads.
+        Call this before the apply step reads the number of partitions. This order ensures that a
+        partition that is being added does not miss the change. Either the apply step includes the
+        new partition, or the partition reads the record when it loads.
         """
         records = self._subscriptions.records
         if operation.record is not None:

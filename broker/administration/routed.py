@@ -188,17 +188,17 @@ def _refuse_growth_during_upgrade(stats: TopicStats) -> None:
     for one in stats.subscriptions:
         if not one.consumers:
             raise ResourceInUse(
-                f"subscription {one.name!r} of {stats.topic} has no consumer and would miss the new"
-                " partitions; connect one, or wait until ten minutes after all brokers were"
-                " upgraded"
+                f"cannot add partitions to {stats.topic} during an upgrade: subscription"
+                f" {one.name!r} has no consumer and would miss the new partitions; connect a"
+                " consumer, or wait until ten minutes after all brokers were upgraded"
             )
 
 
 def _refuse_if_used(stats: TopicStats) -> None:
     if stats.producers:
         raise ResourceInUse(
-            f"{stats.topic} has {len(stats.producers)} connected producers, such as"
-            f" {stats.producers[0].name!r}; close them, or delete by force"
+            f"cannot delete the topic: {stats.topic} has {len(stats.producers)} connected"
+            f" producers, such as {stats.producers[0].name!r}; close them, or delete by force"
         )
     if stats.subscriptions:
         raise ResourceInUse(

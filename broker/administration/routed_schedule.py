@@ -72,7 +72,7 @@ class RoutedSchedule:
         for name in await self._routing.names(topic):
             if name.partition == scheduled_id.partition:
                 return name
-        raise InvalidArgument(f"{scheduled_id} is not in any partition of {topic}")
+        raise InvalidArgument(f"delayed message {scheduled_id} is not in any partition of {topic}")
 
 
 def _parse_page(page: str, partitions: int) -> tuple[int, str]:

@@ -182,8 +182,8 @@ class RoutedSubscriptions:
         names = await self._routing.names(topic)
         if isinstance(where, MessageId) and len(names) > 1:
             raise InvalidArgument(
-                f"a message id applies to one partition, but {topic} has {len(names)}; name the"
-                f" partition, such as {names[0].full}, or give a time"
+                f"cannot use a message id for a whole partitioned topic: {topic} has {len(names)}"
+                f" partitions; name the partition, such as {names[0].full}, or give a time"
             )
 
 

@@ -130,7 +130,8 @@ class Routing:
         if name.partition >= 0:
             if name.partition >= partitions:
                 raise TopicNotFound(
-                    f"{name.base.full} has {partitions} partitions, so there is no {name.local}"
+                    f"partition {name.local} does not exist: {name.base.full} has {partitions}"
+                    " partitions"
                 )
             return [name]
         return [name.with_partition(number) for number in range(partitions)] or [name]
@@ -285,9 +286,10 @@ class Routing:
 def _all_done(results: Sequence[Result | BaseException]) -> list[Result]:
     """Return the partitions' results, or raise an error that says how many partitions succeeded.
 
-    Clients retry `NOT_EXECUTED` errors, which promise that nothing was changed. So an error with an
-    unknown outcome is raised in preference to them, and they become ConnectionFailed if any
-    partition succeeded.
+    A `NOT_EXECUTED` error tells the client that nothing was changed and that it may retry. Such an
+    error is therefore raised only if every partition failed with one. Any other error takes
+    precedence. If some partitions succeeded, a `NOT_EXECUTED` error is converted to
+    ConnectionFailed.
     """
     failures = [one for one in results if isinstance(one, BaseException)]
     done = [one for one in results if not isinstance(one, BaseException)]

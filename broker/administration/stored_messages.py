@@ -55,7 +55,9 @@ def check_ledger_of(topic: Topic, position: MessagePosition) -> None:
     ledger_id, log = position.ledger_id, topic.log
     deleted = log.was_trimmed(ledger_id) and log.managed.record.trimmed_ledgers > 0
     if ledger_id < 0 or not (log.has_ledger(ledger_id) or deleted):
-        raise InvalidArgument(f"{ledger_id}:{position.entry_id} is not a message of {topic.name}")
+        raise InvalidArgument(
+            f"message id {ledger_id}:{position.entry_id} is not a message of {topic.name}"
+        )
 
 
 async def message_at(topic: Topic, position: MessagePosition) -> StoredMessage:

@@ -46,9 +46,9 @@ class Subscribing:
         `agreed_settings`, or SubscriptionNotFound if a consumer reconnects to a deleted
         subscription.
 
-        A consumer sends one request per partition, and only the first needs to do the work. Each
-        request calls `is_done` once it holds the subscription's lock, and stops if the result is
-        true.
+        A consumer sends one request per partition, and only the first request needs to do the work.
+        `is_done` returns whether an earlier request has done it, and is called under the
+        subscription's lock.
         """
         proposal = Proposal(
             OperationKind.SUBSCRIBE,
@@ -97,11 +97,12 @@ class Subscribing:
     async def before_growth(self, topic: PartitionedTopicRecord) -> None:
         """Prepare for adding partitions, by storing a topic-wide record of each subscription.
 
-        New partitions get their subscriptions from these records. Only subscriptions that exist on
-        all partitions are stored. A record may be missing because release 0.2 and replication
-        create subscriptions one partition at a time.
+        New partitions get their subscriptions from these records. A subscription has no record yet
+        if release 0.2 or replication created it, one partition at a time. Only subscriptions that
+        exist on all partitions are stored.
 
-        Raises TopicTerminated for a terminated topic, because new partitions would accept messages.
+        Raises TopicTerminated for a terminated topic: it must reject all messages, and new
+        partitions would accept them.
         """
         partitions = await self._operations.prepare(topic, Proposal())
         if all(one.terminated for one in partitions):
@@ -161,10 +162,11 @@ class Subscribing:
     async def _prepare(
         self, topic: PartitionedTopicRecord, proposal: Proposal
     ) -> tuple[list[Prepared], list[PartitionSubscription]]:
-        """Prepare all partitions, and return their responses and the existing subscriptions.
+        """Run the prepare step on all partitions. Return the responses and existing subscriptions.
 
-        If only some partitions have the subscription, the others start at or before the time when
-        it was first created. The subscription then misses no message published since.
+        The subscription may exist on only some partitions. On the remaining partitions, it then
+        starts no later than its original creation time, so that it misses no message published
+        since then.
         """
         partitions = await self._operations.prepare(topic, proposal)
         found = [one for prepared in partitions for one in prepared.subscriptions]

@@ -53,7 +53,9 @@ class UnclaimedAdministration:
         self._resolver = resolver
 
     async def list(self) -> Sequence[UnclaimedLedger]:
-        """Describe each ledger that exists on bookies but not in the restored metadata."""
+        """Describe each unclaimed ledger: one that is on bookies, but missing from restored
+        metadata.
+        """
         return [
             _described(ledger_id, *await self._ledgers.inspect(ledger_id))
             for ledger_id in await self._unclaimed.list()
@@ -73,8 +75,9 @@ class UnclaimedAdministration:
     async def adopt(self, topic: str, wanted: Sequence[int]) -> int:
         """Create a topic from the unclaimed ledgers `wanted`, and return its number of messages.
 
-        The topic must not exist yet, because it has to continue the message numbering (ordinals)
-        stored in the ledgers. Raises InvalidArgument, ResourceNotFound or ResourceExists.
+        The topic must not exist yet. The messages in the ledgers are already numbered, and an
+        existing topic has a numbering of its own. Raises InvalidArgument, ResourceNotFound or
+        ResourceExists.
         """
         ledger_ids = await self._checked_ids(wanted)
         name = TopicName.parse(topic)
@@ -162,18 +165,18 @@ async def _measured(found: ReadHandle, follows: int) -> tuple[LedgerInfo, int]:
     """
     ledger_id, last = found.ledger_id, found.last_entry
     if last < 0:
-        raise InvalidArgument(f"ledger {ledger_id} is empty; drop it")
+        raise InvalidArgument(f"cannot adopt the ledgers: ledger {ledger_id} is empty; drop it")
     try:
         first_ordinal, _, _ = await _numbers(found, EntryId(0))
         ordinal, count, append_time_ms = await _numbers(found, last)
     except InvalidFrame:
         raise InvalidArgument(
-            f"ledger {ledger_id} holds topic state, not messages; drop it"
+            f"cannot adopt the ledgers: ledger {ledger_id} holds topic state, not messages; drop it"
         ) from None
     if follows not in (-1, first_ordinal):
         raise InvalidArgument(
             f"the ledgers are not consecutive: ledger {ledger_id} begins with message"
-            f" {first_ordinal}, expected {follows}; adopt them separately"
+            f" {first_ordinal} instead of message {follows}; adopt the ledgers into separate topics"
         )
     info = LedgerInfo(
         ledger_id,
@@ -187,7 +190,9 @@ async def _measured(found: ReadHandle, follows: int) -> tuple[LedgerInfo, int]:
 
 
 async def _numbers(found: ReadHandle, entry_id: EntryId) -> tuple[int, int, int]:
-    """Return an entry's first ordinal, message count and append time."""
+    """Return the number of an entry's first message in the topic, its message count and its append
+    time.
+    """
     entry = (await found.read(entry_id, 1, 1))[0]
     prefix, batch = parse_prefix(entry.body)
     return prefix.first_ordinal, parse_header(batch).count, prefix.append_time_ms

@@ -1,8 +1,8 @@
 """The new owner's side of moving a topic between brokers: prefetches its data, then loads it.
 
-The new owner watches the topic's record to learn when ownership has passed to it. It therefore
-loads the topic even if the old owner dies right after updating the record. This matters for a topic
-that has delayed messages but no client to trigger a load.
+The new owner watches the topic's record to learn when it has become the owner. It therefore loads
+the topic even if the old owner dies right after updating the record. Without this load, a topic
+that no client opens would not deliver its delayed messages.
 """
 
 from __future__ import annotations
@@ -57,7 +57,8 @@ class Arrivals:
     async def expect(self, name: str) -> None:
         """Prepare to take over a topic, and load it once its record names this broker.
 
-        Read errors propagate, so that a broker that cannot reach the bookies receives no topics.
+        Raises if the topic's data cannot be prefetched. A broker that cannot reach the bookies
+        thereby refuses the topic.
         """
         self._registry.check_capacity()
         if self._registry.get(name) is not None or self._registry.is_busy_with(name):

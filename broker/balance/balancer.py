@@ -31,8 +31,8 @@ POLL_INTERVAL_S: Final = 0.02
 LEAVING_PASSES: Final = 2
 """The number of attempts to hand off topics to other brokers before this broker stops.
 
-The second attempt covers topics that a target refused, or that were still moving to this broker,
-during the first.
+The second attempt retries the topics that a target broker refused. It also covers topics that
+arrived here during the first attempt.
 """
 
 _log = logging.getLogger(__name__)
@@ -146,8 +146,8 @@ class Balancer:
         """
         if draining and not self._has_successor():
             raise ResourceInUse(
-                f"no other broker can take the topics of {self._broker_id}; start, upgrade or"
-                " resume one first"
+                f"cannot drain: no other broker can take the topics of {self._broker_id}; first"
+                " start another broker, or upgrade or resume an existing one"
             )
         await self._membership.set_draining(draining)
         self._evict_now.set()

@@ -61,8 +61,7 @@ class Eviction:
         self.moving = 0
         """The number of topics that are being moved away.
 
-        A topic that is already closed counts until its record no longer names this broker as the
-        owner.
+        A closed topic is still counted while its record names this broker as the owner.
         """
 
     async def _misplaced(self, topics: Iterable[Topic]) -> list[Topic]:

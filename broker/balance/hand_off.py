@@ -74,7 +74,10 @@ class HandOffs:
     async def _move(self, topic: Topic, target: BrokerRegistration) -> None:
         topic.refuse_if_closing()
         if topic.guarded_dispatch_blocked():  # the target would not know that it has to wait (I17)
-            raise ResourceInUse(f"another broker may still serve {topic.name}; try again")
+            raise ResourceInUse(
+                f"cannot move {topic.name} yet: its previous owner may still be serving it; try"
+                " again"
+            )
         if topic.state.checkpoint_is_due:
             topic.state.checkpoint(lambda _error: None)  # keeps the checkpoint at closing small
         if topic.state.outgrew(REPLAYED_BYTES):
@@ -96,8 +99,8 @@ class HandOffs:
         """Wait briefly for the subscription's consumers to acknowledge their messages.
 
         Otherwise the topic's new owner could redeliver a message to one consumer while another is
-        still processing it. With only one consumer, the client discards such duplicates, so the
-        wait is just long enough for acknowledgements already on their way.
+        still processing it. A sole consumer recognizes and discards such duplicates. In that case,
+        wait only for the acknowledgements that are already on their way.
         """
         subscription.recall()
         shared = len(subscription.consumers) + len(subscription.absences) > 1

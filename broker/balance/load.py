@@ -56,9 +56,9 @@ async def report(
 def _moves_without_loss(topic: Topic) -> bool:
     """Return whether the topic can move to another broker without losing in-memory state.
 
-    A move would lose a non-persistent topic's messages and any non-durable subscription. It would
-    also disconnect shared producers, which lets a producer that waits for exclusive access take the
-    topic from them.
+    A move loses a non-persistent topic's messages and any non-durable subscription. A topic also
+    must not move while a producer waits for exclusive access. The move would disconnect the shared
+    producers, and the waiting producer could then lock them out.
     """
     state = topic.state
     if state.access.waiting and state.access.state is AccessState.SHARED:

@@ -217,7 +217,9 @@ class TopicSnapshot:
         self.values |= self._replication()
 
     def discarded(self, counts: Mapping[tuple[str, str], int]) -> dict[str, Value]:
-        """Return the metric of discarded messages. A replication link without any reports 0."""
+        """Return the metric of discarded messages, with 0 for replication links that discarded
+        none.
+        """
         series: dict[Labels, float | Histogram] = dict.fromkeys(self._linked, 0)
         series.update(counts.items())
         return {_DISCARDED: series}

@@ -1,7 +1,8 @@
 """Tracks the topics whose records may name this broker as the owner, and releases them.
 
-A record keeps naming this broker after the topic has failed here, or has failed to load or close.
-Lookups send clients here until that changes, so a draining broker must release those topics too.
+A topic's record still names this broker after the topic has failed here, for example while loading
+or closing. Lookups keep sending the topic's clients here. A draining broker must therefore release
+these topics as well as its loaded ones.
 """
 
 from __future__ import annotations
@@ -24,9 +25,10 @@ RELEASED: Final = ""
 It matches no live broker, so any broker may load the topic.
 """
 ABANDONED: Final = "abandoned"
-"""The value that replaces the owner's incarnation id in a topic's record without a clean close.
+"""Marks a topic that its owner gave up without closing it cleanly.
 
-It matches no live broker, so other brokers treat the topic as if its owner had crashed.
+The value replaces the owner's incarnation id in the topic's record. It matches no live broker, so
+other brokers treat the topic as if its owner had crashed.
 """
 RELEASED_AT_ONCE: Final = 64
 

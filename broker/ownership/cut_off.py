@@ -1,8 +1,10 @@
 """Detects that this broker cannot reach the metadata store although other brokers can (M8).
 
-A broker learns that its session has expired only when it reconnects. Until then it would keep its
-topics without dispatching, and its clients would wait instead of moving to another broker. If no
-broker can reach the store, none can take over, so this broker keeps its topics.
+A broker learns that its session has expired only when it reconnects. Without this check, it would
+keep its topics until then but deliver nothing, and its clients would not move to another broker.
+
+If no broker can reach the store, this broker keeps its topics, because no other could take them
+over.
 """
 
 from __future__ import annotations
@@ -24,10 +26,10 @@ _log = logging.getLogger(__name__)
 
 
 class CutOffWatch:
-    """Calls `give_up` once only this broker has been cut off from the metadata store for too long.
+    """Calls `give_up` when this broker has lost the metadata store but other brokers have not.
 
-    Other brokers must have reached the store for a whole session timeout. This broker's session has
-    then certainly expired, even if the store renewed all sessions after an outage of its own.
+    That state must last for a whole session timeout. This broker's session has then certainly
+    expired, even if the store had an outage earlier and renewed all sessions afterwards.
     """
 
     def __init__(

@@ -145,7 +145,7 @@ class MemoryTopics:
         try:
             await topic.load()
             if self._me() is not me:
-                raise NotOwner(f"this broker lost {name.full}; look it up again")
+                raise NotOwner(f"this broker no longer owns {name.full}; look the topic up again")
         except BaseException:
             topic.abandon()
             raise

@@ -55,9 +55,10 @@ class Verdict(Enum):
 class Decision:
     """The outcome of deciding which broker serves a topic.
 
-    `former` is set if this broker takes the topic from an owner that is still registered. That
-    owner may still be dispatching, unless its port refused the connection. `hold_back` is then
-    true, which pauses exclusive dispatch until that owner is gone or a session timeout has passed.
+    `former` is the previous owner, if this broker takes the topic from a broker that is still
+    registered. `hold_back` is true if that broker may still be dispatching, which is assumed unless
+    its port refused the connection. Exclusive dispatch then pauses until that broker is gone or a
+    session timeout has passed.
     """
 
     verdict: Verdict
@@ -101,8 +102,8 @@ def preferred(
     """Choose the broker for an unowned topic by rendezvous hashing.
 
     All brokers make the same choice, and few topics move when a broker joins or leaves. `level` is
-    the feature level that all brokers support, and selects the hash function. It is computed from
-    `brokers` by default, so pass it if `brokers` is only part of the cluster.
+    the feature level that all brokers of the cluster support, and selects the hash function. By
+    default, `level` is computed from `brokers`. Pass it if `brokers` is only part of the cluster.
     """
     level = common_level(brokers) if level is None else level
     weight = _blake2 if level >= EVEN_PLACEMENT else zlib.crc32

@@ -1,7 +1,8 @@
 """Loads the replicated topics that have no owner.
 
-Only an owner sends a topic's backlog and heartbeats to other clusters, and it is possible that no
-client will ever open the topic again. In a cluster without peers, the scanner does nothing.
+Only a topic's owner sends its backlog and heartbeats to other clusters. Without this scanner, a
+topic that no client opens would stop replicating. In a cluster without peers, the scanner does
+nothing.
 """
 
 from __future__ import annotations

@@ -1,9 +1,11 @@
 """Loads topics that have delayed messages but no owner.
 
-Only a topic's owner delivers delayed messages. After the owner dies or unloads the topic, it is
-possible that no client will ever open it again. So the metadata store lists the topics with delayed
-messages, and each broker checks those that hash to it, periodically and whenever a broker joins or
-leaves. Topics without a known live owner are checked first, the others at a limited rate.
+Only a topic's owner delivers delayed messages. Without this scanner, a topic that has lost its
+owner would deliver none until a client opened it.
+
+The metadata store lists the topics with delayed messages. Each broker checks the listed topics that
+hash to it, periodically and whenever a broker joins or leaves. Topics without a known live owner
+are checked first, the others at a limited rate.
 """
 
 from __future__ import annotations
@@ -60,9 +62,10 @@ class ScheduleScanner:
         """How many times this scanner has loaded a topic to deliver its delayed messages."""
 
     def released(self, name: str) -> None:
-        """Undo `left` for a topic, because this broker has given up ownership of it.
+        """Stop checking a topic in every scan, after this broker has given up ownership of it.
 
-        From now on, only the broker to which the topic hashes checks it.
+        This undoes `ScheduleScanner.left`. From now on, only the broker to which the topic hashes
+        checks it.
         """
         self._left.discard(name)
 

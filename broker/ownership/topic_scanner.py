@@ -180,8 +180,8 @@ class TopicScanner:
 def dues_ms_of(record: TopicRecord, policies: TopicPolicies) -> list[int]:
     """Return the times, in ms, at which loading an unused topic may let maintenance free space.
 
-    The times come from the retention, TTL and backlog quota policies. Nothing else can free space,
-    because the topic deleted what it could before it was unloaded.
+    The times come from the retention, TTL and backlog quota policies. Data that was deletable for
+    any other reason was already deleted before the topic was unloaded.
     """
     oldest = record.ledgers[0]
     since_ms = oldest.last_append_ms or oldest.closed_ms

@@ -50,8 +50,8 @@ class PeerDirectory:
             )
         if sender not in self.names:
             raise NotPermitted(
-                f"{self.own_name} has no peer {sender}; register it there with `magnetar admin"
-                " clusters create`"
+                f"cluster {self.own_name} has no peer {sender}; register {sender} in cluster"
+                f" {self.own_name} with `magnetar admin clusters create`"
             )
 
     def on_change(self, callback: Callable[[], None]) -> Cancel:

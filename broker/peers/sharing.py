@@ -90,8 +90,9 @@ class Sharing:
         own_name = self._directory.own_name
         if request.to_cluster != own_name:
             raise Unauthorized(
-                f"the cluster at this address is called {own_name}, not {request.to_cluster};"
-                " check the address, rename that cluster, or register it under its name"
+                f"wrong peer cluster: the cluster at this address is called {own_name}, not"
+                f" {request.to_cluster}; correct the peer's address, or register the peer as"
+                f" {own_name}"
             )
         peer_of(self._directory.record, request.from_cluster)
         name, theirs = request.name, _read(request.settings)
@@ -107,11 +108,11 @@ class Sharing:
         reply.settings.extend(_written(merged))
 
     async def _refuse_unrelated_tenant(self, tenant: str, peer: str) -> None:
-        """Raise InvalidArgument if the peer's tenant may be unrelated to its local namesake.
+        """Raise InvalidArgument if a peer's tenant may only share its name with a local tenant.
 
-        Merging the two would give the peer's tenant administrators access to all local namespaces
-        of the tenant. So a tenant that was never synchronized is merged only if its allowed
-        clusters permit the peer.
+        Merging unrelated tenants would give the peer's tenant administrators access to the local
+        tenant's namespaces. So the first merge requires that the local tenant's allowed clusters
+        permit the peer.
         """
         check_name(tenant, "tenant")
         with suppress(NotFound):
@@ -119,15 +120,16 @@ class Sharing:
             allowed = record.allowed_clusters
             if allowed and peer not in allowed and STAMPS not in record.unknown_fields:
                 raise InvalidArgument(
-                    f"{self._directory.own_name} already has a tenant {tenant} of its own; if it is"
-                    f" the same tenant, add {peer} to its allowed clusters there"
+                    f"conflicting tenants: cluster {self._directory.own_name} already has a tenant"
+                    f" {tenant} of its own; if both clusters mean the same tenant, add {peer} to"
+                    f" the tenant's allowed clusters in cluster {self._directory.own_name}"
                 )
 
     async def _merge_for_single_topics(self, name: str, theirs: list[Stamped]) -> list[Stamped]:
         """Merge a peer cluster's settings for a namespace in which only some topics are replicated.
 
-        The peer's policies are copied only if the namespace does not exist here yet. Otherwise they
-        would change topics that exist only in this cluster.
+        The peer's namespace policies are copied only if the namespace does not exist here yet. In
+        an existing namespace, those policies would also affect topics that are not replicated.
         """
         own_name = self._directory.own_name
         try:
@@ -139,9 +141,9 @@ class Sharing:
     async def _sync_with(self, peer: str) -> None:
         """Exchange all replicated settings with one peer cluster, and then pause.
 
-        A local change gets its timestamp when it is first read here. So all settings are read
-        before the peer is called, which keeps the timestamps accurate while the peer is
-        unreachable.
+        A local change is timestamped when an exchange first reads it, not when it is made. All
+        settings are therefore read before the peer is called. Otherwise an unreachable peer would
+        delay the timestamps.
         """
         began_s, reading_s, problem = self._clock.monotonic_s(), 0.0, ""
         try:

@@ -19,7 +19,8 @@ def is_encrypted(context: Context) -> bool:
 class PlainClientLog(grpc.aio.ServerInterceptor):
     """A gRPC interceptor that logs the clients that connect without TLS.
 
-    It checks every call, not only the initial Hello, because gRPC reconnects without a new Hello.
+    It checks every call. Checking only a client's initial Hello call would miss the connections
+    that gRPC reopens automatically.
     """
 
     def __init__(self, tls: Tls) -> None:

@@ -168,11 +168,15 @@ async def renew_at(
             )
         )
     except (grpc.aio.AioRpcError, grpc.aio.UsageError) as error:
-        raise ConnectionFailed("the stream's broker cannot be reached; try again") from error
+        raise ConnectionFailed(
+            "cannot renew the credentials: the stream's broker cannot be reached; try again"
+        ) from error
     except asyncio.CancelledError:
         if (task := asyncio.current_task()) is not None and task.cancelling():
             raise
-        raise ConnectionFailed("the stream has ended") from None  # the channel was closed
+        raise ConnectionFailed(
+            "cannot renew the credentials: the stream has ended"
+        ) from None  # the channel was closed
     if reply.HasField("error"):
         raise to_exception(reply.error)
     return dict(reply.refused)

@@ -37,7 +37,8 @@ def add_standard_services(server: grpc.aio.Server, broker: Broker) -> None:
 class _Health(health_pb2_grpc.HealthServicer):  # type: ignore[misc]
     """The standard gRPC health service, which reports whether the broker is ready.
 
-    It replaces the gRPC library's implementation, which cannot poll for the status.
+    The gRPC library's implementation is not used, because it must be told of each status change.
+    This one polls the broker's readiness.
     """
 
     def __init__(self, broker: Broker) -> None:

@@ -79,8 +79,8 @@ def position_of(position: pb.Position) -> MessagePosition:
     indexes = position.batch_indexes
     if len(indexes) > MAX_INDEX_BITMAP_BYTES:
         raise InvalidFrame(
-            f"the bitmap of an entry has {len(indexes):,} bytes, more than the limit of"
-            f" {MAX_INDEX_BITMAP_BYTES:,}"
+            f"invalid message position: its bitmap of batch indexes has {len(indexes):,} bytes,"
+            f" more than the limit of {MAX_INDEX_BITMAP_BYTES:,}"
         )
     return MessagePosition(
         position.ledger_id,

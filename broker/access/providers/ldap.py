@@ -105,7 +105,9 @@ class LdapProvider:
     def _check_at(self, connection: Any, credentials: Credentials) -> Identity | None:
         account = self._settings.bind_dn
         if account and not _bind(connection, account, self._search_password()):
-            raise ConnectionFailed("the directory refuses --ldap-bind-dn or its password")
+            raise ConnectionFailed(
+                "cannot log in to LDAP: the directory refuses --ldap-bind-dn or its password"
+            )
         attribute = self._settings.user_attribute
         connection.search(
             self._base,

@@ -16,8 +16,8 @@ def load_provider(name: str, argument: str) -> Provider:
     installed = entry_points(group=GROUP)
     if name not in installed.names:
         raise InvalidArgument(
-            f"no installed package has an entry point {name!r} in the group {GROUP}; available:"
-            f" {', '.join(sorted(installed.names)) or 'none'}"
+            f"unknown authentication provider: no installed package has an entry point {name!r} in"
+            f" the group {GROUP}; available: {', '.join(sorted(installed.names)) or 'none'}"
         )
     try:
         provider = installed[name].load()(argument)

@@ -17,8 +17,10 @@ from magnetar.runtime.small_files import ReloadedFile
 from magnetar.tokens import Key, Verifier, WrongKey
 
 SUFFIXES: Final = (".key", ".pub", ".pem", ".der")
-"""The suffixes of key files. Other files in the key folder are ignored, because any text would pass
-as a secret key.
+"""The suffixes of key files.
+
+Other files in the key folder are ignored. Any text is a valid secret key, so a stray file would
+otherwise be trusted as one.
 """
 MAX_FORMER_KEYS: Final = 64
 REWRITE_S: Final = 1.0
@@ -60,7 +62,8 @@ class TokenKeysProvider:
             keys, problem = self._keys()
         if not self._files and not keys:  # removed on purpose, so this is not an outage
             raise Unauthorized(
-                "the broker has no key for tokens; add a key file to its --token-key folder"
+                "cannot verify the token: the broker has no key for tokens; add a key file to the"
+                " broker's --token-key folder"
             )
         try:
             return self._verifier.identity(credentials.token, keys)

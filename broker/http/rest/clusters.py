@@ -70,7 +70,7 @@ def check_own_name(call: Call) -> None:
     """Raise ResourceNotFound if the path names a cluster other than this one."""
     own_name = call.broker.peers.own_name
     if (name := call.path.get("cluster", own_name)) != own_name:
-        raise ResourceNotFound(f"cluster {name} is not this cluster, which is called {own_name}")
+        raise ResourceNotFound(f"wrong cluster name {name}: this cluster is called {own_name}")
 
 
 async def cluster_names(call: Call) -> list[str]:

@@ -44,8 +44,8 @@ def check_fields(
     if len(unknown) > MAX_UNKNOWN:
         raise web.HTTPBadRequest(
             text=(
-                f"{unknown[0][:MAX_SHOWN]} and {len(unknown) - 1:,} other names are unknown here;"
-                " /docs shows what this call takes"
+                f"the request has unknown fields: {unknown[0][:MAX_SHOWN]} and {len(unknown) - 1:,}"
+                " other names; /docs shows what this call takes"
             )
         )
     for name, value in given.items():

@@ -47,7 +47,7 @@ def wanted_grants(namespace: str, wanted: Grants | None) -> list[Permission]:
     by_topic = wanted.destination_auth or {}
     for name in map(TopicName.parse, by_topic):
         if f"{name.tenant}/{name.namespace}" != namespace:
-            raise InvalidArgument(f"destination_auth: {name} is not a topic of {namespace}")
+            raise InvalidArgument(f"invalid destination_auth: {name} is not a topic of {namespace}")
     prefixes = {
         (topic, role): prefix
         for topic, roles in (wanted.subscription_prefixes or {}).items()
@@ -68,8 +68,9 @@ def wanted_grants(namespace: str, wanted: Grants | None) -> list[Permission]:
         check_prefix(prefix)
     if stray := prefixes.keys() - {(g.topic, g.role) for g in grants if "consume" in g.actions}:
         raise InvalidArgument(
-            f"subscription_prefixes restricts role {min(stray)[1]!r} on a namespace or topic that"
-            " the role may not consume; grant it consume, or remove the prefix"
+            f"invalid subscription_prefixes: role {min(stray)[1]!r} has a prefix but no `consume`"
+            " permission on the same namespace or topic; grant that permission, or remove the"
+            " prefix"
         )
     return grants
 

@@ -81,9 +81,9 @@ def _retention(found: PolicyValues) -> Retention:
 
 
 def _is_void(minutes: int, size: int) -> bool:
-    """Return whether one retention limit is 0, so that nothing is kept despite the other limit.
+    """Return whether one retention limit is 0 and the other is not, so that nothing is kept.
 
-    The default, 0 minutes with a size of -1, returns False.
+    The default, 0 minutes with a size of -1, is an exception and returns False.
     """
     return (minutes == 0 and size > 0) or (size == 0 and minutes != 0)
 
@@ -92,8 +92,8 @@ def _retention_changes(wanted: Retention) -> Changes:
     minutes, size = wanted.retention_time_in_minutes, wanted.retention_size_in_mb
     if _is_void(minutes, size):
         raise InvalidArgument(
-            f"{minutes} minutes with {size} MB would keep nothing; give -1 for no limit, or 0 for"
-            " both to turn retention off"
+            f"invalid retention: limits of {minutes} minutes and {size} MB would keep nothing; give"
+            " -1 for no limit, or set both limits to 0 to turn retention off"
         )
     return {"retention_minutes": minutes, "retention_bytes": _scaled(size, MIB)}
 
@@ -124,8 +124,8 @@ def _auto_creation_changes(wanted: AutoTopicCreation) -> Changes:
     partitioned = wanted.topic_type == "partitioned"
     if wanted.allow_auto_topic_creation and partitioned != bool(wanted.default_num_partitions):
         raise InvalidArgument(
-            "topicType and defaultNumPartitions do not match; give topicType partitioned together"
-            " with a defaultNumPartitions of 1 or more, or give neither"
+            "topicType and defaultNumPartitions do not match; either set topicType to"
+            " `partitioned` and defaultNumPartitions to at least 1, or omit both"
         )
     return {
         "auto_create_topics": wanted.allow_auto_topic_creation,
@@ -165,7 +165,7 @@ def _rate(path: str, body: type[Model], **settings: str) -> PulsarPolicy:
     def write(wanted: Model) -> Changes:
         if not any("throttling" in field for field in wanted.model_fields_set):
             raise InvalidArgument(
-                f"the request for {path} names no rate; give one, or -1 for no limit"
+                f"invalid {path}: the request names no rate; give a rate, or -1 for no limit"
             )
         return {name: getattr(wanted, field) for field, name in settings.items()}
 

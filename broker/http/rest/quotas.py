@@ -66,8 +66,8 @@ def quota_changes(kind: QuotaType, wanted: BacklogQuota, own: PolicyValues) -> Q
     )
     if limit is None or (limit <= 0 < (other or 0)):
         raise InvalidArgument(
-            f"a quota of type {kind} needs {field}; for the other limit, use backlogQuotaType"
-            f" {_OTHER[kind]}"
+            f"invalid backlog quota: a quota of type {kind} needs {field}; if you meant the other"
+            f" kind of quota, use backlogQuotaType {_OTHER[kind]}"
         )
     policy = POLICIES[wanted.policy]
     if by_age:
@@ -82,7 +82,8 @@ def quota_changes(kind: QuotaType, wanted: BacklogQuota, own: PolicyValues) -> Q
 def quota_removal(kind: QuotaType, own: PolicyValues) -> QuotaChanges:
     """Return the policy changes that remove the size or age quota of a backlog.
 
-    The action for an exceeded quota is shared by both, so it is removed only with the last one.
+    The two quotas share one policy, which says what happens when a quota is exceeded. That policy
+    is removed only if the other quota is not set.
     """
     changes: QuotaChanges = {LIMITS[kind]: None}
     return changes if LIMITS[_OTHER[kind]] in own else {**changes, POLICY: None}
@@ -97,9 +98,9 @@ def check_eviction(
 ) -> None:
     """Raise InvalidArgument if changing one backlog quota turns eviction on or off for another.
 
-    That can happen because the size quota and the age quota share one action. `own` holds the
-    policies of the namespace or topic being changed, and `above` the inherited ones, most general
-    first. For a namespace, `below` holds the policies of its topics.
+    A topic's size quota and age quota share one policy, which says whether messages are evicted.
+    `own` holds the policies of the namespace or topic being changed. `above` holds the inherited
+    policies, most general first. For a namespace, `below` holds the policies of its topics.
     """
     after = {name: value for name, value in {**own, **changes}.items() if value is not None}
     other = _OTHER[kind]
@@ -112,9 +113,9 @@ def check_eviction(
         conflicts |= _overruled([*above, after, topic]) - _overruled([*above, own, topic])
     if conflicts:
         raise InvalidArgument(
-            f"both backlog quotas of a topic share one policy, so this would change whether its"
-            f" {min(conflicts)} quota evicts messages; give both the same policy, remove the other"
-            f" quota first, or set {POLICY} for both at /policies"
+            "conflicting backlog quota policies: this change would also turn eviction on or off"
+            f" for the {min(conflicts)} quota, because a topic's size and age quotas share one"
+            f" policy; give both quotas the same policy, or change {POLICY} for both at /policies"
         )
 
 
@@ -124,9 +125,9 @@ def _evicts(levels: Sequence[PolicyValues]) -> bool:
 
 
 def _overruled(levels: Sequence[PolicyValues]) -> set[QuotaType]:
-    """Return the backlog quotas for which a more specific level turns eviction on or off.
+    """Return the backlog quotas whose eviction setting is overridden by more specific policies.
 
-    `levels` holds policies from the most general (cluster) to the most specific (topic).
+    `levels` holds the policies of the cluster, the namespace and the topic, in that order.
     """
     found: set[QuotaType] = set()
     for kind, name in LIMITS.items():

@@ -182,8 +182,8 @@ async def _refuse_partitioned(call: Call) -> None:
         found = await call.administration.topics.topics.get(call.topic)
         if found.partitions:
             raise NotSupported(
-                f"{name.full} has {found.partitions} partitions; name one, such as"
-                f" {name.with_partition(0).full}"
+                f"this call needs a single partition: {name.full} has {found.partitions}"
+                f" partitions; name one, such as {name.with_partition(0).full}"
             )
 
 
@@ -221,7 +221,9 @@ async def _first_message_id(call: Call) -> Position:
     from_ms = call.path["milliseconds"]
     found = await call.administration.topics.messages.first_ids(call.topic, from_ms)
     if not found:
-        raise MessageNotFound(f"{call.topic} has no message stored at or after {from_ms}")
+        raise MessageNotFound(
+            f"{call.topic} has no message stored at or after {from_ms} ms since 1970"
+        )
     return position_of(found[0])
 
 

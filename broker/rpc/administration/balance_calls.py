@@ -30,8 +30,7 @@ class BalanceCalls:
         peer = self._balancer.peer(request.broker_id)
         if request.forwarded and peer is not self._balancer:
             raise NotOwner(
-                f"the call for broker {request.broker_id} reached a different broker, which now"
-                " has its address"
+                f"cannot reach broker {request.broker_id}: a different broker now uses its address"
             )
         return peer
 

@@ -116,13 +116,13 @@ class _ForwardingTransport:
         except grpc.aio.AioRpcError as error:
             if error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
                 raise OperationTimeout(
-                    f"{self._address} did not respond to {method} in time; whether it was done is"
-                    " unknown"
+                    f"broker {self._address} did not respond to {method} in time; the outcome of"
+                    " the call is unknown"
                 ) from error
             await self._peers.forget(self._address)
             raise ConnectionFailed(
                 f"the connection to {self._address} was lost during {method}: {error.details()};"
-                " whether it was done is unknown"
+                " the outcome of the call is unknown"
             ) from error
         except (asyncio.CancelledError, grpc.aio.UsageError) as error:
             task = asyncio.current_task()
@@ -130,8 +130,8 @@ class _ForwardingTransport:
                 raise
             # Another call failed and closed the channel.
             raise ConnectionFailed(
-                f"the connection to {self._address} was lost during {method}; whether it was done"
-                " is unknown"
+                f"the connection to {self._address} was lost during {method}; the outcome of the"
+                " call is unknown"
             ) from error
         finally:
             peer.calls -= 1

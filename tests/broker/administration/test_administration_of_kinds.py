@@ -240,5 +240,5 @@ async def test_a_group_of_which_a_part_was_skipped_is_not_reported_as_untouched(
 
         second.acknowledge_below = lost  # type: ignore[method-assign]
 
-        with pytest.raises(ConnectionFailed, match="1 of 2 members were done"):
+        with pytest.raises(ConnectionFailed, match="applied to only 1 of 2 members"):
             await admin.subscriptions.skip(TOPIC, "group", 1)

@@ -66,7 +66,7 @@ async def test_topics_newer_than_a_backup_are_adopted_or_dropped(tmp_path: Path)
             assert (first.producer, second.producer) == ("salaries-app", "patients-app")
             with pytest.raises(ResourceExists):
                 await ledgers.adopt([first.ledger_id], "news")
-            with pytest.raises(InvalidArgument, match=r"not consecutive.*adopt them separately"):
+            with pytest.raises(InvalidArgument, match=r"not consecutive.*into separate topics"):
                 await ledgers.adopt([first.ledger_id, second.ledger_id], "both")
             await with_messages(client, 2)
             assert await ledgers.adopt([first.ledger_id], "salaries") == 20

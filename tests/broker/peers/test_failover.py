@@ -144,7 +144,7 @@ async def test_a_planned_failover_does_not_undo_a_forced_one_that_overtook_it(mo
             return await statistics(*arguments)
 
         monkeypatch.setattr(Failover, "_statistics", overtaken)
-        with pytest.raises(InvalidArgument, match="changed to east meanwhile"):
+        with pytest.raises(InvalidArgument, match=r"changed the active cluster .* to east"):
             await east.admin.clusters.failover(NAMESPACE, "west")
         await (await east.client.create_producer("t")).send(b"still taken")
 

@@ -70,7 +70,7 @@ async def test_mistakes_are_refused_and_change_nothing():
             (clusters.update("west", token="file:/etc/x"), InvalidArgument, "empty or malformed"),
             (clusters.update("west", admin_url="http://u:p@h"), InvalidArgument, "password"),
             (clusters.update("west", tls_trust_certs="ca"), InvalidArgument, "magnetar.tls"),
-            (clusters.delete("wset"), ResourceNotFound, r"no peer wset \(it has west\)"),
+            (clusters.delete("wset"), ResourceNotFound, r"no peer wset \(its peers: west\)"),
             (clusters.failover("public/default", "west"), InvalidArgument, "not replicated"),
             (admin.policies.set(BOTH), InvalidArgument, "for a namespace"),
             (
@@ -204,7 +204,7 @@ async def test_a_tenant_that_may_not_use_a_peer_is_not_taken_over_by_its_namesak
         ours = await west.admin.tenants.create("acme", admin_roles=["w"], allowed_clusters=["west"])
         await east.admin.tenants.create("acme", admin_roles=["e"])
         await east.admin.namespaces.create("acme/shop", BOTH)
-        with pytest.raises(InvalidArgument, match="add east to its allowed clusters"):
+        with pytest.raises(InvalidArgument, match="add east to the tenant's allowed clusters"):
             await east.admin.clusters.failover("acme/shop", "west")
         assert await west.admin.tenants.get("acme") == ours
         assert await west.admin.namespaces.list("acme") == ()

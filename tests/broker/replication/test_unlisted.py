@@ -146,7 +146,7 @@ async def test_a_deleted_namespace_and_its_settings_do_not_return(with_tenant) -
         if with_tenant:
             await east.admin.tenants.delete("shop")
 
-        with pytest.raises(InvalidArgument, match="was deleted in east"):
+        with pytest.raises(InvalidArgument, match="was deleted in cluster east"):
             await share(west, east, namespace="shop/old")
         if with_tenant:
             await east.admin.tenants.create("shop")
