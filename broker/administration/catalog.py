@@ -8,7 +8,7 @@ from broker.administration.limits import PROPERTIES_BYTES
 from broker.administration.listing import check_page, page_of, split_namespace
 from broker.catalog.topic_catalog import TopicCatalog
 from magnetar.admin.topic_values import TopicInfo, TopicPage, TopicSummary
-from magnetar.errors import InvalidArgument, NotFound, NotSupported, ResourceNotFound
+from magnetar.errors import InvalidArgument, NotFound, NotSupported, ResourceNotFound, TopicNotFound
 from magnetar.topic import TopicName
 from metadata.brokers import BrokerDirectory
 from metadata.deletion_marks import DeletionMarks
@@ -79,7 +79,10 @@ class AdministeredCatalog:
         record = await self._catalog.existing(name)
         properties = dict(record.properties)
         if isinstance(record, PartitionedTopicRecord):
-            return TopicInfo(name.full, record.partitions, record.created_ms, properties=properties)
+            terminated = await self._all_terminated(name, record.partitions)
+            return TopicInfo(
+                name.full, record.partitions, record.created_ms, terminated, properties=properties
+            )
         return TopicInfo(
             name.full,
             0,
@@ -88,6 +91,16 @@ class AdministeredCatalog:
             self._living_owner(record),
             properties,
         )
+
+    async def _all_terminated(self, name: TopicName, partitions: int) -> bool:
+        for index in range(partitions):
+            try:
+                record = await self._catalog.existing(name.with_partition(index))
+            except TopicNotFound:  # a partition gets its record when it is first used
+                return False
+            if not (isinstance(record, TopicRecord) and record.terminated):
+                return False
+        return True
 
     def _living_owner(self, record: TopicRecord) -> str:
         owner = record.owner

@@ -28,8 +28,7 @@ class TopicInfo:
         name: The topic's full name.
         partitions: The number of partitions. 0 means that the topic is not partitioned.
         created_ms: The creation time, in milliseconds since the epoch.
-        terminated: Whether the topic no longer accepts messages. For a partitioned topic this is
-            always False, so use `TopicStats.terminated`.
+        terminated: Whether the topic, with all its partitions, no longer accepts messages.
         owner: The id of the broker that serves the topic. Empty if no broker does, or if the topic
             is partitioned, because each partition has its own owner.
         properties: The key-value pairs stored with the topic.

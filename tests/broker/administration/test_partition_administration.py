@@ -181,10 +181,12 @@ async def test_backlogs_of_all_partitions_are_given_up() -> None:
 
 async def test_termination_holds_for_partitions_never_used() -> None:
     async with two_brokers() as (nodes, admin):
+        assert not (await admin.topics.get(TOPIC)).terminated
         last = await admin.topics.terminate(TOPIC)
 
         assert [one.partition for one in last] == [0, 1]
         assert (await admin.topics.stats(TOPIC)).terminated
+        assert (await admin.topics.get(TOPIC)).terminated
         with pytest.raises(TopicTerminated):
             await Publisher.open(nodes[0], "p", topic=PARTITIONS[2])
 
