@@ -187,6 +187,11 @@ class ProducerCore:
         if sequence_id is not None and not (
             isinstance(sequence_id, int) and self._last_added < sequence_id <= MAX_SEQUENCE_ID
         ):
+            if not isinstance(sequence_id, int) or sequence_id > MAX_SEQUENCE_ID:
+                raise InvalidArgument(
+                    f"invalid sequence id {sequence_id!r}: it must be an integer of at most"
+                    f" {MAX_SEQUENCE_ID}"
+                )
             raise InvalidArgument(
                 f"invalid sequence id: {sequence_id} is not above the last one, {self._last_added};"
                 " use a higher id. To resend earlier messages, create a new producer with the same"

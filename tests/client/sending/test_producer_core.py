@@ -44,6 +44,12 @@ def opened(limits: ProducerLimits | None = None, last: int = -1, **options: obje
     return core
 
 
+@pytest.mark.parametrize("sequence_id", [1.5, "7", 2**63])
+def test_a_sequence_id_must_be_a_64_bit_integer(sequence_id) -> None:
+    with pytest.raises(InvalidArgument, match="must be an integer of at most"):
+        opened(ProducerLimits()).add(b"x", sequence_id=sequence_id)
+
+
 def test_below_the_eager_depth_everything_goes_at_once_then_it_collects() -> None:
     core = opened(ProducerLimits(eager_batches=2))
     for _ in range(5):

@@ -28,11 +28,15 @@ Tenant = Annotated[
 def create(
     tenant: Tenant,
     admin_role: Annotated[
-        list[str] | None, typer.Option(help="Role that may administer the tenant; can be repeated.")
+        list[str] | None,
+        typer.Option(metavar="ROLE", help="Role that may administer the tenant; can be repeated."),
     ] = None,
     cluster: Annotated[
         list[str] | None,
-        typer.Option(help="Cluster that the tenant may use; can be repeated. Default: all."),
+        typer.Option(
+            metavar="CLUSTER",
+            help="Cluster that the tenant may use; can be repeated. Default: all.",
+        ),
     ] = None,
     property: Properties = None,
     output: OutputFormat = Format.TABLE,
