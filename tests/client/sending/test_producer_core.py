@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from magnetar.entry import EntryView, parse_header
 from magnetar.errors import (
     ConnectionFailed,
+    InvalidArgument,
     InvalidFrame,
     OperationTimeout,
     ProducerFenced,
