@@ -52,7 +52,7 @@ SEEDS ?= 200
 sim: $(installed) ## Run the simulator over SEEDS seeds from SEED on, or from a random one (make sim SEEDS=2000 SEED=1)
 	@PYTHONHASHSEED=0 $(python) -m tests.sim.run --seeds $(SEEDS) $(if $(SEED),--seed $(SEED)) --jobs 2
 
-sim-mutants: $(installed) ## Check that the simulator finds each known defect
+sim-mutants: bytecode ## Check that the simulator finds each known defect
 	@PYTHONHASHSEED=0 $(python) -m tests.sim.mutants --jobs 2
 
 STEPS ?= 40

@@ -54,7 +54,7 @@ def _tracked(*suffixes: str) -> list[Path]:
 
 
 def _source_files() -> list[Path]:
-    roots = tuple(f"{room}/" for room in PACKAGES)
+    roots = tuple(f"{package}/" for package in PACKAGES)
     return [path for path in _tracked(".py") if _shown(path).startswith(roots)]
 
 

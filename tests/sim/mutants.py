@@ -62,11 +62,10 @@ def plant(mutant: Mutant, root: Path) -> str:
 
 
 def copy_tree(target: Path) -> None:
+    """Copy the source with its bytecode, so that only mutated files are compiled again."""
     for name in COPIED:
         if (ROOT / name).exists():
-            shutil.copytree(
-                ROOT / name, target / name, ignore=shutil.ignore_patterns("__pycache__", "*.pyc")
-            )
+            shutil.copytree(ROOT / name, target / name)
     (target / "tests").mkdir()
     (target / "tests" / "__init__.py").write_text("")
     shutil.copytree(
