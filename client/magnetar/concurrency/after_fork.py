@@ -54,10 +54,10 @@ _inherited: list[Any] = []
 
 
 def use_grpc(user: object) -> None:
-    """Prepare gRPC for this process before `user` creates a channel.
+    """Prepare gRPC for use in this process. Call this before the object `user` creates a channel.
 
-    Afterwards, the name `grpc` in every SDK module refers to a copy that works in this process.
-    Raises NotSupported if gRPC cannot be reloaded after a fork.
+    In a forked child, this reloads gRPC if necessary, and points the name `grpc` in every SDK
+    module to the new copy. Raises NotSupported if gRPC cannot be reloaded.
     """
     global _used, _stale
     if _stale:
@@ -99,7 +99,7 @@ def _begin_child() -> None:
 
 
 def _loaded_again() -> Any:
-    """Import a second copy of gRPC that other importers of `grpc` do not see."""
+    """Import and return a second copy of gRPC. Later imports of `grpc` still get the first copy."""
     ours = {name: module for name, module in sys.modules.items() if _is_grpc(name)}
     for name in ours:
         del sys.modules[name]

@@ -27,11 +27,11 @@ One = TypeVar("One", bound=_Connected)
 def in_own_loop(
     close: Callable[[One], Coroutine[Any, Any, None]],
 ) -> Callable[[One], Coroutine[Any, Any, None]]:
-    """Decorate a `close` method so that it runs only in the object's own event loop.
+    """Decorate a `close` method so that it runs only in the event loop that owns the object.
 
-    If that loop is closed or belongs to the parent process, there are no connections left to close
-    and the method does nothing. Otherwise, calling the method from another loop raises
-    WrongEventLoop.
+    The decorated method does nothing if that loop is closed or was inherited through a fork,
+    because no connections are left to close. If the loop is still usable, a call from a different
+    loop raises WrongEventLoop.
     """
 
     @wraps(close)

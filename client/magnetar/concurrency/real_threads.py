@@ -88,9 +88,10 @@ def in_thread(work: Callable[[], Result], name: str) -> asyncio.Future[Result]:
 
 @contextmanager
 def for_grpc(grpc: ModuleType) -> Iterator[None]:
-    """Make gRPC start operating-system threads inside this block.
+    """Make gRPC start operating-system threads instead of gevent greenlets inside this block.
 
-    Create channels inside it, because the first channel starts gRPC's background thread.
+    Create gRPC channels inside the block, because the first channel starts gRPC's background
+    thread.
     """
     library = getattr(grpc, "_cygrpc", None)
     if library is None or not under_gevent():

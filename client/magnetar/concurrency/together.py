@@ -20,9 +20,10 @@ async def all_done(work: Iterable[Awaitable[None]]) -> None:
 
 
 async def until_one_fails(*work: Coroutine[Any, Any, NoReturn]) -> MagnetarError:
-    """Run the coroutines until one fails, then cancel the others.
+    """Run the coroutines concurrently until one fails, then cancel the rest.
 
-    A MagnetarError is returned. Any other exception is raised.
+    Returns the exception of the failed coroutine if it is a MagnetarError. Any other exception is
+    raised.
     """
     tasks = [asyncio.get_running_loop().create_task(one) for one in work]
     try:
@@ -41,9 +42,12 @@ async def until_one_fails(*work: Coroutine[Any, Any, NoReturn]) -> MagnetarError
 async def last_chance(serving: Coroutine[Any, Any, None], done: Coroutine[Any, Any, None]) -> None:
     """Give a connection a short time to send pending data after its task was cancelled.
 
-    `asyncio.run` and many SIGTERM handlers cancel every task at exit, including tasks that still
-    have messages to send. The coroutine `serving` runs the connection. The coroutine `done` returns
-    once nothing is pending. Both are cancelled when either ends, or after LAST_CHANCE_S.
+    `asyncio.run` and many SIGTERM handlers cancel every task at exit, even if the task still has
+    messages to send.
+
+    The argument `serving` is a coroutine that runs the connection. The argument `done` is a
+    coroutine that returns once all data is sent. This function cancels both as soon as either ends,
+    or after LAST_CHANCE_S seconds.
     """
     tasks = [asyncio.get_running_loop().create_task(one) for one in (serving, done)]
     try:

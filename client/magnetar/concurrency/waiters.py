@@ -6,10 +6,10 @@ import asyncio
 
 
 class Waiters:
-    """A set of tasks that wait for `wake`.
+    """A set of tasks that wait until `wake` is called.
 
-    A cancelled task is removed immediately. Otherwise cancelled tasks would pile up as long as
-    nobody calls `wake`.
+    A cancelled task is removed from the set immediately, so that the set does not keep growing
+    between calls of `wake`.
     """
 
     __slots__ = ("_waiting",)

@@ -121,8 +121,8 @@ class Handling:
     async def stop_listeners(self) -> None:
         """Stop all handlers, and make `run` return.
 
-        Handler calls that are in progress may finish. Messages that were not handled yet are
-        returned to the broker for redelivery.
+        Handler calls that are in progress get time to finish. Messages that were not handled yet
+        are returned to the broker for redelivery.
 
         If a handler calls this method, the method returns at once, and the stop completes when that
         handler has finished.

@@ -11,7 +11,9 @@ KeyOf = Callable[[Message], str | None]
 
 
 class KeyQueues:
-    """Queues messages by key. Only the first message of each key is ready or being handled."""
+    """Keeps one queue of messages per key, so that each key's messages are handled one at a
+    time.
+    """
 
     __slots__ = ("_key_of", "_queues", "_ready", "count")
 
@@ -35,14 +37,19 @@ class KeyQueues:
             self._ready.append(message)
 
     def next(self) -> Message | None:
-        """Remove and return a ready message, or None. Call `handled` or `failed` afterwards."""
+        """Remove and return the next message that may be handled now, or None if there is none.
+
+        Report the message's outcome afterwards by calling `handled` or `failed`.
+        """
         if not self._ready:
             return None
         self.count -= 1
         return self._ready.popleft()
 
     def handled(self, message: Message) -> None:
-        """Record that a message was handled, which makes the next message with its key ready."""
+        """Record that a message was handled, so that the next message with the same key may
+        start.
+        """
         key = self._key_of(message)
         if key is None or (queue := self._queues.get(key)) is None:
             return
@@ -60,7 +67,7 @@ class KeyQueues:
         return waiting
 
     def drain(self) -> list[Message]:
-        """Remove and return all messages that are not being handled."""
+        """Remove and return all messages that are still waiting for a handler."""
         left = [*self._ready, *(message for queue in self._queues.values() for message in queue)]
         self._ready.clear()
         self._queues.clear()

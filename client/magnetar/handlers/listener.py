@@ -19,9 +19,9 @@ from magnetar.receiving.keyed_queue import key_of
 from magnetar.runtime.clock import Clock
 
 WAITING_A_HANDLER = 16
-"""The maximum number of messages that are queued behind an earlier message with the same key.
+"""Limits how many messages may wait for an earlier message with the same key to be handled.
 
-The limit is per handler call, so it is multiplied by `concurrency`.
+A listener's limit is this number multiplied by its `concurrency`.
 """
 CANCEL_TIMEOUT_S = 5.0
 """The time that a cancelled handler has to finish."""
@@ -48,7 +48,7 @@ class HandlerInterrupted(Exception):
 
 @dataclass(slots=True)
 class _Call:
-    """One call of a handler. Interceptors may replace its message."""
+    """One call of a handler, together with the message that is being handled."""
 
     message: Message
     started: bool = True
@@ -62,14 +62,15 @@ class Listener:
     A message is acknowledged when the handler returns. If the handler raises, the message is
     negatively acknowledged with the exception's text as the reason.
 
-    Up to `concurrency` messages are handled at a time. With `keeps_order`, messages with the same
-    key are handled one after the other. With `holds_keys`, when a message fails, the queued
-    messages with the same key are returned to the broker, so that they cannot overtake it. On
-    `stop`, handlers have `stop_timeout_s` to finish.
+    Up to `concurrency` messages are handled at a time. If `keeps_order` is true, messages with the
+    same key are handled one after the other. If `holds_keys` is true and a message fails, the
+    queued messages with the same key are returned to the broker, so that they cannot overtake the
+    failed message. When the listener stops, running handlers have `stop_timeout_s` seconds to
+    finish.
 
     Each handler call has its own context variables. A message's acknowledgement timeout starts when
-    its handler is called. With an `expiry_clock`, a message whose time to live ran out in the local
-    queue is returned to the broker instead of being handled.
+    its handler is called. If `expiry_clock` is given, a message that expires in the local queue is
+    returned to the broker instead of being handled.
     """
 
     def __init__(
@@ -169,7 +170,7 @@ class Listener:
             await asyncio.shield(self._stopping)
 
     def begin_stop(self) -> None:
-        """Start `stop` without waiting for it; no handler is called from now on."""
+        """Begin to stop the listener, and return without waiting. No new handler calls start."""
         if self._consumer is not None and self._fetching is not None and self._stopping is None:
             self._stopping = asyncio.get_running_loop().create_task(
                 self._stop(self._consumer, self._fetching)

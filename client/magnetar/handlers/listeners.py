@@ -44,8 +44,11 @@ class Listeners:
         options: dict[str, Any],
         expiry_clock: Clock | None = None,
     ) -> Listener:
-        """Bind a handler, which runs after the next `start`. Raises InvalidArgument if it is
-        invalid."""
+        """Register a message handler, and return its listener. The next `start` starts the
+        listener.
+
+        Raises InvalidArgument if the handler or another argument is invalid.
+        """
         if not is_asynchronous(handler):
             raise InvalidArgument(
                 "a handler must be an `async def`; use magnetar.sync for plain functions"
@@ -86,7 +89,11 @@ class Listeners:
         return any(listener.is_calling for listener in self._bound)
 
     async def start(self) -> None:
-        """Start all new listeners. If one fails, or `stop` is called meanwhile, none is started."""
+        """Start all listeners that are not running yet.
+
+        If any listener fails to start, or if `stop` is called meanwhile, none of the new listeners
+        is left running.
+        """
         if any(listener.stopping and listener.is_calling for listener in self._bound):
             raise InvalidArgument(
                 "cannot start listeners from a handler that is being stopped; start the listeners"
@@ -154,7 +161,7 @@ class Listeners:
             await _cancel_all(ends)
 
     async def stop(self) -> None:
-        """Stop all listeners, then raise the first error.
+        """Stop all listeners. If any listener failed, raise the first error afterwards.
 
         When called from a handler, this method only begins the stop and returns. Waiting would
         deadlock, because a listener does not stop until its running handlers have finished.

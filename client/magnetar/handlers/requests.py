@@ -80,7 +80,9 @@ class Requests:
 
     @property
     def late_replies(self) -> int:
-        """Number of replies that arrived after their requests had timed out."""
+        """The number of replies that were duplicates, or that arrived after the request timed
+        out.
+        """
         return self._late_before + sum(inbox.late for inbox in self._inboxes.values())
 
     async def request(
@@ -210,10 +212,10 @@ class Requests:
         return handle
 
     async def _send_reply(self, request: Message, reply: Reply) -> None:
-        """Send the reply. If that fails, send an error reply that says why.
+        """Send a reply. If sending fails, send the requester an error reply with the reason.
 
-        If sending the error reply fails with a temporary error, raise that error, so that the
-        request is redelivered. Other errors are only logged.
+        If the error reply cannot be sent either and the cause is temporary, the exception is raised
+        so that the request is redelivered. A permanent cause is only logged.
         """
         try:
             await self.reply(request, reply.content, reply.properties)

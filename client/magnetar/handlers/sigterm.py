@@ -9,15 +9,18 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
 _waiting: dict[asyncio.Event, asyncio.AbstractEventLoop] = {}
-"""The events to set on SIGTERM, with their loops. All clients share the process's one handler."""
+"""The events to set on SIGTERM, each with its event loop.
+
+This table is global because a process has only one SIGTERM handler for all its clients.
+"""
 
 
 @contextmanager
 def sigterm_event(loop: asyncio.AbstractEventLoop) -> Iterator[asyncio.Event]:
-    """Yield an event that SIGTERM sets in `loop`.
+    """Yield an event that is set when the process receives SIGTERM.
 
-    The event is never set if this is not the main thread, or if the program handles or ignores
-    SIGTERM itself.
+    The event is never set if the caller is not in the main thread, or if the program handles or
+    ignores SIGTERM itself.
     """
     event = asyncio.Event()
     if not _install():

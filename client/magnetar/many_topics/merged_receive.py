@@ -1,9 +1,10 @@
-"""Merges the messages of several links (single-topic consumers or readers) in round-robin order.
+"""Merges the messages of several single-topic consumers or readers in round-robin order.
 
-Nothing is buffered here. A message stays in its link's queue until the application receives it, so
-seeks, permits and redelivery work as for one topic. Links that have messages wait in a ready queue.
-The first one delivers a few messages and then moves to the back. A message of a quiet topic
-therefore does not wait for the whole backlog of a busy topic.
+This module buffers nothing. A message stays in its own topic's receive queue until the application
+receives it, so seeks, flow permits and redelivery work as they do for one topic.
+
+Topics with messages take turns, and each turn delivers only a few messages. A message of a quiet
+topic therefore does not wait for the whole backlog of a busy topic.
 """
 
 from __future__ import annotations
@@ -25,10 +26,10 @@ MAX_PENDING_ERRORS: Final = 100
 
 Link = TypeVar("Link", bound=ConsumerLink)
 OnError = Callable[[Link, MagnetarError], MagnetarError | None]
-"""A callback for an error of a single-topic consumer or reader.
+"""A callback that handles an error of a single-topic consumer or reader.
 
-It returns the error to report to the application, or None. It must also remove that consumer or
-reader if the error has closed it.
+The callback returns the error to report to the application, or None to report nothing. If the error
+has closed the consumer or reader, the callback must also call `MergedReceive.remove`.
 """
 
 
@@ -52,8 +53,8 @@ class MergedReceive(Generic[Link]):
         self.has_all_links: Callable[[], bool] = lambda: True
         """A function that returns whether every partition has been opened.
 
-        It is called before EndOfTopic is raised. If it returns False, the code that opens the
-        missing partitions must call `wake` when they are open.
+        `receive` raises EndOfTopic only if this function returns True. After a result of False, the
+        code that opens the missing partitions must call `wake` once they are open.
         """
         self._links: dict[Link, None] = {}
         self._ready: deque[Link] = deque()
@@ -101,9 +102,10 @@ class MergedReceive(Generic[Link]):
         self._receivers.wake()
 
     async def receive(self, timeout_millis: int | None) -> Message:
-        """Wait for the next message.
+        """Wait for the next message of any topic, and return it.
 
-        Raises OperationTimeout, the pending error, or EndOfTopic once all topics have ended.
+        Raises OperationTimeout if no message arrives in time, and EndOfTopic once all topics have
+        ended. Also raises any error that a topic has reported.
         """
         found = self._take(1, None) or await self._wait(timeout_millis, 1, None)
         return found[0]
@@ -114,7 +116,7 @@ class MergedReceive(Generic[Link]):
         """Wait for at least one message, and return all that are available.
 
         Returns an empty list if possible poison messages arrive during the wait. The caller must
-        then receive through `poison_guard`. Raises the same errors as `receive`.
+        then call `PoisonGuard.receive`, which isolates them. Raises the same errors as `receive`.
         """
         check_bounds(max_messages, max_bytes)
         return self._take(max_messages, max_bytes) or await self._wait(
@@ -122,7 +124,10 @@ class MergedReceive(Generic[Link]):
         )
 
     async def wait_for_message(self) -> None:
-        """Wait until a message is queued. Raises the pending error, or EndOfTopic."""
+        """Wait until any topic has a prefetched message.
+
+        Raises any error that a topic has reported, or EndOfTopic once all topics have ended.
+        """
         while self._first_with_messages() is None:
             self.on_taken()
             self._raise_pending()
@@ -142,8 +147,8 @@ class MergedReceive(Generic[Link]):
     def _first_with_messages(self) -> Link | None:
         """Return the next single-topic consumer or reader that has messages, or None.
 
-        Those without messages are removed from the ready queue on the way, and their errors are
-        recorded.
+        Any consumer or reader that turns out to have no messages is removed from the round-robin
+        queue. If it has an error, the error is recorded.
         """
         while self._ready:
             link = self._ready[0]
@@ -187,7 +192,7 @@ class MergedReceive(Generic[Link]):
     async def _wait(
         self, timeout_millis: int | None, max_messages: int, max_bytes: int | None
     ) -> list[Message]:
-        """Wait for messages; none is lost if this is cancelled."""
+        """Wait for messages and return them. No message is lost if the call is cancelled."""
         self._enter()
         try:
             async with asyncio.timeout(None if timeout_millis is None else timeout_millis / 1000):
@@ -274,11 +279,7 @@ class MergedReceive(Generic[Link]):
 
     @property
     def _all_at_end(self) -> bool:
-        """Whether all topics are terminated and have been read to their end.
-
-        A topic that had already reached its end is checked again, because a seek may have rewound
-        it.
-        """
+        """Whether all topics are terminated and have been read to their end."""
         if not self._links or len(self._at_end) < len(self._links):
             return False
         self._at_end = {one for one in self._at_end if isinstance(one.trouble, EndOfTopic)}

@@ -102,7 +102,7 @@ class MultiTopicConsumer(Consumer):
 
     @property
     def topic(self) -> str:
-        """The topic's full name, the names of several, or the pattern."""
+        """The topic's full name. With several topics, the comma-separated names or the pattern."""
         if isinstance(self._choice, TopicPattern):
             return self._choice.text
         return ", ".join(name.full for name in self._choice)
@@ -293,10 +293,10 @@ class MultiTopicConsumer(Consumer):
     # Finding a message's topic.
 
     def _owner(self, message: Message | MessageId) -> TopicConsumer | None:
-        """Return the consumer of a message's topic, or None if that topic was deleted.
+        """Return the single-topic consumer for a message's topic, or None if the topic was deleted.
 
-        Raises the error that ended that consumer, or InvalidArgument if the topic cannot be
-        determined from an id.
+        If that consumer has failed permanently, its error is raised. Raises InvalidArgument if the
+        argument is a message id whose topic is unknown.
         """
         topic = self._topic_of(message)
         owner = self._members.links.get(topic)
@@ -344,8 +344,8 @@ class MultiTopicConsumer(Consumer):
     def _remember(self, message: Message) -> None:
         """Record which topic a message's ledger belongs to.
 
-        A message id does not name its topic, so this is needed to acknowledge the message by its
-        id.
+        A message id contains a ledger id but no topic. This record lets the consumer find the topic
+        when the application acknowledges a message by id.
         """
         self._last_ledger_id = ledger_id = message.entry.ledger_id
         self._ledgers.pop(ledger_id, None)

@@ -83,8 +83,10 @@ class MultiTopicReader(Closable):
         return await self._merged.receive_many(max_messages, timeout_millis, max_bytes)
 
     async def last_message_id(self) -> MessageId | None:
-        """Return the id of the last message if there is one partition; see
-        `Reader.last_message_id`."""
+        """Return the id of the topic's last message; see `Reader.last_message_id`.
+
+        Raises InvalidArgument if the topic has more than one partition.
+        """
         found = await self.last_message_ids()
         if len(found) == 1:
             return next(iter(found.values()))
@@ -156,7 +158,10 @@ AnyReader = Reader | MultiTopicReader
 
 
 def single_start(start: Start) -> Place:
-    """Return the start position for a non-partitioned topic. Raises InvalidArgument if invalid."""
+    """Return the position at which a reader of a non-partitioned topic starts.
+
+    Raises InvalidArgument if `start` is not exactly one valid position.
+    """
     if isinstance(start, MessageId | InitialPosition):
         return start
     _check_messages(start)
@@ -166,8 +171,10 @@ def single_start(start: Start) -> Place:
 
 
 def _starts_of(start: Start) -> Callable[[int], Place]:
-    """Return a function from a partition to its start position. Raises InvalidArgument if
-    invalid."""
+    """Return a function that maps a partition number to the reader's start position there.
+
+    Raises InvalidArgument if `start` is not valid for a partitioned topic.
+    """
     if isinstance(start, InitialPosition) or start in ENDS:
         return lambda _: start
     if isinstance(start, MessageId):

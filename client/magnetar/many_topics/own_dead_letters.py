@@ -19,9 +19,10 @@ class OwnDeadLetters:
     """The full name of the topic in the subscription's dead-letter policy, if any."""
 
     def left_out(self, topics: dict[str, int], expression: str) -> dict[str, int]:
-        """Return the matching topics without the subscription's dead-letter topics.
+        """Return the given topics, except for this subscription's dead-letter topics.
 
-        The dead-letter topics of those dead-letter topics are excluded too. Otherwise two pattern
+        Another subscription may consume such a dead-letter topic and have a dead-letter topic of
+        its own for it. That second dead-letter topic is excluded too. Otherwise two pattern
         subscriptions could consume each other's dead letters, and pass a message back and forth
         forever.
         """
@@ -42,9 +43,10 @@ class OwnDeadLetters:
         return {name: partitions for name, partitions in topics.items() if name not in own}
 
     def _origin_matches(self, name: str, expression: str) -> bool:
-        """Return whether `name` is the default dead-letter topic of a matching topic.
+        """Return whether `name` is the default dead-letter topic of a topic that matches the
+        pattern.
 
-        This uses only the name, so it also works after the original topic was deleted.
+        The check compares only names, so it also works after the original topic was deleted.
         """
         origin = name.removesuffix(f"-{self.subscription}{DEAD_SUFFIX}")
         try:

@@ -1,8 +1,8 @@
-"""Enforces a prefetch limit that is smaller than the number of topics.
+"""Limits the prefetched messages of a consumer that has more topics than it may prefetch messages.
 
-The consumer cannot know which topics have messages, so it starts by requesting messages from all of
-them. At the limit it pauses prefetching, and returns any excess messages to the broker for other
-consumers. When there is room again, the topics that recently had messages are resumed first.
+The consumer cannot know which topics have messages, so it starts by requesting messages from every
+topic. When the limit is reached, it pauses prefetching and returns any excess messages to the
+broker. When there is room again, it first resumes the topics that recently had messages.
 """
 
 from __future__ import annotations
@@ -15,13 +15,11 @@ from typing import Final
 from magnetar.receiving.consumer import TopicConsumer
 
 RESUME_ALL_AFTER_S: Final = 0.02
-"""The delay between resuming prefetching for recently active topics and resuming it for all."""
+"""How long the recently active topics may prefetch alone before all other topics resume too."""
 
 
 class PrefetchLimiter:
-    """Limits the total number of prefetched messages of several single-topic consumers
-    (`links`).
-    """
+    """Limits the total number of messages that several single-topic consumers prefetch."""
 
     def __init__(self, max_messages: int, links: Mapping[str, TopicConsumer]) -> None:
         self._max_messages = max_messages
@@ -33,7 +31,9 @@ class PrefetchLimiter:
         self._timer: asyncio.TimerHandle | None = None
 
     def arrived(self, link: TopicConsumer) -> None:
-        """Enforce the prefetch limit. Call this when `link` may have received messages."""
+        """Enforce the prefetch limit. Call this whenever a topic's consumer may have new
+        messages.
+        """
         if len(self._links) <= self._max_messages or not link.ready_messages:
             return
         self._likely.pop(link, None)

@@ -28,7 +28,7 @@ from magnetar.topic import TopicName
 from magnetar.wire import admin_pb2 as pb
 
 NOT_STORED = (NotSupported, ResourceNotFound, Unauthorized)
-"""Errors that mean that the broker cannot store a record of a pattern subscription.
+"""The errors with which a broker may refuse to store a record of a pattern subscription.
 
 The consumer ignores these errors and works without the record. Unauthorized is included because
 storing the record needs a permission on the namespace, and a role may have permissions only on
@@ -45,7 +45,11 @@ class StoredSubscription:
         self._checks = asyncio.Semaphore(MAX_CONCURRENT_OPENS)
 
     async def begin(self, pattern: TopicPattern) -> int:
-        """Register the pattern subscription. Return its creation time, or 0 if it is not stored."""
+        """Ask a broker to store a record of the pattern subscription.
+
+        Returns the subscription's creation time in milliseconds, or 0 if the broker cannot store
+        the record.
+        """
         with suppress(*NOT_STORED):
             reply = await invoke(
                 AnyBroker(self._connections, pattern.namespace),

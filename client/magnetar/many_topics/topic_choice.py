@@ -77,8 +77,10 @@ def _flags(given: re.Pattern[str]) -> str:
 def chosen_topics(
     topic: Topics | None, pattern: str | re.Pattern[str] | None
 ) -> tuple[TopicName, ...] | TopicPattern:
-    """Parse the `topic` and `pattern` arguments of `subscribe`. Raises InvalidArgument if
-    invalid."""
+    """Parse the `topic` and `pattern` arguments of `subscribe`.
+
+    Raises InvalidArgument if they are invalid.
+    """
     if (topic is None) == (pattern is None):
         raise InvalidArgument(
             "exactly one of `topic` and `pattern` is required; give either a topic, a list of"
@@ -99,7 +101,7 @@ def chosen_topics(
 
 
 def expanded(partitions: dict[str, int]) -> list[TopicName]:
-    """Return the names of these topics, with each partitioned one replaced by its partitions."""
+    """Return the names of these topics, with each partitioned topic replaced by its partitions."""
     found: dict[TopicName, None] = {}
     for text, count in partitions.items():
         name = TopicName.parse(text)

@@ -64,8 +64,9 @@ class TopicMembers(Generic[Link]):
         self.links: dict[str, Link] = {}
         """The single-topic consumers or readers, by the full name of their topic or partition.
 
-        `magnetar.sync` reads the consumer's Python properties from other threads while this dict
-        changes. Such a property must therefore iterate over a copy of the dict.
+        The blocking API (`magnetar.sync`) reads properties of the multi-topic consumer from other
+        threads, so this dict may change during such a read. A property must therefore iterate over
+        a copy of the dict.
         """
         self._partitions: dict[str, int] = {}
         self._ended: dict[str, MagnetarError] = {}
@@ -81,7 +82,7 @@ class TopicMembers(Generic[Link]):
         partitions.
 
         The check runs when all open topics are terminated and read to their end. A terminated topic
-        cannot gain partitions, so the check is not repeated while the same topics are open.
+        cannot gain partitions, so another check is needed only if the set of open topics changes.
         """
         self._changed = asyncio.Event()
         self._opening = asyncio.Lock()
@@ -103,7 +104,10 @@ class TopicMembers(Generic[Link]):
         return self._ended.get(topic)
 
     async def open(self, deadline_s: float) -> None:
-        """Open all topics and partitions. If one fails, close the others and raise its error."""
+        """Open a consumer or reader for every topic and partition.
+
+        If any of them fails to open, all are closed and the error is raised.
+        """
         try:
             if isinstance(self._choice, TopicPattern):
                 await self._find_matching(self._choice, deadline_s)
@@ -121,9 +125,10 @@ class TopicMembers(Generic[Link]):
         )
 
     async def for_all(self, work: Callable[[Link], Coroutine[Any, Any, Any]]) -> list[Any]:
-        """Run `work` concurrently on the consumer or reader of every topic and partition.
+        """Call the function `work` concurrently with the consumer or reader of each topic and
+        partition.
 
-        Raises the first error, prefixed with the name of its topic.
+        If any call fails, the first error is raised, prefixed with the name of its topic.
         """
         links = dict(self.links)
         results = await asyncio.gather(
@@ -137,10 +142,11 @@ class TopicMembers(Generic[Link]):
         return results
 
     async def refresh(self) -> None:
-        """Ask the brokers for new partitions and open them. Raises the first error.
+        """Ask the brokers for new partitions and open them. If any fails to open, raise the first
+        error.
 
-        The topic watch reports new partitions with a delay, so an operation that must cover all
-        partitions calls this first.
+        New partitions are normally noticed only after a delay. An operation that must cover all
+        partitions therefore calls this method first.
         """
         await self._count_partitions()
         for error in (await self._open_missing()).values():
@@ -148,7 +154,9 @@ class TopicMembers(Generic[Link]):
                 raise error
 
     async def close(self) -> None:
-        """Close the consumers or readers of all topics, then raise the first error."""
+        """Close the consumers or readers of all topics. If any fails to close, raise the first
+        error.
+        """
         self.merged.finish(AlreadyClosed("the consumer is closed"))
         following = self._stop_following()
         if following is not None:
@@ -347,9 +355,10 @@ class TopicMembers(Generic[Link]):
             _log.debug("closing the link to %s failed: %s", link.topic, error)
 
     def _on_link_error(self, link: Link, error: MagnetarError) -> MagnetarError | None:
-        """Handle an error of a single-topic consumer or reader, and remove it if it is now closed.
+        """Handle an error of a single-topic consumer or reader.
 
-        Returns the error to report to the application, or None.
+        If the error has closed that consumer or reader, it is removed. Returns the error to report
+        to the application, or None.
         """
         if not link.closed:
             return error
@@ -385,7 +394,10 @@ class TopicMembers(Generic[Link]):
 
 
 def of_topic(error: MagnetarError, topic: str) -> MagnetarError:
-    """Return the error, or a copy of it whose message begins with the topic's name."""
+    """Return a copy of the error whose message begins with the topic's name.
+
+    If the message already names the topic, the error is returned unchanged.
+    """
     text = str(error)
     if topic in text:
         return error

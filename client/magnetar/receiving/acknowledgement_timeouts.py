@@ -19,7 +19,8 @@ SLOTS = 16
 class Timed:
     """A delivered entry, and a bitmap of its messages whose acknowledgement timeout is running.
 
-    `entry` is set to None once the bitmap is empty, which frees the entry's bytes early.
+    The field `entry` is set to None once the bitmap is empty, so that the entry's bytes can be
+    freed early.
     """
 
     __slots__ = ("entry", "unsettled")
@@ -100,6 +101,6 @@ class AcknowledgementTimeouts:
         return found
 
     def clear(self) -> None:
-        """Forget all messages, after a seek."""
+        """Cancel the timeouts of all messages. This is called after a seek."""
         self._slots.clear()
         self._of_position.clear()

@@ -1,7 +1,8 @@
-"""Collects acknowledgements into groups while earlier ones are being made durable.
+"""Groups a consumer's acknowledgements into requests.
 
-One group is in flight at a time, and new acknowledgements go into the next one. If the connection
-is lost, the group is resent on the next connection, so its outcome is always known eventually.
+Only one group is in flight at a time, and new acknowledgements are collected in the next group. If
+the connection is lost, the group in flight is resent on the next connection, so the consumer always
+learns its outcome eventually.
 """
 
 from __future__ import annotations
@@ -22,9 +23,10 @@ MAX_POSITIONS_PER_REQUEST = 10_000
 
 
 class Acknowledgement:
-    """The pending result of `Consumer.acknowledge`, shared by acknowledgements sent together.
+    """The pending result of `Consumer.acknowledge`.
 
-    Await it to wait until they are durable. Awaiting raises the error if they failed.
+    Acknowledgements that are sent in one request share one such object. Await it to wait until they
+    are durable. Awaiting raises the error if they failed.
     """
 
     __slots__ = ("_future", "_on_awaited", "cumulative", "done", "entries", "epoch", "error", "ids")
@@ -58,7 +60,9 @@ class Acknowledgement:
 
     @property
     def urgent(self) -> bool:
-        """Whether the group must be sent at once, because it is awaited or cumulative.
+        """Whether this group of acknowledgements must be sent at once.
+
+        That is the case if a task awaits the group, or if it contains a cumulative acknowledgement.
 
         :meta private:
         """
@@ -109,8 +113,9 @@ class Acknowledgement:
 def dropped() -> Acknowledgement:
     """Return a completed acknowledgement that is never sent.
 
-    It is used for a message that was received before a failover to another cluster. The message's
-    id is invalid in the new cluster, which redelivers the message.
+    The consumer returns it when the application acknowledges a message from before a failover to
+    another cluster. That message's id is invalid in the new cluster, so the message cannot be
+    acknowledged there and is redelivered.
     """
     group = Acknowledgement()
     group.finish(None)
@@ -143,7 +148,7 @@ class Acknowledger:
         self._request_id = 0
 
     def add(self, message: Message | MessageId) -> Acknowledgement:
-        """Acknowledge one message and return its group.
+        """Queue the acknowledgement of one message, and return the group in which it will be sent.
 
         Raises InvalidArgument for an invalid id, or for a message of another topic.
         """
@@ -161,9 +166,10 @@ class Acknowledger:
         return group
 
     def add_many(self, messages: Iterable[Message | MessageId]) -> Iterator[Acknowledgement]:
-        """Acknowledge messages and yield their groups, possibly with duplicates.
+        """Queue acknowledgements for the messages, and yield the groups in which they will be sent.
 
-        If a message is invalid, the earlier ones stay acknowledged and InvalidArgument is raised.
+        The same group may be yielded more than once. Raises InvalidArgument at the first invalid
+        message. The acknowledgements of the earlier messages stay queued.
         """
         entry: ReceivedEntry | None = None
         indexes: list[int] = []
@@ -209,7 +215,9 @@ class Acknowledger:
 
     @property
     def urgent(self) -> bool:
-        """Whether the next group must be sent without waiting for more."""
+        """Whether the next group of acknowledgements must be sent now instead of collecting
+        more.
+        """
         return bool(self._full) or (self._open is not None and self._open.urgent)
 
     @property
@@ -218,7 +226,10 @@ class Acknowledger:
         return self._open or self._in_flight
 
     def next_request(self, request_id: int) -> pb.Acknowledge | None:
-        """Return the request for the next group, or None if there is none or one is in flight."""
+        """Return the request that sends the next group of acknowledgements.
+
+        Returns None if there is nothing to send, or if an earlier group is still in flight.
+        """
         if not self.sendable:
             return None
         if self._full:
@@ -228,7 +239,9 @@ class Acknowledger:
         return self._request(request_id)
 
     def resend(self, request_id: int) -> pb.Acknowledge | None:
-        """Return a new request for the group that was in flight when the connection was lost."""
+        """Return a new request for the acknowledgements that were in flight on a lost
+        connection.
+        """
         return None if self._in_flight is None else self._request(request_id)
 
     def settled(self, request_id: int, error: MagnetarError | None) -> bool:
@@ -276,8 +289,10 @@ class Acknowledger:
 
 
 def _sort_key(message_id: MessageId) -> tuple[int, int, float]:
-    """Return the sort key of a cumulative acknowledgement. A whole entry sorts after its
-    messages."""
+    """Return a key that orders message ids for cumulative acknowledgement.
+
+    The id of a whole entry sorts after the ids of the entry's individual messages.
+    """
     index = message_id.batch_index if message_id.batch_index >= 0 else inf
     return message_id.ledger_id, message_id.entry_id, index
 
@@ -293,7 +308,10 @@ def cumulative_position(last: MessageId) -> pb.Position:
 
 
 def position_of(position: Position, bits: int | None, epoch: int | None = None) -> pb.Position:
-    """Return the wire position of an entry's messages. `bits` of None means the whole entry."""
+    """Return the protobuf position for messages of one entry.
+
+    `bits` is a bitmap of batch indexes, or None for the whole entry.
+    """
     found = pb.Position(ledger_id=position[0], entry_id=position[1], batch_index=-1, epoch=epoch)
     if bits is not None:
         found.batch_indexes = bits.to_bytes((bits.bit_length() + 7) // 8, "little")

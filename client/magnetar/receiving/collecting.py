@@ -29,9 +29,11 @@ class AcknowledgementGrouper:
         return self._timer is not None
 
     def hold(self) -> bool:
-        """Delay acknowledgements until the grouping interval ends, and call `flush` then.
+        """Delay acknowledgements until the grouping interval ends, and call the `flush` callback
+        then.
 
-        Returns False if the interval has already ended, so that the caller must send them now.
+        Returns False if the interval has already ended. The caller must then send the
+        acknowledgements itself.
         """
         if self._timer is None:
             left_s = self._sent_s + self._interval_s - self._clock.monotonic_s()

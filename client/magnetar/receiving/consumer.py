@@ -46,7 +46,9 @@ from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import to_exception
 
 CLOSE_GRACE_S = 1.0
-"""How long `close` waits for a reconnect, if it cannot send its request on the current stream."""
+"""How long `close` waits for a reconnect in order to tell the broker that the consumer is
+closing.
+"""
 TIMED_OUT = "acknowledgement timeout"
 
 _log = logging.getLogger(__name__)
@@ -74,7 +76,7 @@ class TopicConsumer(ConsumerLink, Consumer):
         """The messages that the application had received but not acknowledged at the last
         reconnect.
 
-        The consumer listed these messages in its reconnect request, so that the broker does not
+        The consumer listed these messages in its reconnect request, so that the broker would not
         redeliver them.
         """
         timeout_ms = options.unacked_messages_timeout_ms

@@ -34,8 +34,8 @@ from magnetar.wire.frames import Delivered, decode_deliveries
 RETRYABLE_LATER = (*RETRYABLE, ConsumerBusy)
 """The errors that are retried when a consumer reconnects.
 
-ConsumerBusy is included because the broker may still count this consumer's lost connection as
-another consumer of the subscription.
+ConsumerBusy is included because the broker may not have noticed yet that the old connection is
+lost. It then refuses the new connection as a second consumer of the subscription.
 """
 
 MIN_SHARED_WINDOW = 16
@@ -49,7 +49,10 @@ _log = logging.getLogger(__name__)
 
 
 class ConsumerLink(KeptLink):
-    """The connection that delivers the messages of one topic. Used in the client's event loop."""
+    """The base class of consumers and readers of one topic. It manages the stream to the broker.
+
+    It must be used in the client's event loop.
+    """
 
     _kind = "consumer"
     _retryable_errors = RETRYABLE_LATER
@@ -78,14 +81,14 @@ class ConsumerLink(KeptLink):
         """Whether the broker currently allows acknowledgements to be delayed for grouping."""
         self._skipped = 0
         self._held_up = ""
-        """The reason that the broker gave for being unable to read the next messages, or ""."""
+        """The broker's explanation of why it cannot read the next messages, or an empty string."""
         self.must_exist = False
-        """Whether a missing topic is an error instead of being created.
+        """Whether opening a missing topic fails, instead of creating the topic.
 
         :meta private:
         """
         self.on_ready: Callable[[], None] | None = None
-        """A callback that is called when a message or an error may have become available to `take`.
+        """Called when a message or an error may have become available from the `take` method.
 
         :meta private:
         """
@@ -112,7 +115,11 @@ class ConsumerLink(KeptLink):
         """
 
     def _moved(self, error: SiteChanged) -> None:
-        """Prepare for a stream to another cluster, or raise `error` to end the consumer."""
+        """Handle a failover to another cluster.
+
+        By default this raises the error, which ends the consumer or reader. A subclass can instead
+        prepare to continue in the new cluster.
+        """
         raise error
 
     def _on_reconnected(self) -> None:
@@ -125,7 +132,9 @@ class ConsumerLink(KeptLink):
 
     @property
     def _more_to_fill(self) -> bool:
-        """Whether `_fill` has more data, which must be sent before any queued request."""
+        """Whether `_fill` has more data to send. That data must go out before any queued
+        request.
+        """
         return False
 
     @property
@@ -145,7 +154,10 @@ class ConsumerLink(KeptLink):
         return
 
     def _skip_through(self) -> tuple[int, int, int] | None:
-        """Return the (ledger, entry, index) up to which deliveries are ignored, if any."""
+        """Return the (ledger id, entry id, batch index) of the last message to skip, or None.
+
+        Delivered messages up to and including that position are ignored.
+        """
         return None
 
     # Receiving as one of several merged links.
@@ -227,7 +239,10 @@ class ConsumerLink(KeptLink):
         raise error
 
     def share_window(self, links: int) -> None:
-        """Shrink the prefetch window to an equal share, for a consumer that has `links` topics.
+        """Shrink the prefetch window to this topic's equal share of a multi-topic consumer's
+        window.
+
+        The argument `links` is the consumer's number of topics.
 
         :meta private:
         """
@@ -331,7 +346,7 @@ class ConsumerLink(KeptLink):
     def _is_foreign(self, message: Message | MessageId) -> bool:
         """Return whether a message may have been received before a failover to another cluster.
 
-        The id of such a message is invalid in the current cluster.
+        Message ids from the previous cluster are invalid in the current cluster.
         """
         return bool(self._cluster) and cluster_of(message) != self._cluster
 
@@ -574,7 +589,7 @@ class ConsumerLink(KeptLink):
             self.on_ready()
 
     async def _send_last_frame(self, fill: Fill) -> bool:
-        """Send a final frame, and return whether the broker confirmed it with `closed`."""
+        """Send the stream's last frame, and return whether the broker confirmed the close."""
         if self._stream is None:
             return self._closed_by_broker
         self._detached.clear()

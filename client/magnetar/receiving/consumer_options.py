@@ -60,7 +60,7 @@ class ConsumerOptions:
     reconnecting: bool = False
     """Whether the consumer has already joined the subscription in other partitions.
 
-    If so, the broker neither creates nor changes the subscription.
+    If so, the broker only attaches the consumer, and neither creates nor changes the subscription.
     """
     subscribed_ms: int = 0
     """The creation time of the pattern subscription, or 0 if there is none.
@@ -111,7 +111,9 @@ class ConsumerOptions:
 
     @property
     def window(self) -> int | None:
-        """The number of messages to prefetch, or None if it depends on their size."""
+        """The number of messages to prefetch, or None to choose the number from the message
+        sizes.
+        """
         if self.receiver_queue_size is None and self.is_shared:
             return SHARED_QUEUE_SIZE
         return self.receiver_queue_size

@@ -48,7 +48,7 @@ class Consumer(Closable):
     @property
     @abstractmethod
     def topic(self) -> str:
-        """The topic's full name; for several topics, the names or the pattern."""
+        """The topic's full name. With several topics, the comma-separated names or the pattern."""
 
     @property
     def topics(self) -> list[str]:
@@ -73,7 +73,11 @@ class Consumer(Closable):
     @property
     @abstractmethod
     def is_active(self) -> bool:
-        """Whether the consumer is connected and, in a failover subscription, the active one."""
+        """Whether the consumer is connected and active.
+
+        In a failover subscription, only one consumer is active at a time. With other subscription
+        types, every connected consumer is active.
+        """
 
     @property
     @abstractmethod
@@ -206,7 +210,8 @@ class Consumer(Closable):
 
     @abstractmethod
     def acknowledge_cumulative(self, message: Message | MessageId) -> Awaitable[None]:
-        """Acknowledge a message and all earlier ones in its partition, including failed ones.
+        """Acknowledge a message and all earlier messages in its partition, even if they have
+        failed.
 
         Args:
             message: The last message to acknowledge, or its id.
@@ -320,7 +325,8 @@ class Consumer(Closable):
     async def unsubscribe(self) -> None:
         """Delete the subscription in all topics of this consumer, and close the consumer.
 
-        A broadcast consumer deletes only its own position.
+        In a broadcast subscription, each consumer has its own position, and only this consumer's
+        position is deleted.
 
         Raises:
             ConsumerBusy: Other consumers are using the subscription. Nothing is deleted.
@@ -349,4 +355,7 @@ class Consumer(Closable):
 
 
 OnActiveChanged = Callable[[Consumer, bool], object]
-"""Called with the consumer, and whether it is now the active one of a failover subscription."""
+"""A callback for when a consumer of a failover subscription becomes active or inactive.
+
+It receives the consumer, and True if the consumer is now active.
+"""

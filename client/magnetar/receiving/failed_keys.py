@@ -1,9 +1,9 @@
 """Blocks the key of a failed message until the broker has confirmed the negative acknowledgement.
 
-Once the broker learns of the failure, it stops sending messages with that key. Some may already be
-in transit. The consumer returns those messages to the broker, to be redelivered after the failed
-message. The broker's confirmation arrives after every message that was in transit, so the consumer
-can then unblock the key.
+Once the broker learns of the failure, it stops sending messages with that key. Some messages with
+the key may already be in transit. The consumer returns them to the broker, to be redelivered after
+the failed message. The broker's confirmation arrives after every message that was in transit, so
+the consumer can then unblock the key.
 """
 
 from __future__ import annotations
@@ -13,7 +13,10 @@ Place = tuple[int, int, int]
 
 
 class FailedKeys:
-    """Positions of failed messages by key, without I/O."""
+    """Tracks the positions of failed messages by key, so that later messages cannot overtake them.
+
+    This class does no I/O.
+    """
 
     __slots__ = ("_failed", "_sent", "_unsent")
 
@@ -31,7 +34,7 @@ class FailedKeys:
         self._unsent.append((key, place))
 
     def sent(self, request_id: int) -> None:
-        """Record that this request reports all failures so far to the broker."""
+        """Record that all failures so far were sent to the broker in the request with this id."""
         if self._unsent:
             self._sent[request_id], self._unsent = self._unsent, []
 

@@ -30,7 +30,10 @@ class KeyedQueue(ReceiveQueue):
         self._of_key: dict[str, deque[tuple[ReceivedEntry, int]]] = {}
 
     def withdraw_after(self, message: Message) -> dict[Position, int]:
-        """Remove and return the queued messages with the same key that come after this one."""
+        """Remove the queued messages that follow this message and have the same key.
+
+        Returns the removed messages as a bitmap of batch indexes for each entry position.
+        """
         key = key_of(message.entry.view, message.index)
         place = (*message.entry.position, message.index)
         waiting = self._of_key.pop(key, None) if key is not None else None
@@ -75,9 +78,9 @@ class KeyedQueue(ReceiveQueue):
                 self._of_key.setdefault(key, deque()).append((entry, index))
 
     def _forget(self, message: Message) -> None:
-        """Remove a message that has left the queue from the index by key.
+        """Remove a message from the per-key index after it has left the queue.
 
-        It must be the oldest indexed message with its key.
+        The message must be the oldest indexed message with its key.
         """
         key = key_of(message.entry.view, message.index)
         if key is not None:

@@ -13,9 +13,10 @@ from magnetar.wire import broker_pb2 as pb
 
 MAX_REASONS_PER_REQUEST = 1000
 KEPT_ENTRIES = 10_000
-"""The maximum number of entries whose unsent negative acknowledgements survive a reconnect.
+"""The maximum number of entries for which unsent negative acknowledgements survive a reconnect.
 
-Messages of older entries are redelivered at once, without the requested delay.
+Beyond this limit, the oldest negative acknowledgements are dropped. Their messages are then
+redelivered at once, without the requested delay.
 """
 
 _log = logging.getLogger(__name__)
@@ -57,7 +58,8 @@ class NegativeAcknowledger:
     def fill(self, request: pb.ConsumeRequest, request_id: int) -> None:
         """Move as many pending negative acknowledgements into the request as fit.
 
-        At least one must be pending. The response to `request_id` confirms all that were moved.
+        Call this only if at least one is pending. The broker's response to `request_id` confirms
+        all negative acknowledgements in the request.
         """
         capacity = MAX_POSITIONS_PER_REQUEST
         for terms in list(islice(self._groups, MAX_REASONS_PER_REQUEST)):
@@ -82,9 +84,11 @@ class NegativeAcknowledger:
         """Decide when to send each unsent negative acknowledgement after a reconnect.
 
         `not_redelivered` lists the messages that the broker will not redeliver on the new
-        connection. Their negative acknowledgements are sent right away. Any other negative
-        acknowledgement is kept until its message is redelivered, or dropped if it does not count as
-        a failure.
+        connection. Negative acknowledgements for these messages are sent right away.
+
+        Every other negative acknowledgement is kept until its message is redelivered. However, one
+        that only gives a message back without counting a failure is dropped, because the broker
+        redelivers the message anyway.
         """
         groups, self._groups = self._groups, {}
         dropped = 0
@@ -116,9 +120,9 @@ class NegativeAcknowledger:
         return bool(self._kept)
 
     def take_kept(self, position: Position, bits: int) -> Iterator[tuple[Terms, int]]:
-        """Remove and yield the unsent negative acknowledgements for these redelivered messages.
+        """Remove and yield the kept negative acknowledgements for these redelivered messages.
 
-        The negative acknowledgements were queued before the last reconnect.
+        A negative acknowledgement is kept if the connection was lost before it could be sent.
         """
         for terms, kept in self._kept.pop(position, ()):
             found = bits if kept is None else bits & kept
@@ -126,6 +130,6 @@ class NegativeAcknowledger:
                 yield terms, found
 
     def forget(self) -> None:
-        """Forget all messages, after a seek or when the consumer ends."""
+        """Discard all unsent negative acknowledgements, after a seek or when the consumer ends."""
         self._groups.clear()
         self._kept.clear()

@@ -1,12 +1,13 @@
-"""Isolates possible poison messages, so that only a real one is dead-lettered.
+"""Isolates possible poison messages, so that harmless messages are not dead-lettered with them.
 
-A suspect is a message that a consumer had when it crashed. This consumer notifies the broker before
-it passes a suspect to the application. If this process crashes too, the crash counts against that
-message, but not against messages that were only prefetched.
+A message is a suspect if an earlier consumer held it when that consumer crashed. Before passing a
+suspect to the application, the consumer tells the broker that processing begins. If this process
+crashes too, the crash counts against that message, but not against messages that were only
+prefetched.
 
-A suspect is on its last chance if one more crash would send it to the dead-letter topic. Such a
-message is processed alone. The application receives it only after acknowledging or returning all
-earlier messages, and receives nothing else until it has done the same for this one.
+A suspect is on its last chance if one more crash would send it to the dead-letter topic. It is then
+processed alone. The application must acknowledge or return all earlier messages before it receives
+the suspect. It must also acknowledge or return the suspect before it receives any later message.
 """
 
 from __future__ import annotations
@@ -45,14 +46,17 @@ class Source(Protocol):
 
     @property
     def has_unacknowledged(self) -> bool:
-        """Whether the application has messages that are neither durably acknowledged nor
-        returned.
+        """Whether the application holds messages that are neither durably acknowledged nor given
+        back.
         """
 
     def pop_many(self, max_messages: int, max_bytes: int | None) -> list[Message]: ...
 
     async def begin(self, messages: Iterable[Message]) -> None:
-        """Notify the broker that the application is about to receive these messages."""
+        """Tell the broker that the application is about to receive these possible poison messages.
+
+        If this process then crashes, the broker counts the crash against these messages.
+        """
 
     def give_back(self, messages: Iterable[Message]) -> None: ...
 
@@ -69,10 +73,10 @@ class PoisonGuard:
         self._lock = asyncio.Lock()
         self._isolating = self._isolation_disabled = False
         self._waits_since_s: float | None = None
-        """When `receive` began to wait for the application to acknowledge its messages.
+        """When `receive` began to wait for the application to acknowledge its earlier messages.
 
-        The time is kept across calls of `receive`. `ISOLATION_TIMEOUT_S` therefore expires even if
-        every single call has a shorter timeout.
+        This time is kept across calls of `receive`. The total wait can therefore reach
+        `ISOLATION_TIMEOUT_S` even if each call times out sooner.
         """
         self.needed = False
         """Whether messages must be received through this guard.
@@ -90,7 +94,7 @@ class PoisonGuard:
         """The tasks to wake when a message is acknowledged or negatively acknowledged."""
 
     def on_suspects(self) -> None:
-        """Record that messages have arrived which may have crashed an earlier consumer."""
+        """Record the arrival of messages that may have crashed an earlier consumer."""
         self.needed = True
 
     async def receive(

@@ -1,7 +1,7 @@
 """The pull consumer, which requests messages on demand and leases them for a limited time.
 
-It keeps no stream and prefetches nothing between calls. Another process may acknowledge the
-messages, even after the process that pulled them has exited.
+It keeps no stream open and prefetches nothing between calls. A pulled message can be acknowledged
+by any process, even after the pulling process has exited.
 """
 
 from __future__ import annotations
@@ -290,7 +290,9 @@ class PullConsumer(Closable):
             raise AlreadyClosed("the puller is closed; create a new one")
 
     def _in_turn(self) -> list[PullLog]:
-        """Return the partitions that may have messages, starting with a different one each time."""
+        """Return the partitions to pull from, rotated so that each call starts with the next
+        partition.
+        """
         logs = [log for log in self._logs.values() if not log.at_end]
         if not logs:  # check all again, since a seek may have moved the subscription back
             logs = list(self._logs.values())
@@ -322,14 +324,17 @@ class PullConsumer(Closable):
     async def _wait_for_any(
         self, logs: list[PullLog], max_messages: int, max_bytes: int, wait_ms: int
     ) -> tuple[list[Message], list[PullLog]]:
-        """Wait until any partition has messages. Return (messages, partitions that have messages).
+        """Wait until any partition has messages.
 
-        One call waits on each partition, and the rest are cancelled when the first returns. The
-        calls set `wait_only` and lease nothing, so the returned list of messages is normally empty.
-        It has messages only if an older broker ignores `wait_only`.
+        Returns a list of leased messages, and a list of the partitions that have messages
+        available.
 
-        If a cancelled call had leased messages, nobody would receive them, and their expired leases
-        would count as failures.
+        This method sends one request to each partition, and cancels the remaining requests when the
+        first finds messages. The requests set the `wait_only` flag, so that they lease nothing.
+        Otherwise a cancelled request could lease messages that nobody receives, and the expired
+        leases would count as failures.
+
+        The list of leased messages is therefore empty, unless an older broker ignores the flag.
         """
         waiting = {
             asyncio.ensure_future(

@@ -1,4 +1,4 @@
-"""A pull consumer's Receive and Settle calls to one partition or non-partitioned topic."""
+"""Sends a pull consumer's Receive and Settle RPCs for one partition or non-partitioned topic."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from magnetar.wire.errors import to_exception
 from magnetar.wire.frames import Delivered
 
 SLACK_S = 5.0
-"""The time that a response may take beyond the requested wait."""
+"""The extra time to allow for a pull's response, in addition to the requested wait for messages."""
 MAX_CALL_WAIT_MS = 20_000
 """The longest time that one call waits for messages.
 
@@ -38,7 +38,7 @@ class Settlement:
     acknowledge: list[MessageId] = field(default_factory=list)
     cumulative: MessageId | None = None
     negative: dict[int, list[MessageId]] = field(default_factory=dict)
-    """Failed messages by their delay in ms."""
+    """The messages to negatively acknowledge, grouped by redelivery delay in milliseconds."""
     reason: str = ""
     unused: list[MessageId] = field(default_factory=list)
     extend: list[MessageId] = field(default_factory=list)
@@ -48,10 +48,11 @@ class Settlement:
 
 @dataclass(slots=True)
 class Subscribed:
-    """The cluster from which a pull consumer last pulled, as numbered by `Sites.cluster_of`.
+    """Remembers the cluster from which a pull consumer last pulled.
 
-    The consumer uses the number to tell the broker whether it is reconnecting to the same cluster
-    or has failed over from another.
+    The cluster is stored as its number from `Sites.cluster_of`. The consumer uses the number to
+    tell the broker whether it is reconnecting to the same cluster or has failed over from another
+    cluster.
     """
 
     cluster: int | None = None
@@ -79,18 +80,20 @@ class PullLog:
         self.at_end = False
         """Whether the topic is terminated and all its messages are acknowledged."""
         self.available = False
-        """Whether the last call was `wait_only` and found that messages are available."""
+        """Whether the last `receive` only waited for messages without leasing them, and found
+        some.
+        """
 
     @property
     def topic(self) -> str:
         return self._topic.full
 
     async def subscribe(self) -> None:
-        """Create the subscription if it is missing.
+        """Create the subscription if it is missing, without pulling any messages.
 
-        ConsumerBusy, InvalidArgument and Unauthorized are ignored. An older broker that does not
-        support subscribing without pulling may respond with any of these errors. If the error has
-        another cause, the first pull raises it again.
+        An older broker that does not support this request may respond with ConsumerBusy,
+        InvalidArgument or Unauthorized, so these errors are ignored. If such an error has a
+        different cause, the first pull raises it.
         """
         opening = self._options.open_request()
         opening.topic = self._topic.full
@@ -113,8 +116,9 @@ class PullLog:
     ) -> list[Message]:
         """Pull messages from this partition; see `PullConsumer.pull`.
 
-        With `wait_only`, lease nothing and only set `available`. Brokers of an earlier release
-        ignore that flag.
+        If `wait_only` is true, the call leases no messages, and only records in the attribute
+        `available` whether there are any. Brokers of an earlier release ignore `wait_only` and
+        lease messages anyway.
         """
         while True:
             call_wait_ms = min(wait_ms, MAX_CALL_WAIT_MS)
@@ -250,8 +254,10 @@ class PullLog:
 
 
 def positions_of(message_ids: Iterable[MessageId]) -> list[pb.Position]:
-    """Convert ids to wire positions, one per entry. A negative batch index means the whole
-    entry."""
+    """Convert message ids to protobuf positions, with one position per entry.
+
+    An id with a negative batch index stands for the whole entry.
+    """
     bits: dict[tuple[tuple[int, int], int | None], int | None] = {}
     for one in message_ids:
         key = ((one.ledger_id, one.entry_id), epoch_of(one))

@@ -166,10 +166,11 @@ class Reader(ConsumerLink, Closable):
         return found >= start if self._start_inclusive else found > start
 
     async def _is_since(self, message_id: MessageId, time_ms: int) -> bool:
-        """Return whether the message `message_id` was stored at or after `time_ms`.
+        """Return whether the given message was stored at or after `time_ms`, or any message is
+        prefetched.
 
-        Also returns True if any message is prefetched. A reader uses this to check for unread
-        messages after a seek by time, when it knows only that time and not its position.
+        After a seek by time, the reader knows only that time and not its position. It then calls
+        this method with the topic's last message to find out whether there are unread messages.
         """
         from magnetar.admin.any_broker import AnyBroker
         from magnetar.admin.messages import Messages
@@ -230,10 +231,11 @@ class Reader(ConsumerLink, Closable):
             raise StopAsyncIteration from None
 
     def _begin_after(self, last: MessageId | None) -> None:
-        """Pin the start position just after `last`, the topic's last message.
+        """Set the reader's start position to just after `last`, the id of the topic's last message.
 
-        The reader resumes there if it reconnects before it has read anything. If the broker has
-        already delivered a message at or before `last`, the reader resumes at that message instead.
+        The reader resumes at the start position if it reconnects before it has read anything. If
+        the first message that the broker delivered is not after `last`, that message becomes the
+        start position instead, so that a reconnect does not skip it.
         """
         first = self._queue.first_delivered
         if first is not None and (last is None or first <= (last.ledger_id, last.entry_id)):

@@ -1,9 +1,9 @@
-"""The prefetched messages of a consumer, without I/O.
+"""The queue of a consumer's prefetched messages. This module does no I/O.
 
 The queue guarantees three things:
 
-- The broker never has permits for more messages than fit into the window.
-- Messages delivered before a seek are not handed out after it.
+- The broker never has flow permits for more messages than fit into the prefetch window.
+- Messages delivered before a seek are not passed to the application after the seek.
 - A reconnect does not repeat messages that the application already has. For this, the queue keeps
   bitmaps (but not the bytes) of every entry with unacknowledged messages.
 """
@@ -23,7 +23,7 @@ from magnetar.wire.frames import Delivered
 Position = tuple[int, int]
 
 FIRST_WINDOW = 1_000
-"""Messages to request before their size is known."""
+"""The number of messages to prefetch at first, while the typical message size is unknown."""
 WINDOW_BYTES = 8 << 20
 MAX_WINDOW = 50_000
 SHARED_WINDOW_BYTES = 64 << 10
@@ -73,8 +73,9 @@ def bits_of(indexes: Indexes) -> int:
 
 
 def parse_delivery(client_part: memoryview, delivered: Delivered) -> tuple[EntryView, Indexes]:
-    """Return a view of a delivered entry, and the batch indexes that are meant for this
-    consumer."""
+    """Return a view of a delivered entry, and the batch indexes of the messages for this
+    consumer.
+    """
     if delivered.picked:
         cut = PickedView(client_part, delivered.picked)
         return cut, cut.indexes
@@ -95,10 +96,10 @@ def check_size(messages: int | None) -> None:
 
 
 class ReceiveQueue:
-    """Queues prefetched messages and computes the permits for more.
+    """Queues prefetched messages, and computes how many flow permits to send to the broker.
 
-    `fixed_window` is the number of messages to prefetch. If it is None, the number depends on their
-    size.
+    `fixed_window` is the number of messages to prefetch. If it is None, the number is chosen from
+    the message sizes.
     """
 
     def __init__(
@@ -129,8 +130,8 @@ class ReceiveQueue:
         self.paused = False
         """Whether the application has paused prefetching."""
         self.held_back = False
-        """Whether prefetching is suspended because the consumer's limit for all topics is
-        reached.
+        """Whether prefetching is suspended because a multi-topic consumer has reached its total
+        limit.
         """
         self._granted = 0
         """The permits that were granted to the broker on this connection and are not used yet."""
@@ -227,9 +228,9 @@ class ReceiveQueue:
     def pop_many(
         self, max_messages: int, max_bytes: int | None = None, *, at_least_one: bool = True
     ) -> list[Message]:
-        """Remove and return messages up to the limits.
+        """Remove and return the next messages, limited by `max_messages` and `max_bytes`.
 
-        With `at_least_one`, the first message is returned even if it exceeds `max_bytes`.
+        If `at_least_one` is true, the first message is returned even if it exceeds `max_bytes`.
         """
         found: list[Message] = []
         while self.count and max_messages > 0:
@@ -263,8 +264,11 @@ class ReceiveQueue:
         return entry
 
     def withdraw(self, entry: ReceivedEntry, bits: int) -> int:
-        """Remove these messages from the queue. Return the bitmap of those that were still
-        queued."""
+        """Remove some of an entry's messages from the queue.
+
+        `bits` is a bitmap of their batch indexes. Returns a bitmap of the messages that were
+        actually removed.
+        """
         at = entry.next_index
         left = [index for index in entry.indexes[at:] if not bits >> index & 1]
         found = bits_of(entry.indexes[at:]) & bits
@@ -298,11 +302,13 @@ class ReceiveQueue:
         self._drop(lambda entry: entry.next_index == len(entry.indexes))
 
     def unacknowledged(self) -> dict[Position, int]:
-        """Return the messages that the application has received, but not durably acknowledged or
-        returned.
+        """Return the messages that the application has received and still holds.
 
-        The result has a bitmap per entry. Call `withdraw_all` first, or the messages of a partly
-        received entry may be missing.
+        The application holds a message until it is durably acknowledged or given back to the
+        broker. The result has one bitmap of batch indexes per entry.
+
+        Call `withdraw_all` first. Otherwise the result may omit messages of an entry that is still
+        partly queued.
         """
         return {
             position: bits
@@ -317,8 +323,8 @@ class ReceiveQueue:
 
     @property
     def has_unacknowledged(self) -> bool:
-        """Whether the application has messages that are neither durably acknowledged nor
-        returned.
+        """Whether the application holds messages that are neither durably acknowledged nor given
+        back.
         """
         if self._entries:
             self._mark_handed_out(self._entries[0])
@@ -331,9 +337,11 @@ class ReceiveQueue:
         return False
 
     def share_window(self, queues: int, min_window: int) -> None:
-        """Shrink the prefetch window to an equal share, for a consumer that has `queues` topics.
+        """Shrink the prefetch window to this topic's equal share of a multi-topic consumer's
+        window.
 
-        The window does not shrink below `min_window` messages.
+        The argument `queues` is the consumer's number of topics. The window does not shrink below
+        `min_window` messages.
         """
         if self._fixed_window is not None:
             self._window = max(self._fixed_window // queues, min(min_window, self._fixed_window))
@@ -368,7 +376,10 @@ class ReceiveQueue:
         return max(self._window * 3 // 4, 1)
 
     def acknowledged(self, position: Position, bits: int | None) -> None:
-        """Record that messages are durably acknowledged. `bits` of None means the whole entry."""
+        """Record that messages of one entry are durably acknowledged.
+
+        `bits` is a bitmap of batch indexes, or None for the whole entry.
+        """
         held = self._held.get(position)
         if held is None:
             return
@@ -397,7 +408,7 @@ class ReceiveQueue:
             self.forget_positions()
 
     def forget_positions(self) -> None:
-        """Forget which messages were handed out."""
+        """Forget which messages the application has received."""
         self._held.clear()
         self._out.clear()
         self.last_handed_out = self.first_delivered = None
@@ -489,9 +500,10 @@ def _ignore() -> None:
 def _fitting(
     entry: ReceivedEntry, at: int, stop: int, max_bytes: int, at_least_one: bool
 ) -> tuple[int, int]:
-    """Find how many of the entry's messages from `at` to `stop` fit into `max_bytes`.
+    """Find how many consecutive messages of an entry fit into `max_bytes`.
 
-    Returns the index after the last message that fits, and the number of bytes left over.
+    The candidates are `entry.indexes[at:stop]`. Returns the list index after the last message that
+    fits, and the number of bytes left over.
     """
     for place in range(at, stop):
         size = entry.view.message_bytes(entry.indexes[place])

@@ -21,7 +21,7 @@ from magnetar.wire import broker_pb2 as pb
 class Returns:
     """Tracks the messages that one consumer returns to the broker for redelivery. It does no I/O.
 
-    The `added` callback is called each time that `add` records such messages.
+    The `add` method calls the `added` callback each time that it records returned messages.
     """
 
     def __init__(
@@ -33,7 +33,9 @@ class Returns:
         self._negatives = NegativeAcknowledger(topic)
         self._failed_keys = FailedKeys()
         self._last_sent = self._last_known = 0
-        """The ids of the last request that was sent, and of the last one that was confirmed."""
+        """The id of the last request that was sent, and the id of the last request that was
+        confirmed.
+        """
 
     @property
     def sendable(self) -> bool:
@@ -113,8 +115,8 @@ class Returns:
     def _refuse(self, position: Position, view: EntryView, indexes: Indexes) -> Indexes:
         """Return the batch indexes of a delivered entry that the application may receive.
 
-        Two kinds of messages go back to the broker instead: those that were negatively acknowledged
-        before a reconnect, and those that must wait for a failed message with the same key.
+        The remaining messages go back to the broker. A message goes back if it was negatively
+        acknowledged before a reconnect, or if it must wait for a failed message with the same key.
         """
         kept = dict[int, Terms]()
         for terms, bits in self._negatives.take_kept(position, bits_of(indexes)):

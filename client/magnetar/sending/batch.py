@@ -36,8 +36,9 @@ class Options(NamedTuple):
     deliver_at_ms: int | None = None
     """The delivery time of a delayed message, in milliseconds.
 
-    A positive value comes from `deliver_at`, and is a time since the epoch. A negative value comes
-    from `deliver_after`, and its absolute value is the due time on the monotonic clock.
+    A positive value is a time since the epoch, as given in the `deliver_at` argument of `send`. A
+    negative value is a time on the monotonic clock, negated. It is computed from the
+    `deliver_after` argument.
     """
     tag: str | None = None
     time_to_live_ms: int | None = None
@@ -46,9 +47,9 @@ class Options(NamedTuple):
 
 
 class StoredPart(NamedTuple):
-    """The location of resent messages that the broker had already stored.
+    """The ledger and entry in which the broker had already stored some messages of a resent batch.
 
-    The messages are in one entry, and have consecutive sequence ids.
+    These messages have consecutive sequence ids.
     """
 
     first_sequence_id: int
@@ -58,10 +59,11 @@ class StoredPart(NamedTuple):
 
 
 class Batch:
-    """A producer's batch. It holds the payloads, then the encoded bytes, and finally the outcome.
+    """A batch of a producer's messages, from the first `send` until the outcome is known.
 
-    `outcome` is the ledger and entry id once the batch is durable, or the error once it has failed.
-    The first `already_stored` messages were duplicates, so they are not part of that entry.
+    The attribute `outcome` is the ledger id and entry id once the batch is durable, or the error
+    once it has failed. The attribute `already_stored` counts the messages at the start of the batch
+    that were duplicates. These duplicates are not part of the entry in `outcome`.
     """
 
     __slots__ = (
@@ -104,9 +106,11 @@ class Batch:
         self.encoded: bytes | None = None
         self.outcome: tuple[int, int] | MagnetarError | None = None
         self.failure: Failure | None = None
-        """The `Failure` that counts this batch's messages, or None if the batch has not failed."""
+        """The `Failure` record that tracks this batch's error, or None if the batch has not
+        failed.
+        """
         self.reported = 0
-        """A bitmap of the messages whose tickets have raised the error."""
+        """A bitmap of the messages whose tickets have already raised the batch's error."""
         self.already_stored = 0
         self.stored_parts: tuple[StoredPart, ...] = ()
         self.waiter: Any = None
@@ -123,13 +127,17 @@ class Batch:
 
     @property
     def waiting_sequence_id(self) -> int:
-        """The first sequence id that still needs a receipt. Known duplicates are skipped."""
+        """The sequence id of the batch's first message that the broker is not known to have
+        stored.
+        """
         if self.sequence_ids is not None:
             return self.sequence_ids[self.already_stored]
         return self.first_sequence_id + self.already_stored
 
     def add_sequence_id(self, sequence_id: int) -> None:
-        """Set the sequence id of the next message; call this before adding it."""
+        """Set the sequence id of the next message. Call this before adding that message to the
+        batch.
+        """
         count = len(self.payloads)
         if self.sequence_ids is None:
             if sequence_id == self.first_sequence_id + count:
@@ -143,9 +151,9 @@ class Batch:
     ) -> bytes:
         """Return the bytes to send. A resend has the same bytes, except for updated delays.
 
-        `counts_delays` says that the broker accepts relative delays. Each `deliver_after` is then
-        sent as the time that remains. Otherwise it is converted to an absolute time with this
-        machine's clock.
+        If `counts_delays` is true, the broker accepts relative delays, and each `deliver_after`
+        delay is sent as the time that remains. Otherwise the delay is converted to an absolute time
+        with this machine's clock.
         """
         if self.encoded is None:
             payloads, self.payloads = self.payloads, []
@@ -200,7 +208,7 @@ class Batch:
     def relabel(self, producer_name: str, sequence_shift: int) -> None:
         """Change the producer name and shift the sequence ids, for resending to another cluster.
 
-        Only consecutive sequence ids can be shifted.
+        The batch's sequence ids must be consecutive.
         """
         self.first_sequence_id += sequence_shift
         self.stored_parts = ()
@@ -239,7 +247,11 @@ class Batch:
         return None
 
     def report(self, first: int, count: int) -> None:
-        """Record that the application has seen the error of these messages, if they failed."""
+        """Record that the application has seen the batch's error for a range of its messages.
+
+        The range has `count` messages and starts at index `first`. Does nothing if the batch has
+        not failed.
+        """
         if self.failure is not None:
             new = (((1 << count) - 1) << first) & ~self.reported
             self.reported |= new

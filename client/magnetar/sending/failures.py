@@ -1,4 +1,4 @@
-"""Counts the failed messages of a producer whose errors the program has not seen."""
+"""Counts a producer's failed messages until the application has seen their errors."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from magnetar.errors import MagnetarError
 class Failure:
     """An error, and the number of failed messages that the application has not been told about.
 
-    It counts all messages that failed with an error of the same type.
+    All messages that fail with the same type of error share one `Failure`.
     """
 
     __slots__ = ("error", "unreported")
@@ -30,9 +30,9 @@ class Failures:
         return next((one.error for one in self._by_type.values() if one.unreported), None)
 
     def add(self, error: MagnetarError, messages: int) -> Failure:
-        """Record that this many messages failed, and return the `Failure` that counts them.
+        """Record that a number of messages failed, and return the `Failure` that counts them.
 
-        The caller decrements its `unreported` count when the application sees a message's error.
+        The caller must decrement `Failure.unreported` when the application sees a message's error.
         """
         failure = self._by_type.get(type(error))
         if failure is None or not failure.unreported:

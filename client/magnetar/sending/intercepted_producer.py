@@ -137,7 +137,9 @@ Sender = TypeVar("Sender", Producer, PartitionedProducer)
 
 
 def with_interceptors(producer: Sender, chain: Sequence[ProducerInterceptor]) -> Sender:
-    """Attach interceptors to a producer that supports them, before it is opened."""
+    """Attach interceptors to a producer, if its class supports them. Call this before opening
+    it.
+    """
     if isinstance(producer, Intercepting):
         producer.interceptors = ProducerInterceptors(chain)
     return producer

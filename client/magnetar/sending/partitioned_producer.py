@@ -60,8 +60,9 @@ class Routing:
     exclusive: bool = False
     """Whether the producer asks for exclusive access.
 
-    If so, the producer opens the first partition before the others. Only one of several competing
-    producers gets that partition and goes on, so they cannot end up with a few partitions each.
+    If so, the producer opens the first partition before any other partition. When several producers
+    compete, only the winner of the first partition continues. This prevents a state in which each
+    producer holds some of the partitions.
     """
 
 
@@ -72,9 +73,11 @@ class PartitionedProducer(Closable):
     a partition, so messages with the same partition key stay in order.
 
     When partitions are added, the producer starts to use them within seconds, and keys may move to
-    other partitions. The exception is a named producer that sets sequence ids or an
-    `initial_sequence_id`. It uses only the partitions that existed when its name was first used,
-    because a message that is resent to another partition is not detected as a duplicate.
+    other partitions.
+
+    The exception is a named producer that sets sequence ids or an `initial_sequence_id`. It keeps
+    to the partitions that existed when its name was first used. Duplicates are detected per
+    partition, so a resent message must reach the same partition as before.
     """
 
     def __init__(
@@ -124,7 +127,9 @@ class PartitionedProducer(Closable):
         self._producers: tuple[Producer, ...] = ()
         self._max_pending_bytes = max_pending_bytes
         self._free_bytes = max_pending_bytes
-        """Queue space known to be free; recalculated when it is used up."""
+        """The bytes of queue space that are known to be free. The value is recalculated when it
+        runs out.
+        """
         self._space_waiters = Waiters()
         self._growing: asyncio.Task[None] | None = None
         self._unwatch: Callable[[], None] | None = None
@@ -213,9 +218,13 @@ class PartitionedProducer(Closable):
     ) -> Ticket:
         """Queue a message for one partition and return its ticket; see `Producer.send`.
 
-        The first of these that applies chooses the partition: the `message_router`, the
-        `partition_key`, the routing mode `UseSinglePartition`, the `sequence_id` modulo the number
-        of partitions, or round robin.
+        The partition is chosen by the first rule that applies:
+
+        1. If the producer has a `message_router`, the router decides.
+        2. If `partition_key` is given, its hash decides.
+        3. If the routing mode is `UseSinglePartition`, the same partition is always used.
+        4. If `sequence_id` is given, the partition is that id modulo the number of partitions.
+        5. Otherwise the partitions take turns (round robin).
         """
         if replication_clusters is not None:
             properties = with_clusters(properties, replication_clusters)
@@ -262,8 +271,10 @@ class PartitionedProducer(Closable):
         return ticket
 
     def send_batch(self, batch: bytes) -> Tickets:
-        """Queue an encoded batch for the partition of its first message; see
-        `Producer.send_batch`."""
+        """Queue an encoded batch; see `Producer.send_batch`.
+
+        The batch's first message determines the partition for the whole batch.
+        """
         if self._end is not None:
             raise self._end
         if self._free_bytes <= 0:
@@ -442,7 +453,10 @@ class PartitionedProducer(Closable):
         return self._single % min(count, self._opened_partitions)
 
     async def _open_up_to(self, partitions: int, deadline_s: float) -> None:
-        """Open more partitions; if one fails, none is added."""
+        """Open producers for new partitions, up to the given total number of partitions.
+
+        If any of the new producers fails to open, none of them is added.
+        """
         made = [
             self._make(self._topic.with_partition(number))
             for number in range(len(self._producers), partitions)

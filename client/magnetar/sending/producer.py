@@ -81,8 +81,8 @@ class Producer(KeptLink, Closable):
         """The topic's current partition count, and its count when this producer name was first
         used.
 
-        The producer sends the current count when it connects. The broker replies with the original
-        count.
+        The producer sends the current count when it connects. The broker replies with the count
+        from the name's first use.
         """
         self._busy: ProducerBusy | None = None
         """The error with which the broker refused the last attempt to reconnect."""
@@ -429,9 +429,9 @@ class Producer(KeptLink, Closable):
         """Wait until all messages sent so far are durable or have failed.
 
         Raises:
-            MagnetarError: The first error that no ticket has raised yet, even if the producer has
-                ended. It is raised once for all failures so far; `Ticket.error` shows which
-                messages failed.
+            MagnetarError: A message failed, and no ticket has raised its error yet. Only the first
+                such error is raised, and all failures so far then count as reported. This also
+                applies after the producer has ended. `Ticket.error` shows which messages failed.
         """
         self._connections.enter()
         await self._all_settled()

@@ -1,4 +1,4 @@
-"""Keeps producers open for topics that are only known when a message is sent."""
+"""A cache of open producers, for sending to topics that are not known in advance."""
 
 from __future__ import annotations
 
@@ -45,7 +45,10 @@ class ProducerCache:
                 await producer.ready()
 
     async def close(self) -> None:
-        """Wait for producers that are being closed; the client closes the others."""
+        """Wait until the producers that were evicted from the cache have finished closing.
+
+        Producers that are still in the cache stay open until the client closes them.
+        """
         while self._closing:
             await asyncio.wait(self._closing)
 

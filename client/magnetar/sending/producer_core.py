@@ -40,13 +40,13 @@ from magnetar.sending.batch import OVERHEAD_BYTES, Batch, Options, StoredPart, e
 
 MAX_SEQUENCE_ID = 2**63 - 1
 LINK_ERRORS = (ConnectionFailed, NotOwner, OperationTimeout)
-"""Errors in a receipt after which the outcome of this batch and all later ones is unknown."""
+"""The receipt errors that leave it unknown whether a batch and all later batches were stored."""
 READY_FRACTION = 0.5
 """A full queue counts as having space again once at most this fraction of it is in use."""
 PACED_BATCHES_PER_S = 10
 """The minimum number of batches per second under a publish rate limit.
 
-Batches are kept small enough that this many fit into one second's quota.
+The batch size is reduced so that one second's quota is spread over at least this many batches.
 """
 
 
@@ -68,10 +68,11 @@ class ProducerLimits:
     3 alternating runs).
     """
     eager_bytes: int = 16 * 1024
-    """The size from which a batch that is not full may be sent as one extra batch in flight.
+    """The size in bytes from which a partly filled batch may be sent early.
 
-    Normally, a batch that is not full waits while `eager_batches` batches are in flight. At high
-    message rates, that wait would reduce throughput.
+    Normally, a partly filled batch waits while `eager_batches` batches are in flight. At high
+    message rates, that wait would reduce throughput. A batch of at least this size may therefore be
+    sent as one additional batch in flight.
     """
     batching: bool = True
 
@@ -107,10 +108,11 @@ class ProducerCore:
         self._last_added = -1
         self._last_acknowledged = -1
         self._last_timed_out = -1
-        """The highest sequence id of a message that timed out.
+        """The highest sequence id of any message that timed out.
 
-        A message that timed out may still have been stored, and a new message with its id would be
-        dropped as a duplicate. Automatic sequence ids therefore continue above this one.
+        A message that timed out may still have been stored. If a new message reused its sequence
+        id, the broker would drop the new message as a duplicate. Automatic sequence ids therefore
+        continue above this value.
         """
         self._stored_before = -1
         self.producer_name = ""
@@ -125,9 +127,10 @@ class ProducerCore:
         self._batch_messages = self.limits.batch_messages
         self.publish_rate = 0, 0
         self._throttled_until_s = -math.inf
-        """When the broker last stopped throttling this producer; infinity while it throttles.
+        """The time at which the broker last stopped throttling this producer, or infinity during
+        throttling.
 
-        The send timeout is counted from this time at the earliest, so messages do not time out
+        A message's send timeout starts no earlier than this time, so messages do not time out
         during throttling.
         """
         self.pending_bytes = 0
@@ -153,10 +156,10 @@ class ProducerCore:
     def add(
         self, content: bytes, options: Options | None = None, sequence_id: int | None = None
     ) -> Batch:
-        """Queue one message and return its batch, in which it is the last payload.
+        """Queue one message, and return its batch. The message is the batch's last payload.
 
-        Raises ProducerQueueFull, MessageTooLarge, or InvalidArgument if the sequence id does not
-        increase.
+        Raises ProducerQueueFull or MessageTooLarge if the message does not fit. Raises
+        InvalidArgument if the sequence id does not increase.
         """
         size = len(content) + OVERHEAD_BYTES
         batch = self._open
@@ -332,9 +335,11 @@ class ProducerCore:
 
     @property
     def has_space(self) -> bool:
-        """Whether a sender that got ProducerQueueFull may continue.
+        """Whether the queue has enough space again after it refused a message with
+        ProducerQueueFull.
 
-        At most `READY_FRACTION` of the queue may be in use, and the refused message must fit.
+        That is the case when at most `READY_FRACTION` of the queue is in use and the refused
+        message would fit, or when the queue is empty.
         """
         return not self.pending_bytes or (
             self.pending_bytes <= self.limits.queue_bytes * READY_FRACTION
@@ -368,7 +373,7 @@ class ProducerCore:
             self.last_sequence_id = last_sequence_id
 
     def moved(self) -> None:
-        """Record that the next connection goes to another cluster, where this producer is new."""
+        """Record a failover, which means that the next connection goes to another cluster."""
         self._moved, self.producer_epoch = True, 0
 
     def _continue_after(self, last_sequence_id: int) -> None:
@@ -390,10 +395,10 @@ class ProducerCore:
         self._last_added += shift
 
     def paced(self, messages_per_s: int, bytes_per_s: int, *, throttled: bool) -> None:
-        """Size batches for the topic's publish rate limit, where 0 means no limit.
+        """Adapt the batch size to the topic's publish rate limits. A limit of 0 means no limit.
 
-        `throttled` says whether the broker is throttling this producer, which suspends the send
-        timeout.
+        If `throttled` is true, the broker is throttling this producer, and the send timeout is
+        suspended.
         """
         capacity_bytes = self.max_message_bytes - HEADER.size - len(self.producer_name.encode())
         # Use half, because a message with all columns takes more than OVERHEAD_BYTES.
@@ -456,13 +461,17 @@ class ProducerCore:
         error: MagnetarError | None = None,
         parts: Sequence[StoredPart] = (),
     ) -> Batch | None:
-        """Handle a receipt. Return the batch that it completes, or None for a duplicate receipt.
+        """Handle the broker's receipt for a batch.
 
-        Raises InvalidFrame if the receipt is not for the oldest batch in flight.
+        Returns the completed batch, or None if the receipt is a duplicate. Raises InvalidFrame if
+        the receipt is neither a duplicate nor for the oldest batch in flight.
 
-        Raises `error` if the batch's outcome is unknown or the batch was only partly stored. The
-        caller must then reconnect. It also raises `error` if the topic is terminated or the
-        producer is fenced, which ends the producer.
+        The argument `error` is the error in the receipt, if any. Usually it just fails the batch,
+        but it is raised in two cases:
+
+        - The batch's outcome is unknown, or the batch was only partly stored. The caller must
+          reconnect.
+        - The topic is terminated, or the producer is fenced. This ends the producer.
         """
         if not self._in_flight:
             self._check_duplicate_receipt(first_sequence_id)
@@ -508,8 +517,9 @@ class ProducerCore:
     def expire(self, reason: MagnetarError | None = None) -> list[Batch]:
         """Fail all pending messages if the oldest has reached the send timeout.
 
-        If only the oldest message failed, later messages could be stored without it, which would
-        break the order. `reason` is the likely cause, which is added to the error.
+        All messages must fail together. Otherwise later messages could be stored without the oldest
+        message, which would break the order. The argument `reason` is the likely cause of the
+        timeout, and is added to the error's text.
 
         Returns the failed batches. If there are any, the caller must reconnect, and the application
         may resend the messages with the same sequence ids.
@@ -607,9 +617,10 @@ class ProducerCore:
 
 
 def paced_size(limit: int, per_s: int) -> int:
-    """Reduce a batch size limit (messages or bytes) to suit a publish rate of `per_s`.
+    """Reduce a batch size limit (in messages or bytes) to suit a publish rate limit.
 
-    A rate of 0 means no rate limit, and leaves `limit` unchanged.
+    The argument `per_s` is the rate limit per second. If it is 0, the rate is unlimited and the
+    size limit is returned unchanged.
     """
     return min(limit, math.ceil(per_s / PACED_BATCHES_PER_S)) if per_s else limit
 

@@ -50,12 +50,13 @@ def route(router: MessageRouter, message: OutgoingMessage, partitions: int) -> i
 def first_partitions(stored: Sequence[int]) -> int:
     """Return the number of partitions that the topic had when a producer name was first used.
 
-    `stored` has one value per partition: the topic's partition count when that partition first saw
-    the name. Normally the result is the first partition's value.
+    Each partition records the topic's partition count when it first sees a producer name. The
+    argument `stored` lists these counts by partition. Normally the result is the count of the first
+    partition.
 
-    A value of 0 means that the partition first saw the name under an older release, which recorded
-    no count. Producers of that release opened every partition that existed. The result is then the
-    number of partitions up to and including the last one with a 0.
+    An older release recorded no count, which appears as 0. Its producers opened every partition
+    that existed, so each of those partitions has a 0. If the first count is 0, the result is
+    therefore the number of partitions up to and including the last 0.
     """
     if stored[0]:
         return min(stored[0], len(stored))
@@ -63,12 +64,14 @@ def first_partitions(stored: Sequence[int]) -> int:
 
 
 class RoundRobin:
-    """Routes keyless messages round robin, sending a run of consecutive messages to each partition.
+    """Routes keyless messages round robin, sending several consecutive messages to each partition.
 
-    A run ends at a message or byte limit, or as soon as its batch has been sent. A slow producer
-    sends each message in its own batch, and so changes the partition with every message. With
-    `even`, only the message limit ends a run. Routing is then deterministic, so messages that are
-    sent again reach the same partitions.
+    The router moves to the next partition at a message limit, at a byte limit, or as soon as the
+    current batch has been sent. A slow producer sends each message in its own batch, and so changes
+    the partition with every message.
+
+    If `even` is true, only the message limit applies. Routing is then deterministic, so messages
+    that are sent again reach the same partitions.
     """
 
     __slots__ = ("_even", "_left", "_left_bytes", "_number", "_ticket", "run_messages")
@@ -100,10 +103,10 @@ class RoundRobin:
         self._ticket = ticket
 
     def begin_many(self, count: int, partitions: int) -> int:
-        """Prepare to route `count` messages. Return how many consecutive ones go to each partition.
+        """Prepare to route `count` messages, and return how many consecutive messages each
+        partition gets.
 
-        A large `count` is divided equally among the partitions, so that each partition gets one
-        chunk.
+        If there are many messages, they are divided equally, so that each partition gets one chunk.
         """
         share = -(-count // partitions)
         if self._even or share <= self.run_messages:
@@ -112,7 +115,9 @@ class RoundRobin:
         return share
 
     def run(self, run_messages: int, partitions: int) -> tuple[int, int]:
-        """Return the current partition, and how many more messages go to it before the next one."""
+        """Return the current partition, and the number of messages left in that partition's
+        turn.
+        """
         if self._left <= 0:
             self._begin(run_messages)
         return self._number % partitions, self._left

@@ -63,7 +63,7 @@ def _delivery_time_ms(
 ) -> int | None:
     """Return the value for `Options.deliver_at_ms`.
 
-    For `deliver_after`, this is the due time on the monotonic clock, negated.
+    If `deliver_after` is given, the result is the due time on the monotonic clock, negated.
     """
     by_this_clock_ms = due_ms(clock, deliver_at, deliver_after)
     if deliver_after is None:
@@ -76,7 +76,8 @@ def due_ms(
 ) -> int | None:
     """Return the delivery time in milliseconds since the epoch, or None for immediate delivery.
 
-    Raises InvalidArgument if both arguments are given, or if one is invalid.
+    Raises InvalidArgument if both `deliver_at` and `deliver_after` are given, or if either is
+    invalid.
     """
     if deliver_after is not None:
         if deliver_at is not None:

@@ -12,7 +12,7 @@ from magnetar.scheduled_id import ScheduledId
 from magnetar.sending.batch import Batch
 
 MessageRange = tuple[Batch, int, int, int]
-"""Consecutive messages: their batch, the first index, their number, and the partition."""
+"""Consecutive messages of one batch, as (batch, first index, message count, partition)."""
 
 
 def settled(batch: Batch) -> asyncio.Future[None]:
