@@ -147,15 +147,15 @@ class ConsumerSession:
         self.unacknowledged = 0
         """Number of messages in flight to this consumer.
 
-        Their entries are in `held`. `broker.dispatch.in_flight` maintains both.
+        `held` has the entries of these messages. The module `broker.dispatch.in_flight` updates
+        this count and `held`.
         """
         self.held: dict[tuple[int, int], None] = {}
         self.reports_begun = False
-        """Whether the client reports which messages its application has started to process.
+        """Whether the client tells the broker when its application starts to process a message.
 
-        The client reports only messages that are suspected of having crashed an earlier consumer. A
-        client with this feature can also resume its session after a reconnect, by presenting
-        `return_token`.
+        The client does this only for messages that may have crashed an earlier consumer. The same
+        flag shows that the client can resume its session after a reconnect, using `return_token`.
         """
         self.return_token = ""
         self.lost_access = False
@@ -197,8 +197,8 @@ class ConsumerSession:
     def acknowledgements_may_wait(self) -> bool:
         """Whether the client may delay acknowledgements to send them in groups.
 
-        This is false with key ordering, where later messages often wait for the acknowledgement of
-        earlier ones. The broker can ask for delayed acknowledgements at any time, with the event
+        This is false with key ordering, because a message often cannot be sent until an earlier
+        message is acknowledged. Even if this is true, the broker can end the delay with the event
         ACKNOWLEDGE_AT_ONCE.
         """
         return not self._subscription.dispatcher.mode.ordered
@@ -251,8 +251,9 @@ class ConsumerSession:
     def begin(self, positions: Sequence[MessagePosition]) -> None:
         """Record that the application has started to process these messages.
 
-        If the consumer then crashes, each of these messages that was already suspected of crashing
-        a consumer has its redelivery count incremented.
+        The broker uses this record to find out which message crashes consumers. If this consumer
+        crashes, a recorded message counts as failed, provided that the message may also have
+        crashed an earlier consumer.
         """
         if len(self.begun) > 2 * len(self.held) + SPARE_BEGUN:
             self.begun = {key: mask for key, mask in self.begun.items() if key in self.held}
@@ -314,9 +315,9 @@ class ConsumerSession:
     def close(self, in_progress: Sequence[MessagePosition] = ()) -> None:
         """Close the session at the client's request, and redeliver its unacknowledged messages.
 
-        If `reports_begun` is set, only the messages in `in_progress` have their redelivery count
-        incremented, and the others count as merely prefetched. Otherwise all the messages have
-        their count incremented.
+        If `self.reports_begun` is true, the redelivery count is incremented only for the messages
+        in `in_progress`, because the application never saw the remaining messages. Otherwise the
+        count is incremented for every unacknowledged message.
         """
         if not self.closed:
             self.closed = True

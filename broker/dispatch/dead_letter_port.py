@@ -21,9 +21,10 @@ class DeadLetters(Protocol):
         reason: str,
         done: Callable[[MagnetarError | None], None],
     ) -> None:
-        """Dead-letter the entry's messages in `mask`, each of which was delivered `attempts` times.
+        """Dead-letter the entry's messages that the bitmap `mask` selects.
 
-        They are acknowledged only after they are durable in the dead-letter topic. `done` is called
-        once that acknowledgement is durable too. Failures are retried as long as this broker owns
-        the topic.
+        `attempts` is the number of times that each message was delivered. The messages are
+        acknowledged only after they are durable in the dead-letter topic. `done` is called once
+        that acknowledgement is durable too. Failures are retried as long as this broker owns the
+        topic.
         """

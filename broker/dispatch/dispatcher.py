@@ -42,7 +42,7 @@ class DispatchHost(SenderHost, OutcomeHost, FilterHost, Protocol):
     def may_dispatch(self) -> bool: ...
 
     def turn_ended(self) -> None:
-        """Handle the end of a dispatch turn that sent all that can be sent for now."""
+        """Handle the end of a dispatch turn, after which no more messages can be sent for now."""
 
 
 class Dispatcher:
@@ -131,8 +131,8 @@ class Dispatcher:
     def has_untracked(self) -> bool:
         """Whether the dispatcher has stopped tracking some in-flight messages to save memory.
 
-        If their consumer leaves, dispatch restarts from the cursor, so these messages are still
-        redelivered.
+        Untracked messages are not lost. If their consumer leaves, dispatch restarts from the cursor
+        and delivers them again.
         """
         return self.sender.has_untracked
 
@@ -143,7 +143,7 @@ class Dispatcher:
 
     @property
     def problem(self) -> str | None:
-        """The error that keeps reads of the log from succeeding, or None."""
+        """The error that currently makes reads of the log fail, or None."""
         return self.reader.problem or self._cache.problem
 
     @property
@@ -189,7 +189,8 @@ class Dispatcher:
     def suspend(self, consumer: ConsumerSession) -> None:
         """Stop delivering to a disconnected consumer.
 
-        It keeps its messages until `remove_absent` or `reconnect` is called.
+        The consumer's unacknowledged messages stay assigned to it until `remove_absent` or
+        `reconnect` is called.
         """
         self.consumers.remove(consumer)
         consumer.permits = 0
@@ -216,7 +217,8 @@ class Dispatcher:
     ) -> None:
         """Replace a suspended consumer with its new session, `successor`.
 
-        The new session keeps the messages in `in_progress`, and the others are redelivered.
+        The new session keeps the messages in `in_progress`. The consumer's other unacknowledged
+        messages are redelivered.
         """
         self.consumers.append(successor)
         if self.order is not None:
@@ -232,7 +234,7 @@ class Dispatcher:
         self.schedule()
 
     def offer_all(self) -> None:
-        """Schedule dispatch after the limits have changed, and reconsider all skipped consumers."""
+        """Schedule dispatch after a limit has changed, since any consumer may now have capacity."""
         for consumer in self.consumers:
             self.sender.picker.offer(consumer)
         self.schedule()

@@ -45,7 +45,7 @@ class EntryCache:
         self._size_bytes = 0
         self._task: asyncio.Task[None] | None = None
         self.problem: str | None = None
-        """The error that keeps reads from succeeding, or None."""
+        """The error that currently makes reads of the log fail, or None."""
 
     def get(self, key: Key) -> StoredEntry | None:
         """Return the cached entry, or None on a miss.

@@ -76,18 +76,18 @@ class Expiry:
         return sum(mask.bit_count() for mask in self._dead_lettering.values())
 
     def dead_lettering_masks(self) -> Iterable[tuple[int, int]]:
-        """Return the expired messages that are being dead-lettered, by entry.
+        """Return the expired messages that are being dead-lettered, grouped by entry.
 
-        Each item is the ordinal (message number) at which an entry starts, and a bitmap of its
+        Each item is a pair: the offset of the entry's first message, and a bitmap of the expired
         messages.
         """
         return self._dead_lettering.items()
 
     def exhausted_masks(self) -> Iterable[tuple[int, int]]:
-        """Yield the messages that reached `max_deliveries`, by entry.
+        """Yield the messages that reached `max_deliveries`, grouped by entry.
 
-        Each item is the ordinal (message number) at which an entry starts, and a bitmap of its
-        messages.
+        Each item is a pair: the offset of the entry's first message, and a bitmap of the messages
+        that reached the limit.
         """
         times, counts = self._host.max_deliveries, self._host.counts
         for first in counts.delivered_at_least(times) if times else ():
@@ -99,7 +99,7 @@ class Expiry:
         return self._host.counts.mask_delivered(entry.first_ordinal, times) if times else 0
 
     def begin_turn(self) -> None:
-        """Read the clock and the policies, to use them throughout the next dispatch turn."""
+        """Read the clock and the expiry policies once for the whole next dispatch turn."""
         self._now_ms = self._clock.wall_ms()
         policies = self._host.policies
         self._ttl_ms = policies.message_ttl_ms
@@ -108,10 +108,10 @@ class Expiry:
         )
 
     def live(self, entry: StoredEntry, mask: int) -> int:
-        """Return the mask of the messages in `mask` that have not expired.
+        """Filter the expired messages out of the bitmap `mask`, and return the new bitmap.
 
-        The expired ones are acknowledged or dead-lettered. The messages in `mask` must be
-        unacknowledged.
+        The expired messages are acknowledged or dead-lettered. `mask` must select only
+        unacknowledged messages.
         """
         if not self._host.name:
             return mask
@@ -123,7 +123,7 @@ class Expiry:
         return mask & ~expired
 
     def expired_of(self, entry: StoredEntry, mask: int) -> int:
-        """Return the messages in `mask` that had expired at the last call of `begin_turn`."""
+        """Return a bitmap of the messages in `mask` that had expired when this turn began."""
         age_ms = self._now_ms - entry.append_time_ms
         if self._ttl_ms and age_ms >= self._ttl_ms:
             expired = mask
@@ -182,7 +182,7 @@ class Expiry:
         dead_letters.forward(self._host.name, entry, mask, deliveries, EXPIRED, done)
 
     def forget_below(self, floor: int) -> None:
-        """Stop tracking entries below the ordinal `floor`, since they are all acknowledged."""
+        """Stop tracking the acknowledged entries before the message offset `floor`."""
         for first, mask in list(self._dead_lettering.items()):
             if first + mask.bit_length() <= floor:
                 del self._dead_lettering[first]
@@ -193,7 +193,7 @@ class Expiry:
 
 
 def ttls_ms_of(entry: StoredEntry) -> list[int]:
-    """Return each message's own time to live, with 0 for none.
+    """Return each message's own time to live in milliseconds, or 0 for a message without one.
 
     If the entry cannot be decoded, all values are 0. The entry is then delivered, so that the
     consumer sees the decoding error.

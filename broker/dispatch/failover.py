@@ -12,10 +12,10 @@ class Failover(Generic[C]):
     """The consumers (members) of a failover subscription. One is active, and the rest stand by.
 
     On an unpartitioned topic, the active member stays active until it leaves, and then the oldest
-    member takes over. On a partition, the members are sorted by name, and the active one has the
-    index `partition % len(members)`. That spreads the partitions over the members. When a different
-    member is selected, the old one gets no more messages, but stays active until `switch()` is
-    called.
+    member takes over. On a partition, the members are sorted by name, and the member at index
+    `partition % len(members)` is selected. This rule spreads the partitions over the members. If
+    the selection changes, the previous member gets no more messages, but stays active until
+    `switch()` is called.
     """
 
     def __init__(self, partition: int = -1) -> None:
@@ -31,7 +31,7 @@ class Failover(Generic[C]):
 
     @property
     def served(self) -> C | None:
-        """The member that may get new messages, or None during a switch."""
+        """The member that may get new messages, or None while the active member is changing."""
         return self.active if self.successor is None else None
 
     def join(self, consumer: C, name: str) -> None:
@@ -52,9 +52,9 @@ class Failover(Generic[C]):
         self._choose()
 
     def replace(self, consumer: C, successor: C) -> None:
-        """Replace a reconnected member's old session with its new one, `successor`.
+        """Replace a reconnected member's old session with its new session, `successor`.
 
-        The member keeps its place in the order, and stays active if it was.
+        The member keeps its place in the order. An active member stays active.
         """
         self._members = {
             successor if one is consumer else one: known for one, known in self._members.items()
@@ -65,7 +65,7 @@ class Failover(Generic[C]):
             self.successor = successor
 
     def switch(self) -> None:
-        """Activate the successor. Call this when the active member has no messages left."""
+        """Activate the successor. Call this once the active member has no messages in flight."""
         if self.successor is not None:
             self.active, self.successor = self.successor, None
 

@@ -40,7 +40,10 @@ class Part:
 
 
 class InFlightEntry:
-    """An entry with messages in flight. With key ordering, `keys` has each message's key."""
+    """An entry with messages in flight.
+
+    If the subscription orders messages by key, `keys` lists the key of each message.
+    """
 
     __slots__ = ("count", "first_ordinal", "keys", "parts")
 
@@ -56,8 +59,8 @@ class InFlightEntry:
 class InFlightEntries:
     """One subscription's entries that are delivered, but not fully acknowledged.
 
-    Dispatch skips a consumer that cannot take more messages. When such a consumer's number of
-    in-flight messages falls, `on_capacity` is called.
+    `on_capacity` is called when a full consumer's number of in-flight messages falls, so that
+    dispatch can try that consumer again.
     """
 
     def __init__(self, on_capacity: Callable[[ConsumerSession], None]) -> None:
@@ -81,10 +84,7 @@ class InFlightEntries:
         return self.entries.values()
 
     def masks(self) -> dict[int, int]:
-        """Return a bitmap of the in-flight messages of each entry.
-
-        The key is the ordinal (message number) at which the entry starts.
-        """
+        """Return a bitmap of each entry's in-flight messages, keyed by the entry's first offset."""
         found: dict[int, int] = {}
         for sent in self.entries.values():
             for part in sent.parts:
@@ -121,12 +121,12 @@ class InFlightEntries:
             heapify(self._late)
 
     def settle(self, key: Key, mask: int) -> int:
-        """Remove acknowledged messages. Return the mask of those that were in flight."""
+        """Stop tracking acknowledged messages, and return a bitmap of the removed messages."""
         sent = self.entries.get(key)
         return 0 if sent is None else self._remove(key, sent, mask)
 
     def settle_below(self, floor: int) -> list[tuple[InFlightEntry, int]]:
-        """Remove and return the messages below this ordinal."""
+        """Remove and return the in-flight messages before the message offset `floor`."""
         settled: list[tuple[InFlightEntry, int]] = []
         # For entries sent in log order, the scan can stop at the first that remains.
         while self.entries and self._settle_below(next(iter(self.entries)), floor, settled):
@@ -150,7 +150,7 @@ class InFlightEntries:
     def take(self, key: Key, consumer: ConsumerSession, mask: int) -> list[tuple[int, int, str]]:
         """Record that these messages are no longer in flight to this consumer.
 
-        Return the removed messages in groups of (mask, redelivery count, last failure reason).
+        Return the removed messages as a list of (bitmap, redelivery count, last failure reason).
         """
         sent = self.entries.get(key)
         taken: list[tuple[int, int, str]] = []

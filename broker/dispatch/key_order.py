@@ -58,12 +58,12 @@ class KeyState(Generic[C, T]):
         """The value of `StickySlots.version` when `phase` was last updated."""
         self.in_flight = 0
         self.waiting: list[tuple[int, bool, T]] = []
-        """The key's waiting messages, as a heap of (ordinal, never delivered, caller's token)."""
+        """The key's waiting messages, as a heap of (offset, is first delivery, caller's token)."""
         self.failed: set[int] = set()
         self.failed_order: list[int] = []
 
     def first_failed(self) -> int | None:
-        """Return the ordinal of the key's first failed, unacknowledged message, or None."""
+        """Return the offset of the key's first failed, unacknowledged message, or None."""
         while self.failed_order and self.failed_order[0] not in self.failed:
             heappop(self.failed_order)
         return self.failed_order[0] if self.failed_order else None
@@ -83,7 +83,8 @@ class Routed(NamedTuple, Generic[C]):
 class KeyOrder(Generic[C, T]):
     """The ordering state of one subscription's keys.
 
-    `C` is the type of a consumer, and `T` that of the token that the caller attaches to a message.
+    `C` is the type of a consumer. `T` is the type of a token, an opaque value that the caller
+    attaches to each waiting message.
     """
 
     def __init__(self, *, sticky: bool, hold: bool) -> None:
@@ -94,7 +95,7 @@ class KeyOrder(Generic[C, T]):
         self._ready: dict[C | None, list[tuple[bool, int, KeyState[C, T]]]] = {}
         self._backed_up: dict[KeyState[C, T], None] = {}
         self._withdrawn: set[int] = set()
-        """Ordinals of messages that no longer need delivery, but are still queued by key."""
+        """Offsets of messages that no longer need delivery, but are still in their key's queue."""
         self._moved = False
         self.held_keys = 0
         """Number of keys that are blocked by a failed, unacknowledged message."""
@@ -112,9 +113,10 @@ class KeyOrder(Generic[C, T]):
             self._moved = True
 
     def leave(self, consumer: C) -> None:
-        """Reassign a consumer's keys to the other consumers.
+        """Reassign a consumer's keys to the remaining consumers.
 
-        The caller must still report its in-flight messages with `returned` or `settled`.
+        The caller must still report each of that consumer's in-flight messages, by calling
+        `returned` or `settled`.
         """
         if self.sticky:
             self._slots.leave(consumer)
@@ -123,9 +125,10 @@ class KeyOrder(Generic[C, T]):
     # --- sending
 
     def route(self, keys: Keys, mask: int, capacity: Callable[[C], int]) -> Routed[C]:
-        """Route the messages in `mask` of the log's next entry, which were never delivered.
+        """Assign new messages to consumers by key. The bitmap `mask` selects the messages.
 
-        `capacity` returns how many messages a consumer may get now. It is called once per consumer.
+        The messages must belong to the log's next entry. `capacity` returns how many messages a
+        consumer may get now. It is called once per consumer.
         """
         return (
             self._route_sticky(keys, mask, capacity)
@@ -193,7 +196,7 @@ class KeyOrder(Generic[C, T]):
                 self._wait(self._state(key), first + index, token, fresh=fresh)
 
     def first(self, consumer: C | None) -> KeyState[C, T] | None:
-        """Return the next key with a waiting message that this consumer may get.
+        """Return the next key whose first waiting message may go to this consumer.
 
         Redeliveries come first, then new messages in log order. If keys are not assigned to
         consumers (`sticky` is false), pass None as the consumer.
@@ -210,7 +213,7 @@ class KeyOrder(Generic[C, T]):
         return None
 
     def owners_waited_for(self) -> list[C | None]:
-        """Return the consumers that may have messages ready to be sent to them."""
+        """Return the consumers for which messages may be waiting."""
         if self._moved:
             self._rebuild_ready()
         return list(self._ready)
@@ -228,9 +231,7 @@ class KeyOrder(Generic[C, T]):
         return min(firsts, key=_rank) if firsts else None
 
     def send(self, state: KeyState[C, T], consumer: C) -> int:
-        """Record that the key's first waiting message goes to this consumer, and return its
-        ordinal.
-        """
+        """Record that the key's first waiting message goes to this consumer. Return its offset."""
         ordinal = heappop(state.waiting)[0]
         if self.sticky:
             owner = self._slots.owner(state.slot)
@@ -266,9 +267,9 @@ class KeyOrder(Generic[C, T]):
     ) -> None:
         """Record that messages in flight need redelivery.
 
-        If `now` is true, the messages are queued at once. Otherwise the caller queues them later
-        with `set_aside`. If `failed` and `self.hold` are both true, the messages block later ones
-        with the same keys.
+        If `now` is true, the messages are queued at once. Otherwise the caller must queue them
+        later with `set_aside`. If `failed` and `self.hold` are both true, each message blocks later
+        messages with the same key.
         """
         for index in set_bits(mask):
             key = keys[index]
@@ -280,7 +281,7 @@ class KeyOrder(Generic[C, T]):
             self._put_back(state, first + index, token, failed=failed, now=now)
 
     def kept(self, first: int, keys: Keys, mask: int, token: T, *, failed: bool, now: bool) -> None:
-        """Record that messages need redelivery. Unlike in `returned`, they are not in flight."""
+        """Record that messages need redelivery, like `returned`, but for messages not in flight."""
         for index in set_bits(mask):
             key = keys[index]
             if key is not None:
@@ -312,7 +313,10 @@ class KeyOrder(Generic[C, T]):
     # --- statistics
 
     def backed_up(self) -> Iterator[tuple[KeyState[C, T], bool]]:
-        """Yield each key with waiting messages, and whether a failed message blocks them."""
+        """Yield a pair for each key with waiting messages.
+
+        The pair holds the key's state, and whether a failed message blocks the key.
+        """
         if self._moved:
             self._rebuild_ready()
         for state in self._backed_up:
@@ -351,7 +355,7 @@ class KeyOrder(Generic[C, T]):
             self._mark_ready(state)
 
     def _decrement_in_flight(self, state: KeyState[C, T]) -> bool:
-        """Decrement the key's count of messages in flight. Return whether none is left."""
+        """Decrement the key's count of messages in flight. Return whether the count is now 0."""
         state.in_flight -= 1
         assert state.in_flight >= 0, f"negative in-flight count for key {state.key!r}"
         if state.in_flight:
@@ -367,9 +371,7 @@ class KeyOrder(Generic[C, T]):
                 self.held_keys -= 1
 
     def _refresh(self, state: KeyState[C, T]) -> None:
-        """Check whether the key's first waiting message can be sent now, and forget the key if it
-        is idle.
-        """
+        """Mark the key as ready if its next message can be sent. Forget an idle key."""
         while state.waiting and state.waiting[0][0] in self._withdrawn:
             self._withdrawn.discard(heappop(state.waiting)[0])
         if state.waiting:
@@ -380,7 +382,7 @@ class KeyOrder(Generic[C, T]):
             self._states.pop(state.key, None)
 
     def _mark_ready(self, state: KeyState[C, T]) -> None:
-        """Queue the key for the consumer that may get its next message, unless it is blocked."""
+        """Add the key to the queue of its next message's consumer. Skip a blocked key."""
         target = self._target(state)
         if target is not NOWHERE:
             entry = (*_rank(state), state)

@@ -8,13 +8,16 @@ from enum import IntEnum, auto
 
 class Phase(IntEnum):
     IDLE = auto()
-    """No message of the key is in flight. The next one goes to the owner of its hash slot."""
+    """No message of the key is in flight.
+
+    The key's next message goes to the consumer that owns the key's hash slot.
+    """
     FLOWING = auto()
-    """The key's owner has messages of the key in flight, and gets the next ones too."""
+    """Messages of the key are in flight to the key's owner, which also gets later messages."""
     DRAINING = auto()
     """Messages of the key are in flight to a consumer that does not own the key.
 
-    Later messages of the key wait until none is in flight.
+    Later messages of the key wait until that consumer has finished with the earlier messages.
     """
 
 
@@ -27,9 +30,9 @@ class Step(IntEnum):
     LAST_SETTLED = auto()
     """The key's last message in flight was acknowledged or queued for redelivery."""
     MOVED_AWAY = auto()
-    """The key was reassigned while its owner had messages of it in flight."""
+    """The key was reassigned while messages with that key were in flight to the old owner."""
     MOVED_BACK = auto()
-    """The key was assigned back to the consumer that has its messages in flight."""
+    """The key was assigned back to the consumer that still has the key's in-flight messages."""
 
 
 TRANSITIONS: Mapping[tuple[Phase, Step], Phase] = {

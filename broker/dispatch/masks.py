@@ -8,9 +8,9 @@ from heapq import heapify, heappop, heappush
 from magnetar.entry import indexes_of
 
 SPARSE = 16
-"""A mask is sparse if at most one in `SPARSE` of its bits is set.
+"""Density threshold: a bitmap is sparse if at most 1/`SPARSE` of its bits are set.
 
-For a sparse mask, `set_bits` jumps from one set bit to the next instead of testing every bit.
+In a sparse bitmap, `set_bits` jumps from one set bit to the next instead of testing every bit.
 """
 
 
@@ -30,10 +30,10 @@ def set_bits(mask: int) -> Sequence[int]:
 
 
 def in_order(masks: Iterable[int]) -> list[tuple[int, int]]:
-    """Merge disjoint bitmaps of an entry's messages into message order.
+    """Split disjoint bitmaps into pieces that can be processed in message order.
 
-    Return a list of (index in `masks`, part of that bitmap). A bitmap is split wherever a message
-    of another bitmap lies between two of its messages.
+    Return a list of (index in `masks`, piece of that bitmap). For example, `[0b101, 0b010]` gives
+    `[(0, 0b001), (1, 0b010), (0, 0b100)]`.
     """
     heap = [(mask & -mask, place, mask) for place, mask in enumerate(masks) if mask]
     heapify(heap)

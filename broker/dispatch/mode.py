@@ -15,10 +15,10 @@ SINGLE_CONSUMER = (SubscriptionKind.EXCLUSIVE, SubscriptionKind.BROADCAST)
 
 @dataclass(frozen=True, slots=True)
 class Mode:
-    """A subscription's type, and the delivery rules that follow from it.
+    """A subscription's type, and the delivery rules that follow from the type.
 
-    With `hold`, a failed message blocks later messages with the same key. `partition` is -1 if the
-    topic is not a partition.
+    If `hold` is true, a failed message blocks later messages with the same key. `partition` is -1
+    if the topic is not a partition.
     """
 
     kind: SubscriptionKind
@@ -52,9 +52,7 @@ class Mode:
 
     @property
     def waits_for_absent(self) -> bool:
-        """Whether a disconnected consumer stays active until it reconnects or its grace period
-        ends.
-        """
+        """Whether a disconnected consumer stays active for a grace period, so it can reconnect."""
         return self.kind is SubscriptionKind.FAILOVER
 
     @property

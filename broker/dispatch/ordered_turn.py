@@ -28,12 +28,13 @@ class Unrouted(NamedTuple):
 class OrderedTurn:
     """Dispatches messages while keeping each key in order.
 
-    The order is: messages queued by key, then messages without a key, then new messages. Up to
-    `look_ahead_messages` messages of blocked keys are queued, so that other keys can continue.
+    Waiting messages with a key are sent first, then waiting messages without a key, then new
+    messages. Up to `look_ahead_messages` messages of blocked keys are queued, so that other keys
+    can continue.
 
-    A key's owner is bypassed if it accepts nothing for `idle_owner_s` while nothing is in flight.
-    Other consumers then get the key's messages. `wake_in` schedules dispatch after the given number
-    of seconds.
+    A consumer that accepts no messages can stall the subscription. If a stall lasts for
+    `idle_owner_s` with nothing in flight, the waiting messages go to other consumers. The callback
+    `wake_in` schedules dispatch after the given number of seconds.
     """
 
     def __init__(
@@ -99,9 +100,10 @@ class OrderedTurn:
             pass
 
     def _serve_entry(self, owner: ConsumerSession | None, consumer: ConsumerSession) -> bool:
-        """Send waiting messages of one entry that have the same redelivery count and reason.
+        """Send a group of waiting messages from one entry to the consumer.
 
-        Return whether any message was sent or dropped.
+        All messages in the group have the same redelivery count and failure reason. Return whether
+        any message was sent or dropped.
         """
         sender, order = self._sender, self._order
         state = order.first(owner)
@@ -180,7 +182,7 @@ class OrderedTurn:
     # --- new messages
 
     def _read(self) -> bool:
-        """Route the log's next messages. Return False if there are none or there is no capacity."""
+        """Route the log's next messages. Return False if the log or the capacity is exhausted."""
         sender = self._sender
         if sender.picker.first(sender.has_capacity) is None:
             return False
@@ -246,8 +248,8 @@ class OrderedTurn:
     ) -> Piece | None:
         """Route messages that were just read from the log, but have failed before.
 
-        That happens after the topic moved to this broker or the subscription's type changed. Return
-        the messages without a key, which any consumer may get.
+        Failed messages are read again after the topic moves to this broker or the subscription's
+        type changes. Return the messages that have no key, since any consumer may get them.
         """
         if self._outcomes.defer_if_needed(entry, mask, keys, history):
             return None

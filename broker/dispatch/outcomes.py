@@ -22,7 +22,7 @@ from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
 
 EARLY_S = 0.001
-"""Tolerance for rounding between the event loop's timers and the clock."""
+"""How many seconds early a redelivery delay may end, to allow for rounding in timers."""
 
 Order = KeyOrder[ConsumerSession, WaitingEntry]
 
@@ -31,9 +31,10 @@ Order = KeyOrder[ConsumerSession, WaitingEntry]
 class Failure:
     """Describes why messages were not acknowledged, and how to redeliver them.
 
-    If `counted` is true, their redelivery count is incremented. If `holds` is true, they block
-    later messages with the same keys, subject to the option `hold_failed_keys`. `suspect` means
-    that one of the failed messages may have crashed its consumer (see `broker.state.suspects`).
+    If `counted` is true, the messages' redelivery count is incremented. If `holds` is true and the
+    option `hold_failed_keys` is on, each message blocks later messages with the same key. If
+    `suspect` is true, one of the messages may have crashed its consumer (see
+    `broker.state.suspects`).
     """
 
     counted: bool = True
@@ -44,12 +45,12 @@ class Failure:
 
 
 LEFT = Failure(holds=False)
-"""The consumer left. Its messages count as failed, but do not block their keys."""
+"""The consumer left. Its messages count as failed, but do not block later messages."""
 LOST = Failure(counted=False, holds=False, suspect=True)
 """The consumer's connection was lost.
 
-Each of its messages is suspected of having crashed the consumer. None counts as failed, because the
-application may never have seen it.
+Any of the consumer's messages may have crashed it. The messages do not count as failed, because the
+application may never have seen them.
 """
 UNUSED = Failure(counted=False, holds=False)
 """The messages were only prefetched, so they do not count as failed."""
@@ -130,8 +131,8 @@ class OutcomeHandler:
     def take_all_back(self, consumer: ConsumerSession) -> None:
         """Queue all messages of a departed consumer for redelivery.
 
-        Their redelivery count is incremented, unless the consumer's credentials or permissions
-        became invalid.
+        The messages' redelivery count is incremented, unless the consumer was removed because its
+        credentials or permissions became invalid.
         """
         for key in list(consumer.held):
             self.take_back(consumer, key, -1, UNUSED if consumer.lost_access else LEFT)
@@ -139,7 +140,8 @@ class OutcomeHandler:
     def take_back_late(self, consumer: ConsumerSession) -> None:
         """Queue the active consumer's unacknowledged messages for redelivery.
 
-        This is called when a failover has waited too long for their acknowledgements.
+        This is called when a failover has waited too long for that consumer to acknowledge its
+        messages.
         """
         if consumer.reports_begun:
             self.take_back_lost(consumer)
@@ -149,9 +151,9 @@ class OutcomeHandler:
     def take_back_lost(self, consumer: ConsumerSession) -> None:
         """Queue the messages of a disconnected or unresponsive consumer for redelivery.
 
-        A message counts as failed only if it was already suspected of crashing a consumer and the
-        application had started to process it. All others are marked as suspected (see
-        `broker.state.suspects`).
+        Any of these messages may have crashed the consumer, so they are marked as suspects (see
+        `broker.state.suspects`). A message counts as failed only if it was already a suspect and
+        the application had started to process it.
         """
         if consumer.lost_access:
             self.take_all_back(consumer)
@@ -175,7 +177,10 @@ class OutcomeHandler:
     def transfer(
         self, source: ConsumerSession, target: ConsumerSession, in_progress: Mapping[Key, int]
     ) -> None:
-        """Move the messages `in_progress` to a consumer's new session, and redeliver the rest."""
+        """Transfer the messages in `in_progress` to a reconnected consumer's new session.
+
+        The old session's other messages are redelivered.
+        """
         for key in list(source.held):
             self._in_flight.transfer(key, in_progress.get(key, 0), source, target)
             self.take_back(source, key, -1, UNUSED)
@@ -183,9 +188,9 @@ class OutcomeHandler:
     def take_back_untracked(
         self, entry: StoredEntry, mask: int, before: History, failure: Failure
     ) -> None:
-        """Queue messages for redelivery that were delivered, but are no longer tracked.
+        """Queue delivered messages for redelivery, although they are not recorded as in flight.
 
-        The dispatcher may stop tracking in-flight messages to save memory.
+        Such messages exist because the dispatcher may drop its in-flight records to save memory.
         """
         self._requeue(
             (entry.ledger_id, entry.entry_id),
@@ -202,9 +207,9 @@ class OutcomeHandler:
     def defer_if_needed(
         self, entry: StoredEntry, mask: int, keys: Sequence[str | None] | None, history: History
     ) -> bool:
-        """Defer previously failed messages that are still delayed or must be dead-lettered.
+        """Postpone failed messages if their delay has not ended or they must be dead-lettered.
 
-        Return True if the messages were deferred, and False if they can be delivered now.
+        Return True if the messages were postponed, and False if they can be delivered now.
         """
         delay_s = history.left_s(self._clock.wall_ms()) if history.due_ms else 0.0
         if not delay_s and not 0 < self._host.max_deliveries <= history.count:
@@ -357,7 +362,7 @@ class OutcomeHandler:
             self._exhausted.popleft()
 
     def dead_letter(self, entry: StoredEntry, mask: int, redelivered: int, reason: str) -> None:
-        """Dead-letter these messages, unless that has already begun."""
+        """Dead-letter these messages, skipping any that are already being dead-lettered."""
         key, epoch = (entry.ledger_id, entry.entry_id), self._host.epoch
         mask &= ~self._dead_lettering.get(key, 0)
         if not mask:
@@ -386,7 +391,7 @@ class OutcomeHandler:
     # --- settling
 
     def span_of(self, key: Key) -> tuple[int, int] | None:
-        """Return the first ordinal and message count of an in-flight or waiting entry, or None."""
+        """Return an entry's first offset and message count, or None if the entry is not tracked."""
         known = self._in_flight.entries.get(key) or self._waiting.entries.get(key)
         return None if known is None else (known.first_ordinal, known.count)
 
@@ -410,7 +415,7 @@ class OutcomeHandler:
             self._withdraw(self._waiting.settle(key, mask))
 
     def settle_below(self, floor: int) -> None:
-        """Stop tracking the messages below the ordinal `floor`, which are all acknowledged."""
+        """Stop tracking the messages before the offset `floor`. They are all acknowledged."""
         for sent, hit in self._in_flight.settle_below(floor):
             if self.order is not None and sent.keys is not None:
                 self.order.settled(sent.first_ordinal, sent.keys, hit)
@@ -418,7 +423,10 @@ class OutcomeHandler:
             self._withdraw(self._waiting.settle_below(floor))
 
     def settle_range(self, first: int, end: int) -> None:
-        """Drop the waiting messages with ordinals first..end-1. Messages in flight are kept."""
+        """Drop the waiting messages with offsets in `range(first, end)`.
+
+        Messages in flight are kept.
+        """
         if self._waiting.entries:
             self._withdraw(self._waiting.settle_range(first, end))
 
@@ -462,7 +470,7 @@ class OutcomeHandler:
 
 
 def keyed_of(keys: Sequence[str | None], mask: int) -> int:
-    """Return the messages of `mask` that have a key."""
+    """Return a bitmap of the messages in `mask` that have a key."""
     if None not in keys:
         return mask & full_mask(len(keys))
     for index, key in enumerate(keys):

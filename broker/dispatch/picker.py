@@ -123,9 +123,9 @@ class RoundRobinPicker:
 class FailoverPicker:
     """Picks the active consumer of a failover subscription, and notifies consumers of changes.
 
-    Before another consumer becomes active, the current one has `drain_s` seconds to acknowledge its
-    messages. After that, the picker calls `take_back` to queue the remaining messages for
-    redelivery, and `wake` to resume dispatch.
+    Before a switch, the active consumer has `drain_s` seconds to acknowledge its messages. When
+    that time is up, the picker calls `take_back` to queue the remaining messages for redelivery,
+    and then calls `wake` to resume dispatch.
     """
 
     def __init__(
@@ -202,9 +202,9 @@ class FailoverPicker:
                 self._announced.notify(ConsumerEvent.BECAME_ACTIVE)
 
     def _force_switch(self) -> None:
-        """Activate the next consumer, because the active one did not acknowledge in time.
+        """Activate the next consumer, because the active consumer's time to acknowledge is up.
 
-        Its unacknowledged messages are redelivered.
+        The old consumer's unacknowledged messages are redelivered.
         """
         self._timer = None
         if self.switching and self._group.active is not None:

@@ -27,7 +27,7 @@ class PlainTurn:
                 return
 
     def _serve_fresh(self) -> bool:
-        """Send the log's next messages. Return False if there are none or there is no capacity."""
+        """Send the log's next messages. Return False if the log or the capacity is exhausted."""
         sender = self._sender
         consumer = sender.picker.first(sender.has_capacity)
         capacity = sender.fresh_capacity() if consumer is not None else 0
@@ -50,7 +50,7 @@ class PlainTurn:
         return True
 
     def _queue_redelivered(self, entry: StoredEntry, mask: int) -> None:
-        """Queue an entry in which some messages failed before the topic moved to this broker."""
+        """Queue an entry for redelivery, because it has messages that failed on another broker."""
         sender, found = self._sender, []
         for part, history in sender.host.counts.split(entry.first_ordinal, mask) if mask else ():
             if not self._outcomes.defer_if_needed(entry, part, None, history):

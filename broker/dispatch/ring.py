@@ -12,9 +12,9 @@ C = TypeVar("C", bound=Hashable)
 class Ring(Generic[C]):
     """The consumers that may be able to take messages, in round-robin order.
 
-    A consumer that cannot take messages is removed when its turn comes, so idle consumers cost
-    nothing. `offer` adds it again at the back. The other consumers keep their order, so each gets
-    one turn before any gets a second.
+    A full consumer is removed when its turn comes, so that later rounds do not check it. `offer`
+    adds the consumer again at the back. The order never changes otherwise, so each consumer gets
+    one turn per round.
     """
 
     __slots__ = ("_turns",)
@@ -34,7 +34,7 @@ class Ring(Generic[C]):
         self._turns.pop(consumer, None)
 
     def first(self, has_capacity: Callable[[C], bool]) -> C | None:
-        """Return the first consumer that has capacity, and remove those before it from the ring."""
+        """Return the first consumer that has capacity. Skipped consumers leave the ring."""
         turns = self._turns
         while turns:
             consumer = next(iter(turns))

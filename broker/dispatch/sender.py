@@ -56,7 +56,7 @@ class Piece(NamedTuple):
 
     @property
     def ordinal(self) -> int:
-        """The ordinal of the first message."""
+        """The offset of the first message."""
         return self.entry.first_ordinal + (self.mask & -self.mask).bit_length() - 1
 
 
@@ -121,10 +121,10 @@ class Sender:
         self.budget = 0
         self._served: dict[int, ConsumerSession] = {}
         self.last_capacity = 0
-        """How many messages the consumer in the last `has_capacity` call could take."""
+        """The capacity, in messages, that the last call of `has_capacity` computed."""
         self.opened = OpenedEntry()
         self.reading = False
-        """Whether the next entry to send is still being read."""
+        """Whether dispatch is waiting for the next entry to be read from storage."""
         self._consumer_bound = NO_BOUND
         self._subscription_bound = NO_BOUND
         self._found_at_bound: dict[ConsumerSession, None] = {}
@@ -156,7 +156,10 @@ class Sender:
                 self.picker.offer(consumer)
 
     def leave(self, consumer: ConsumerSession, successor: ConsumerSession | None = None) -> None:
-        """Remove a consumer that has no messages left, or replace it with its `successor`."""
+        """Remove a consumer that has no messages in flight.
+
+        If `successor` is given, that session takes the consumer's place.
+        """
         if successor is None:
             self.picker.leave(consumer)
         else:
@@ -230,11 +233,10 @@ class Sender:
 
     @property
     def _may_untrack(self) -> bool:
-        """Whether the oldest entries in flight may be forgotten to save memory.
+        """Whether the records of the oldest in-flight entries may be dropped to save memory.
 
-        This requires a single consumer, no key ordering and no limit on unacknowledged messages.
-        When that consumer leaves, dispatch restarts from the cursor, so the forgotten entries are
-        still redelivered.
+        This requires a single consumer, no key ordering and no limit on unacknowledged messages. No
+        message is lost, because dispatch restarts from the cursor when that consumer leaves.
         """
         return (
             self._consumer_bound == NO_BOUND and self.mode.single_consumer and not self.mode.ordered
@@ -243,7 +245,7 @@ class Sender:
     # --- messages
 
     def deliverable(self, entry: StoredEntry, mask: int) -> int:
-        """Return the messages in `mask` that are neither acknowledged nor expired."""
+        """Return a bitmap of the messages in `mask` that are neither acknowledged nor expired."""
         mask &= ~self.host.cursor.mask(entry.first_ordinal, entry.count)
         if not mask:
             self.budget -= ENTRY_COST_BYTES
@@ -257,8 +259,8 @@ class Sender:
         """Return the queue whose first item is to be sent next.
 
         Return None if there is nothing to send, or if the next entry is still being read. If the
-        subscription delivers in log order, the messages with the lowest ordinal come first, as
-        cumulative acknowledgement requires.
+        subscription delivers in log order, the queue with the lowest offset is chosen, because
+        cumulative acknowledgement relies on that order.
         """
         pieces = self.redeliveries or self.unsent or None
         entry = self.waiting.first_in_turn() if self.waiting.entries else None
@@ -284,16 +286,19 @@ class Sender:
         return self.redeliveries
 
     def in_message_order(self, pieces: list[Piece]) -> list[Piece]:
-        """Split and sort the pieces of one entry into message order, if the mode requires it."""
+        """Put one entry's groups of messages in message order, splitting groups as needed.
+
+        This is done only if the subscription's type requires delivery in order.
+        """
         if not self.mode.in_order or len(pieces) < 2:
             return pieces
         runs = in_order([piece.mask for piece in pieces])
         return [pieces[place]._replace(mask=run) for place, run in runs]
 
     def serve(self, pieces: deque[Piece]) -> bool:
-        """Send messages from `pieces[0]` to the next consumer, as many as it can take.
+        """Send the next consumer as many messages from `pieces[0]` as it can take.
 
-        Return False if no consumer can take any, or a limit of the subscription is reached.
+        Return False if no consumer has capacity, or if a limit of the subscription is reached.
         """
         consumer = self.picker.first(self.has_capacity)
         if consumer is None:

@@ -86,9 +86,9 @@ class StickySlots(Generic[C]):
         return taken
 
     def _resize(self, size: int, new_size: int) -> int:
-        """Pick a member that has `size` slots, record that it has `new_size`, and return its id.
+        """Pick a member with `size` slots, set its slot count to `new_size`, and return its id.
 
-        The member that has had `size` slots the longest is picked.
+        If several members qualify, pick the member whose count has been unchanged the longest.
         """
         numbers = self._by_size[size]
         number = next(iter(numbers))

@@ -71,9 +71,12 @@ class ConsumerSnapshot:
 class SubscriptionStats:
     """Statistics of one subscription. Counts are in messages unless the name says otherwise.
 
-    `backlog` is the exact number of messages not yet acknowledged. Of these, `unacknowledged` are
-    in flight to consumers, `set_aside` wait for a busy key or consumer, and `waiting` were
-    delivered before and are no longer in flight. `waiting` includes `delayed` and `dead_lettering`.
+    `backlog` is the exact number of messages not yet acknowledged. It includes these counts:
+
+    - `unacknowledged`: in flight to consumers.
+    - `set_aside`: waiting for a busy key or consumer.
+    - `waiting`: delivered before, and no longer in flight. This count includes `delayed` and
+      `dead_lettering`.
     """
 
     name: str

@@ -30,7 +30,7 @@ def _subscription_limit(policies: TopicPolicies) -> Limit:
 class DispatchThrottle:
     """Applies the rate limits of a subscription and its topic to one dispatcher.
 
-    `turn` is called to resume dispatch after a wait.
+    The callback `turn` resumes dispatch when the limits allow more messages.
     """
 
     __slots__ = ("_of_subscription", "_of_topic", "_turn", "queues")
@@ -52,7 +52,7 @@ class DispatchThrottle:
 
     @property
     def held_by(self) -> Limit | None:
-        """The limit that the dispatcher is waiting for, or None."""
+        """The rate limit that currently pauses the dispatcher, or None."""
         return next((one.rate.limit for one in self.queues if self._turn in one), None)
 
     def admits(self) -> bool:
@@ -60,9 +60,10 @@ class DispatchThrottle:
         return all(queue.admits(self._turn) for queue in self.queues)
 
     def affordable(self, entry: StoredEntry, messages: int) -> int:
-        """Return how many of the entry's `messages` the rate limits allow now.
+        """Return how many messages of the entry the rate limits allow now, up to `messages`.
 
-        The result is at least 1, so that a message larger than the byte rate is delivered too.
+        The result is at least 1. Otherwise a message larger than one second's byte limit could
+        never be delivered.
         """
         for queue in self.queues:
             messages = max(1, queue.rate.affordable(messages, len(entry.body) / entry.count))

@@ -20,7 +20,7 @@ class Wait(IntEnum):
     """The reason why messages are waiting."""
 
     TURN = 0
-    """The messages wait only for a consumer that can take their redelivery."""
+    """The messages are ready for redelivery as soon as a consumer has capacity."""
     TIME = 1
     """The messages wait for their redelivery delay to end."""
     KEY = 2
@@ -32,8 +32,8 @@ class Wait(IntEnum):
 class WaitingPart:
     """Waiting messages of one entry with the same redelivery count and failure reason.
 
-    `ordered` is true if `KeyOrder` decides when they are sent. `dead_lettering` is true once
-    dead-lettering has begun.
+    `ordered` is true if the messages are sent in key order, under the control of `KeyOrder`.
+    `dead_lettering` is true once dead-lettering has begun.
     """
 
     __slots__ = ("dead_lettering", "due_s", "mask", "ordered", "reason", "redelivered", "wait")
@@ -51,7 +51,10 @@ class WaitingPart:
 
 
 class WaitingEntry:
-    """An entry with waiting messages. With key ordering, `keys` has each message's key."""
+    """An entry with waiting messages.
+
+    If the subscription orders messages by key, `keys` lists the key of each message.
+    """
 
     __slots__ = ("count", "first_ordinal", "key", "keys", "parts")
 
@@ -68,15 +71,15 @@ class WaitingEntry:
     def has_turn(self) -> bool:
         """Whether the entry has messages that are ready for redelivery.
 
-        Messages that `KeyOrder` schedules are ignored.
+        Key-ordered messages do not count, because `KeyOrder` decides when to send them.
         """
         return any(part.wait is Wait.TURN and not part.ordered for part in self.parts)
 
     @property
     def turn_ordinal(self) -> int:
-        """The ordinal of the first message that is ready for redelivery.
+        """The offset of the first message that is ready for redelivery.
 
-        Messages that `KeyOrder` schedules are ignored. `has_turn` must be true.
+        Key-ordered messages do not count. `has_turn` must be true.
         """
         lowest = min(
             part.mask & -part.mask
@@ -123,9 +126,9 @@ class Waiting:
     def entry(
         self, key: Key, first_ordinal: int, count: int, keys: Sequence[str | None] | None
     ) -> WaitingEntry:
-        """Return the entry with this key, creating it if needed.
+        """Return the waiting entry with this key, creating the entry if needed.
 
-        The caller must add messages to it.
+        The caller must then add messages, so that the entry is not left empty.
         """
         found = self.entries.get(key)
         if found is None:
@@ -159,7 +162,7 @@ class Waiting:
             self._join(entry, part)
 
     def _join(self, entry: WaitingEntry, part: WaitingPart) -> None:
-        """Add `part` to the entry, merging it into a part with the same state if there is one."""
+        """Add a group of messages to the entry. Groups with the same state are merged."""
         for one in entry.parts:
             if (
                 one.wait is part.wait
@@ -181,7 +184,7 @@ class Waiting:
     def first_in_turn(self) -> WaitingEntry | None:
         """Return the first entry in log order with messages ready for redelivery, or None.
 
-        Messages that `KeyOrder` schedules are ignored.
+        Key-ordered messages do not count, because `KeyOrder` decides when to send them.
         """
         while self._turns:
             entry = self.entries.get(self._turns[0])
@@ -193,7 +196,7 @@ class Waiting:
     def take_turn(self, entry: WaitingEntry) -> list[WaitingPart]:
         """Remove and return the entry's messages that are ready for redelivery.
 
-        Messages that `KeyOrder` schedules are left in place.
+        Key-ordered messages stay, because `KeyOrder` decides when to send them.
         """
         taken: list[WaitingPart] = []
         kept: list[WaitingPart] = []
@@ -205,14 +208,17 @@ class Waiting:
         return sorted(taken, key=lambda part: part.mask & -part.mask)
 
     def part_of(self, entry: WaitingEntry, bit: int) -> WaitingPart | None:
-        """Return the part that contains this message, if the message is queued under its key."""
+        """Return the group that contains the message selected by `bit`.
+
+        Return None unless the message is waiting in its key's queue.
+        """
         for part in entry.parts:
             if part.mask & bit and part.ordered and part.wait in (Wait.TURN, Wait.KEY):
                 return part
         return None
 
     def take(self, entry: WaitingEntry, part: WaitingPart, mask: int) -> None:
-        """Remove these messages from a part."""
+        """Remove the messages in the bitmap `mask` from a group of waiting messages."""
         self.messages[part.wait] -= mask.bit_count()
         part.mask &= ~mask
         if not part.mask:
@@ -228,7 +234,10 @@ class Waiting:
         return self._times[0][0] if self._times else None
 
     def due(self, now_s: float) -> list[tuple[WaitingEntry, int, bool]]:
-        """Mark messages whose delay has ended as ready. Return them as (entry, mask, ordered)."""
+        """Mark messages as ready for redelivery if their delay has ended.
+
+        Return these messages as a list of (entry, bitmap, whether they are key-ordered).
+        """
         found = []
         while (due_s := self.next_due_s()) is not None and due_s <= now_s:
             _, _, entry, part = heappop(self._times)
@@ -248,12 +257,15 @@ class Waiting:
     # --- settling
 
     def settle(self, key: Key, mask: int) -> list[tuple[WaitingEntry, WaitingPart, int]]:
-        """Remove acknowledged messages. Return (entry, part, mask) for those that were waiting."""
+        """Remove acknowledged messages, and return them as a list of (entry, part, bitmap)."""
         entry = self.entries.get(key)
         return [] if entry is None else self._remove(entry, mask)
 
     def settle_range(self, first: int, end: int) -> list[tuple[WaitingEntry, WaitingPart, int]]:
-        """Remove and return the messages with ordinals first..end-1. This scans all entries."""
+        """Remove and return the messages with offsets in `range(first, end)`.
+
+        This scans all entries.
+        """
         settled = []
         for entry in list(self.entries.values()):
             low, high = first - entry.first_ordinal, end - entry.first_ordinal
@@ -263,7 +275,7 @@ class Waiting:
         return settled
 
     def settle_below(self, floor: int) -> list[tuple[WaitingEntry, WaitingPart, int]]:
-        """Remove and return the messages with ordinals below `floor`."""
+        """Remove and return the messages before the offset `floor`."""
         settled = []
         while self._order:
             entry = self.entries.get(self._order[0])

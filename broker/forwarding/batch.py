@@ -13,10 +13,10 @@ from magnetar.entry import parse_header, parse_prefix
 from magnetar.errors import InvalidFrame
 
 OnSettled = Callable[[int], None]
-"""Called with a bitmask of the messages that need no more copying.
+"""Called with a bitmask of the messages that no longer need to be copied.
 
-These messages were copied to the target topic, or were acknowledged while they waited. Each message
-is reported once.
+Each such message was either copied to the target topic or acknowledged while it was queued. Each
+message is reported once.
 """
 
 
@@ -65,7 +65,7 @@ class QueuedEntry:
         return (self.ledger_id, self.entry_id)
 
     def settle(self, mask: int) -> None:
-        """Mark the messages in `mask` as done, and pass the newly done ones to `on_settled`."""
+        """Mark the messages in `mask` as done, and report each message to `on_settled` once."""
         mask &= self.left
         self.left &= ~mask
         if not self.left:
@@ -98,11 +98,11 @@ class ForwardBatch:
         self._masks[piece.queued.key] = self.mask_of(piece.queued) | piece.mask
 
     def mask_of(self, queued: QueuedEntry) -> int:
-        """Return a mask of the batch's messages that come from the same entry as `queued`."""
+        """Return a bitmask of the entry's messages that are already in this batch."""
         return self._masks.get(queued.key, 0)
 
     def cut(self) -> list[Piece]:
-        """Keep the first half of the batch, and return the pieces of the second half."""
+        """Shorten the batch to its first half, and return the originals of the removed copies."""
         middle = len(self.copies) // 2
         rest = self.pieces[middle:]
         del self.pieces[middle:], self.copies[middle:]
@@ -123,9 +123,9 @@ class ForwardBatch:
 class PendingPieces:
     """A FIFO queue of messages to copy to another topic.
 
-    A message that cannot be sent, for example because it is too large, moves to a separate list to
-    be retried. Later messages with the same key follow it there, to keep their order. Messages with
-    other keys continue.
+    If a message cannot be sent, for example because it is too large, it moves to a retry list.
+    Later messages with the same key also move to the retry list, so that they stay in order.
+    Messages with other keys are still sent.
     """
 
     def __init__(self) -> None:
@@ -147,7 +147,7 @@ class PendingPieces:
 
     @property
     def first_bytes(self) -> int:
-        """The decompressed size of the oldest piece's entry."""
+        """The decompressed size of the log entry at the front of the queue."""
         return self._pieces[0].queued.size_bytes
 
     def add(self, piece: Piece) -> None:
@@ -157,11 +157,11 @@ class PendingPieces:
         return self._pieces.popleft()
 
     def put_back(self, pieces: list[Piece]) -> None:
-        """Return unsent pieces to the front, keeping their order."""
+        """Put unsent messages back at the front of the queue, in the same order."""
         self._pieces.extendleft(reversed(pieces))
 
     def set_aside(self, piece: Piece, key: str | None) -> None:
-        """Keep messages that cannot be sent for a later retry, and block their key until then."""
+        """Move unsendable messages to the retry list, and block their key until the retry."""
         self._aside.append(piece)
         if key is not None:
             self._keys.add(key)

@@ -21,7 +21,7 @@ class ByteBudget:
 
     @property
     def waiting(self) -> int:
-        """Number of waiting claims."""
+        """Number of tasks that are waiting for bytes."""
         return len(self._waiting)
 
     @asynccontextmanager

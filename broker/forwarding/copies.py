@@ -105,9 +105,10 @@ def view_of(entry: StoredEntry) -> EntryView:
 def encode_copies(
     producer_name: str, first_sequence_id: int, copies: Sequence[Copy], now_ms: int
 ) -> bytes:
-    """Encode copies as one batch, compressed if any original was.
+    """Encode message copies as one batch.
 
-    The original checksums are kept if all copies have one.
+    The batch is compressed if any original was compressed. The original checksums are kept if every
+    copy has a checksum.
     """
     checksums = [copy.checksum for copy in copies]
     known = [checksum for checksum in checksums if checksum is not None]

@@ -27,10 +27,10 @@ from magnetar.message_id import MessageId
 from magnetar.topic import TopicName
 
 MAX_DEFAULT_TOPICS = 2
-"""Limit on how often one subscription name may send a message to a default dead-letter topic.
+"""How many default dead-letter topics a message may pass through under one subscription name.
 
-A pattern subscription that matches its own dead-letter topics would otherwise create new ones
-forever.
+Without this limit, a pattern subscription that matches its own dead-letter topics would create new
+dead-letter topics forever.
 """
 
 
@@ -72,7 +72,7 @@ class DeadLetterLabels:
     to_default_topic: bool = False
 
     def properties(self, view: EntryView, entry: StoredEntry, index: int) -> dict[str, str]:
-        """Return the message's own properties plus those that describe a dead letter.
+        """Return the message's own properties, plus the properties that describe its failure.
 
         Raises NotSupported if the message would be dead-lettered in an endless loop.
         """
@@ -102,8 +102,7 @@ class DeadLetterLabels:
         """Return whether dead-lettering this message again could continue forever.
 
         A pattern subscription can match its own dead-letter topics. A message that keeps failing
-        would then go round in a cycle, or to ever more topics such as the dead-letter topic of a
-        dead-letter topic.
+        would then cycle between topics, or create an endless chain of dead-letter topics.
         """
         prefixes = [PREFIX + BEFORE * level for level in range(MAX_LEVELS)]
         failed_in = [
@@ -135,9 +134,9 @@ class TopicDeadLetters:
         reason: str,
         done: Callable[[MagnetarError | None], None],
     ) -> None:
-        """Queue the messages in `mask` for the dead-letter topic.
+        """Queue the messages in the bitmask `mask` for the dead-letter topic.
 
-        `done` is called when all of them are stored there and acknowledged.
+        `done` is called once all the copies are stored and the originals are acknowledged.
         """
         left = mask
 
@@ -202,7 +201,10 @@ class TopicDeadLetters:
         return queue
 
     def _former(self, subscription: str, target: str) -> list[ForwardQueue]:
-        """Return the queues whose target is neither `target` nor one of its partitions."""
+        """Return the subscription's queues for former dead-letter topics.
+
+        `target` is the current dead-letter topic. Queues for its partitions also count as current.
+        """
         return [
             queue
             for other, queue in self._queues.of(subscription).items()
@@ -210,9 +212,10 @@ class TopicDeadLetters:
         ]
 
     def _on_failure(self, subscription: str) -> None:
-        """Handle a queue's failure by applying the subscription's current dead-letter settings.
+        """Apply the subscription's current dead-letter settings after a queue has failed.
 
-        The dead-letter topic, or the roles that authorize publishing to it, may have changed.
+        The failure may be due to outdated settings: the dead-letter topic or the authorizing roles
+        may have changed.
         """
         host = self._host.queue_hosts().get(subscription)
         if host is None:

@@ -53,10 +53,13 @@ MAX_PRODUCER_NAME_BYTES = 512
 _log = logging.getLogger(__name__)
 
 UNREADABLE = (CorruptRecord, InvalidFrame, NotSupported)
-"""The errors that mean that a message cannot be copied, although the target may be reachable."""
+"""Errors that are caused by an unreadable message, rather than by the target topic."""
 
 TARGET_GONE = (TopicNotFound, ResourceNotFound, InvalidTopicName, TopicTerminated, Unauthorized)
-"""The errors after which the target topic can no longer be asked whether a batch arrived."""
+"""Errors that mean the target topic is gone, terminated or off limits.
+
+After such an error, the broker cannot check whether its last batch arrived.
+"""
 
 
 @dataclass(slots=True)
@@ -75,7 +78,7 @@ class QueueHost(Protocol):
     cursor: Cursor
     epoch: int
     forward_plans: dict[str, ForwardPlanned]
-    """The record of the batch that may or may not have arrived, for each target topic."""
+    """For each target topic, the record of the last batch, while its arrival is unconfirmed."""
 
     @property
     def topic_name(self) -> str: ...
@@ -135,7 +138,7 @@ class ForwardQueue:
         self.target_subscription = ""
         """A subscription to create at the target before the first message is sent."""
         self.roles: tuple[str, ...] = ()
-        """The roles whose permission to publish is checked before each batch, if any."""
+        """The roles that must be allowed to publish to the target. Checked before each batch."""
         self.routes: PartitionRoutes | None = None
         """Routes messages to the queues of the target's partitions, if it has any."""
         self._backoff = Backoff(context.random, limits.retry_min_s, limits.retry_max_s)
@@ -146,14 +149,12 @@ class ForwardQueue:
         self._sending = 0
         self._producer: ForwardProducer | None = None
         self._released = False
-        """Whether the last producer was returned to the pool without an error. Only then may it be
-        reused.
-        """
+        """Whether the last producer may be reused, because it was released without an error."""
         self._wakeup = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self._closed = False
         self._target_gone = False
-        """Whether the target topic can no longer be asked if the last batch arrived."""
+        """Whether the target topic is gone or off limits, so the last batch cannot be confirmed."""
         self.problem: str | None = None
         """The reason why the last attempt failed, or None."""
         self.problem_aside: str | None = None
@@ -166,7 +167,7 @@ class ForwardQueue:
 
     @property
     def messages_aside(self) -> int:
-        """Number of waiting messages that cannot be sent for now, although others can."""
+        """Number of messages that could not be sent and are waiting for a retry."""
         return self._waiting.messages_aside
 
     @property
@@ -176,7 +177,7 @@ class ForwardQueue:
 
     @property
     def plan(self) -> ForwardPlanned | None:
-        """The record of the batch that may or may not have reached the target topic, or None."""
+        """The record of the last batch while its arrival at the target is unconfirmed, or None."""
         return self._host.forward_plans.get(self.target)
 
     def enqueue(self, entry: StoredEntry, mask: int, labels: Labels, on_settled: OnSettled) -> None:
@@ -192,7 +193,7 @@ class ForwardQueue:
         self.add([Piece(queued, mask)])
 
     def add(self, pieces: Sequence[Piece]) -> None:
-        """Queue pieces, which may come from another queue."""
+        """Queue messages for copying, such as messages taken over from another queue."""
         for piece in pieces:
             self._waiting.add(piece)
         self.resume()
@@ -200,9 +201,9 @@ class ForwardQueue:
     def take_all(self) -> list[Piece]:
         """Remove and return the pending messages, so that another queue can send them.
 
-        Return nothing while it is unknown whether the last batch arrived, since another queue could
-        send that batch a second time. If the target topic can no longer be asked about the batch,
-        return the messages anyway.
+        Return nothing while the arrival of the last batch is unconfirmed, because the other queue
+        could send that batch a second time. If the target topic is gone, confirmation is
+        impossible, so the messages are returned anyway.
         """
         plan = self.plan
         if plan is not None:
@@ -216,7 +217,7 @@ class ForwardQueue:
         return taken
 
     def resume(self) -> None:
-        """Start or wake the task that checks whether the last batch arrived and sends the next."""
+        """Start or wake the task that confirms the last batch and sends new batches."""
         self._wakeup.set()
         if not self._closed and (self._task is None or self._task.done()):
             self._task = asyncio.get_running_loop().create_task(
@@ -224,10 +225,10 @@ class ForwardQueue:
             )
 
     def close(self) -> None:
-        """Stop at once, without waiting for a batch in flight.
+        """Stop the queue at once, without waiting for a batch in flight.
 
-        Such a batch is recorded in the state ledger, so the topic's next owner can check whether
-        the batch arrived.
+        Every batch is recorded in the state ledger before it is sent, so the topic's next owner can
+        check whether the batch arrived.
         """
         self._closed = True
         if self._task is not None:
@@ -318,7 +319,7 @@ class ForwardQueue:
         return self._producer
 
     async def _resolve_plan(self, plan: ForwardPlanned) -> None:
-        """Find out whether the batch in `plan` reached the target, and if so acknowledge it."""
+        """Check whether a recorded batch reached the target. If so, acknowledge the originals."""
         try:
             producer = await self._open()
         except TARGET_GONE as error:
@@ -432,8 +433,7 @@ class ForwardQueue:
     async def _collect(self) -> ForwardBatch:
         """Fill a batch from the queue, skipping acknowledged messages.
 
-        A message that was queued twice, for example because it failed too often and then expired,
-        is copied once.
+        Each message is copied once, even if it was queued twice.
         """
         batch, duplicates = ForwardBatch(), []
         try:
@@ -465,9 +465,9 @@ class ForwardQueue:
         ) or batch.size_bytes >= paced_size(self._limits.max_batch_bytes, bytes_per_s)
 
     def _unacknowledged(self, piece: Piece) -> int:
-        """Return a mask of the piece's messages that are still unacknowledged.
+        """Return a bitmask of the messages in `piece` that are still unacknowledged.
 
-        Return 0 if a seek or a cancellation has made the piece obsolete.
+        Return 0 if the copies are no longer wanted, because of a seek or a cancellation.
         """
         queued, cursor = piece.queued, self._host.cursor
         if queued.epoch != self._host.epoch or queued.labels.cancelled:
@@ -479,7 +479,7 @@ class ForwardQueue:
         return piece.mask & ~done
 
     async def _copy(self, piece: Piece, batch: ForwardBatch) -> None:
-        """Copy a piece's messages into the batch, and put back those that do not fit."""
+        """Copy the messages in `piece` into the batch. Requeue any messages that do not fit."""
         queued = piece.queued
         try:
             entry = queued.body or await self._entries.entry_at(queued.ledger_id, queued.entry_id)

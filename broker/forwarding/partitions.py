@@ -19,7 +19,10 @@ PARTITIONS_CACHE_S = 60.0
 
 
 def partition_of(view: EntryView, entry: StoredEntry, index: int, partitions: int) -> int:
-    """Choose a partition by key, or round-robin without one. Raises InvalidFrame."""
+    """Choose a message's partition by its key, or round-robin if it has no key.
+
+    Raises InvalidFrame if the message cannot be decoded.
+    """
     key = view.partition_key(index)
     return (entry.first_ordinal + index if key is None else murmur3_32(key)) % partitions
 
@@ -37,8 +40,8 @@ def planned(
 ) -> dict[str, int]:
     """Return the messages in `mask` that may already have been sent, by target topic.
 
-    These are the messages listed in `plans`. Only targets for which `wanted` returns True are
-    included.
+    A message may have been sent if a batch record in `plans` lists it. The predicate `wanted`
+    selects the target topics to include.
     """
     return {
         target: mask & part.mask
@@ -84,7 +87,10 @@ class PartitionRoutes:
     def split(
         self, view: EntryView, entry: StoredEntry, mask: int, partitions: int
     ) -> dict[str, int]:
-        """Split `mask` by partition. Messages that cannot be decoded are spread round-robin."""
+        """Split the bitmask `mask` into one bitmask per partition.
+
+        Messages that cannot be decoded are spread round-robin.
+        """
         topic = self._topic.full
         masks = planned(self._plans, entry, mask, lambda target: is_partition_of(target, topic))
         for part in masks.values():

@@ -56,9 +56,9 @@ class Forwarder(Protocol):
         On a partitioned topic, the producer publishes to partition 0. Raises the same errors as
         opening a client's producer.
 
-        If `fresh` is false, a pooled producer may be reused. If it is true, a new producer is
-        opened. The new producer fences earlier ones with the same name, so their batches can no
-        longer arrive.
+        If `fresh` is false, a pooled producer may be reused. If `fresh` is true, a new producer is
+        opened. It fences earlier producers with the same name, so that their batches can no longer
+        arrive.
         """
 
     async def redrive(self, principal: Principal, request: RedriveRequest) -> RedriveProgress:

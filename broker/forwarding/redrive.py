@@ -73,8 +73,8 @@ class RedriveLabels:
         """Return the properties for a redriven message.
 
         The properties that dead-lettering added since the message left the target topic are
-        removed. Two properties are set: how often the message was redriven, and from which topic
-        and message id.
+        removed. Two properties are set: the number of redrives, and the dead letter's topic and
+        message id.
         """
         kept = without_dead_letter(view.properties(index), self.to)
         before = kept.get(REDRIVEN_COUNT, "")
@@ -268,9 +268,10 @@ class Redrive:
         )
 
     async def _target(self, view: EntryView, entry: StoredEntry, index: int) -> str | None:
-        """Return the topic or partition to which a message goes.
+        """Return the topic or partition to which a message is redriven.
 
-        The result is empty if the message has no target, and None if the filter rejects it.
+        Return an empty string if the message has no target, and None if the filter rejects the
+        message.
         """
         wanted = self._request.filter
         if wanted is not None and not wanted.wants(view, index):

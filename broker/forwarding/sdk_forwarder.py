@@ -1,7 +1,7 @@
 """Implements `Forwarder` with the SDK, like any client of the cluster.
 
-Producers are pooled. A released producer stays open until it is reused, has been idle for too long,
-or is evicted for another.
+Producers are pooled. A released producer stays open for reuse. It is closed when it has been idle
+for too long, or when the pool needs room for another producer.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """One topic's queues for dead-lettering and redrive.
 
-There is one for each subscription and target topic, created on first use.
+Each pair of subscription and target topic has its own queue, which is created on first use.
 """
 
 from __future__ import annotations
@@ -43,10 +43,10 @@ class TopicQueues:
         target_subscription: str = "",
         pass_on: Callable[[str, Piece], None] | None = None,
     ) -> ForwardQueue:
-        """Return the queue for a subscription and target, creating it if necessary.
+        """Return the queue for a subscription and target, creating the queue if necessary.
 
-        `on_failure` is called after each failed attempt. With `pass_on`, the queue hands its
-        messages to the queues of the target's partitions.
+        `on_failure` is called after each failed attempt. If the callback `pass_on` is given, the
+        queue uses it to hand messages to the queues of the target's partitions.
         """
         queues = self._queues.setdefault(subscription, {})
         host, context = self._host.queue_hosts()[subscription], self._context
@@ -68,7 +68,7 @@ class TopicQueues:
         return self._queues.get(subscription, {})
 
     def resume(self) -> None:
-        """Check whether the batches that the topic's previous owner was sending have arrived."""
+        """Check whether the previous topic owner's unconfirmed batches reached their targets."""
         for name, host in self._host.queue_hosts().items():
             for target, plan in list(host.forward_plans.items()):
                 open_parts = any(

@@ -79,8 +79,9 @@ class Intake:
         deduplicated: bool,
         refuses: Callable[[], bool],
     ) -> Verdict:
-        """Schedule a batch, unless it is a duplicate or `refuses` returns True.
+        """Store a delayed batch in the topic's schedule.
 
+        The batch is not stored if it is a duplicate, or if the callback `refuses` returns True.
         Raises InvalidArgument or NotSupported if the batch cannot be scheduled.
         """
         times_ms = delivery_times(batch)
@@ -124,8 +125,8 @@ class Intake:
 def delivery_times(batch: Buffer) -> Sequence[int]:
     """Return the delivery time of each message.
 
-    A negative value is a delay from now. The whole batch is verified here, so that it is sure to
-    decode when it is due. Raises InvalidArgument, InvalidFrame or NotSupported.
+    A negative value is a delay from now. The whole batch is also verified, so that decoding cannot
+    fail later, at delivery time. Raises InvalidArgument, InvalidFrame or NotSupported.
     """
     view = EntryView(batch, verify=False)
     times_ms = view.delivery_times_ms()

@@ -19,7 +19,7 @@ from magnetar.errors import ConnectionFailed, MagnetarError, ProducerBusy
 class ProducerAdmission:
     """Admits the producers of one topic.
 
-    It calls `end_fenced` to end fenced producers' sessions.
+    The callback `end_fenced` ends the sessions of producers that have been fenced.
     """
 
     def __init__(
@@ -49,9 +49,10 @@ class ProducerAdmission:
         return self._access.waiting
 
     def loaded(self, grace_s: float) -> None:
-        """Reserve exclusive access for `grace_s` after the topic is loaded.
+        """Reserve exclusive access for its previous holder, after the topic is loaded.
 
-        The producer that had it on the previous broker can reconnect during that time.
+        The producer that had exclusive access on the previous broker has `grace_s` seconds to
+        reconnect.
         """
         self._last_written = self._access.record
         if self._access.state is AccessState.EXPECTED:
@@ -93,7 +94,7 @@ class ProducerAdmission:
         return grant
 
     def leave(self, grant: ProducerGrant, *, permanently: bool) -> None:
-        """Remove a producer, and admit the next one.
+        """Remove a producer, and admit the next waiting producer.
 
         `permanently` is true if the producer closed, and false if it only disconnected.
         """

@@ -39,7 +39,7 @@ class PublishHost(Protocol):
 
 
 class Arrived(NamedTuple):
-    """A validated batch that is not being written yet."""
+    """A validated batch whose write has not started."""
 
     receipt: Receipt
     batch: Buffer
@@ -99,12 +99,13 @@ class ProducerSession:
         self.on_held_up: Callable[[str], None] = lambda _reason: None
         """Called once with each new reason why writes are blocked."""
         self.on_pace: Callable[[], None] = lambda: None
-        """Called when the publish rate, or whether this producer is throttled, has changed."""
+        """Called when the publish rate changes, or this producer's throttling starts or ends."""
         self.barred = False
         """Whether all further batches of this session are dropped.
 
-        This is set when a resent batch mixes duplicates with new messages. Those new messages are
-        not stored, so storing a later batch would break the producer's order.
+        This is set when a resent batch mixes duplicates with new messages. The broker does not
+        store such a batch. Storing a later batch would then put the producer's messages out of
+        order.
         """
 
     @property
@@ -127,10 +128,10 @@ class ProducerSession:
         return len(self._outstanding)
 
     def publish(self, batch: Buffer) -> None:
-        """Accept one batch, whose receipt is sent later.
+        """Accept one batch. Its receipt is sent later.
 
-        Raises InvalidFrame if the batch is malformed, and the caller must then end the stream. A
-        closed session drops batches.
+        A closed session drops the batch. Raises InvalidFrame if the batch is malformed. The caller
+        must then end the stream.
         """
         if not (self.closed or self.barred):
             self._host.publish(self, batch)
@@ -185,7 +186,7 @@ class ProducerSession:
             asyncio.get_running_loop().call_soon(self.flush)
 
     def flush(self) -> None:
-        """Send the completed receipts, up to the first one that is still pending."""
+        """Send the completed receipts in order, stopping at the first pending receipt."""
         self._flush_scheduled = False
         if self.closed:
             return

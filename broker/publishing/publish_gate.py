@@ -74,9 +74,9 @@ class PublishGate:
             raise error
 
     def check_copies(self) -> None:
-        """Raise if termination keeps the topic from accepting messages from other clusters.
+        """Raise an error if the topic rejects replicated messages because of termination.
 
-        The backlog quota does not apply to replicated messages.
+        The backlog quota is not checked, because it does not apply to replicated messages.
         """
         if self._terminating is not None:
             raise ConnectionFailed(
@@ -88,8 +88,8 @@ class PublishGate:
     def refuse_from_now(self) -> None:
         """Reject new messages from now on, without terminating this partition yet.
 
-        This is used when the topic's other partitions are terminated, but this one still has
-        delayed messages.
+        This is used when the topic's other partitions are terminated, but this partition still has
+        delayed messages to deliver.
         """
         self._refusing = True
 
@@ -98,11 +98,12 @@ class PublishGate:
         drained: Callable[[], Coroutine[Any, Any, None]],
         get_refusal: Callable[[], ResourceInUse | None],
     ) -> MessagePosition | None:
-        """Permanently reject new messages, and return the position of the last one, if any.
+        """Permanently reject new messages, and return the last message's position, if any.
 
-        `drained` waits until the accepted batches are stored. Cancelling the caller does not stop
-        the termination. Raises the error that `get_refusal` returns if delayed messages remain.
-        Raises LedgerFenced if another broker has taken the topic, which then closes.
+        The callback `drained` waits until the accepted batches are stored. The callback
+        `get_refusal` returns an error if delayed messages remain, and that error is raised. Raises
+        LedgerFenced and closes the topic if another broker has taken it over. Cancelling the caller
+        does not stop the termination.
         """
         if self._terminating is None:
             self._terminating = asyncio.get_running_loop().create_task(

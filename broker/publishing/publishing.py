@@ -70,7 +70,7 @@ class TopicCounters:
     refused_batches: int = 0
     failed_topics: int = 0
     dropped_messages: int = 0
-    """The messages of non-persistent topics dropped before every subscription acknowledged them."""
+    """The number of messages that non-persistent topics dropped while still unacknowledged."""
     schedules: ScheduleCounters = field(default_factory=ScheduleCounters)
 
 
@@ -114,7 +114,7 @@ class PublishingState(Protocol):
     def write(self, record: StateRecord, on_done: OnDone) -> None: ...
 
     def entry_stored(self, size_bytes: int) -> None:
-        """Count a stored entry towards the next checkpoint."""
+        """Add a stored entry's size to the total that triggers the next checkpoint."""
 
 
 class Publishing:
@@ -144,7 +144,7 @@ class Publishing:
         self.traffic = TrafficCounter(clock.monotonic_s())
         self._generated_names = 0
         self._held_bytes = 0
-        """The size of the batches that wait for their producer's earlier writes to finish."""
+        """The total size of the batches that are held back until earlier writes finish."""
         self._waiters = Waiters()
         self._storage = StorageWatch(log, lambda: self.pending_bytes, self._hold_up)
         self.throttle = PublishThrottle(
@@ -203,12 +203,12 @@ class Publishing:
     ) -> ProducerSession:
         """Open a producer.
 
-        This waits for exclusive access if `access` requests that. It then waits for the pending
-        batches of an earlier session with the same name, so that the new session's
-        `last_sequence_id` is exactly what is stored.
+        If `access` asks to wait for exclusive access, the call waits for that first. The call also
+        waits until all batches from an earlier session with the same name are stored. The new
+        session's `last_sequence_id` is therefore exact.
 
         Args:
-            name: The producer's name. If it is empty, the broker generates one.
+            name: The producer's name. If it is empty, the broker generates a name.
             epoch: The producer epoch from the previous session, or 0 for a new producer.
             reply: Receives the receipts.
             ended: Called if the broker ends the session.
@@ -339,8 +339,8 @@ class Publishing:
     ) -> None:
         """Remove a producer whose stream has ended.
 
-        `expected` is true if the producer is expected to reconnect with new credentials. Its access
-        is then reserved for `exclusive_return_s`.
+        If `expected` is true, the producer will reconnect with new credentials, so its access is
+        reserved for `exclusive_return_s`.
         """
         self._host.touch()
         self._drop_held(session)
@@ -556,7 +556,7 @@ class Publishing:
             await self._waiters.wait()
 
     def release_if_below_limit(self) -> None:
-        """Wake waiters once the pending bytes have fallen to half the limit."""
+        """Wake the waiting producers if the pending bytes have fallen to half the limit."""
         if self.pending_bytes <= self._limits.pending_publish_bytes // 2:
             self.release_waiters()
 
@@ -570,7 +570,7 @@ class Publishing:
             session.hold_up(reason)
 
     def end(self, error: MagnetarError) -> None:
-        """End all producers, including waiting ones, because the topic is closing."""
+        """End all open and waiting producers with `error`, because the topic is closing."""
         self._storage.close()
         self.admission.close(error)
         self.release_waiters()
@@ -578,16 +578,16 @@ class Publishing:
             producer.end(error)
 
     def release_waiters(self) -> None:
-        """Wake the tasks that wait for pending writes or for capacity, so that they check again."""
+        """Wake every task that is waiting for writes or capacity, so that it checks again."""
         self._waiters.wake()
 
 
 def _taken_over(name: str, same_producer: bool) -> MagnetarError:
-    """Return the error for a session that a newer one has replaced.
+    """Return the error for a session that has been replaced by a newer session.
 
-    The error is retryable if both sessions belong to the same producer. An abandoned connection
-    attempt can reach the broker late and replace the session that the client really uses. The
-    client must then be able to reconnect.
+    The error is retryable if both sessions belong to the same producer. The reason is that an
+    abandoned connection attempt can reach the broker late, and replace the client's current
+    session. The client must then be able to reconnect.
     """
     if same_producer:
         return ConnectionFailed(

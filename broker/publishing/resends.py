@@ -16,8 +16,9 @@ def settle_if_known(
 ) -> bool:
     """Return whether the batch is a duplicate, and if so complete its receipt.
 
-    If the original is still being written, the receipt waits for that write. Raises InvalidArgument
-    if the batch was rejected earlier and later batches have been stored.
+    If the original batch is still being written, the receipt waits for that write. Raises
+    InvalidArgument if this batch was rejected earlier and the producer's later batches are already
+    stored.
     """
     first, last = header.first_sequence_id, header.last_sequence_id
     if first > source.last_pushed:
@@ -55,11 +56,11 @@ def _settle(
     header: EntryHeader,
     overlap: SequenceOverlap | None = None,
 ) -> None:
-    """Complete the receipt of a duplicate batch with the message ids of the original.
+    """Complete the receipt of a duplicate batch with the message ids of the original batch.
 
     A client derives each message id from the entry id in the receipt and the message's index in the
-    batch. That works only if the resent and the stored batch have the same indexes. If they do not,
-    the receipt lists the stored entries in `parts`.
+    batch. This works only if each message has the same index in the resent batch and the stored
+    batch. Otherwise the receipt lists the stored entries in `parts`.
     """
     stored = source.overlapping(header.first_sequence_id, header.last_sequence_id)
     if overlap is None and len(stored) == 1 and _same_indexes(stored[0], header):
@@ -74,7 +75,11 @@ def _settle(
 
 
 def _same_indexes(stored: StoredBatch, header: EntryHeader) -> bool:
-    """Return whether the resent batch equals the stored one, or is a gapless prefix of it."""
+    """Return whether each resent message has the same index as in the stored batch.
+
+    This holds if the resent batch equals the stored batch, or is a prefix of it without gaps in the
+    sequence ids.
+    """
     first, last = header.first_sequence_id, header.last_sequence_id
     if first != stored.first_sequence_id or last > stored.last_sequence_id:
         return False

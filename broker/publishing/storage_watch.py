@@ -10,19 +10,20 @@ from typing import Final
 from broker.log.topic_log import TopicLog
 
 REPORT_AFTER_S: Final = 1.0
-"""How long a write must be blocked before producers are told.
+"""How long a write must be blocked before the broker notifies producers.
 
-Replacing a failed bookie normally takes less time, and so is not reported.
+Replacing a failed bookie normally takes less time, so producers are not notified of a routine
+replacement.
 """
 
 _log = logging.getLogger(__name__)
 
 
 class StorageWatch:
-    """Polls one topic's log while writes are pending.
+    """Checks periodically whether one topic's pending writes are blocked.
 
-    It calls `report` on every poll while writes are blocked, with the reason, and once with "" when
-    they resume.
+    While writes are blocked, each check calls `report` with the reason. When writes resume,
+    `report` is called once with an empty string.
     """
 
     def __init__(
@@ -35,7 +36,7 @@ class StorageWatch:
         self._reported = ""
 
     def appended(self) -> None:
-        """Start polling after an append."""
+        """Start the periodic check for blocked writes. Call this after each append."""
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(REPORT_AFTER_S, self._check)
 

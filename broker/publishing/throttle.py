@@ -22,14 +22,14 @@ from tenants.policies import TopicPolicies
 
 MIN_PAUSE_S: Final = 0.005
 THROTTLED_S: Final = 1.0
-"""A producer counts as throttled until none of its batches has waited for about this long."""
+"""Roughly how long a producer still counts as throttled after its last batch had to wait."""
 
 
 class PublishThrottle:
     """Queues batches until the publish rate allows them.
 
-    It calls `admit` with each batch whose turn has come, and `release` when a producer's queue has
-    become empty.
+    `admit` is called with each batch when the rate allows that batch. `release` is called when a
+    producer has no more queued batches.
     """
 
     def __init__(
@@ -49,8 +49,7 @@ class PublishThrottle:
         """The next batch to admit, if it has already been charged to the rate limit."""
         self._timer: asyncio.TimerHandle | None = None
         self.throttled: dict[ProducerSession, asyncio.TimerHandle] = {}
-        """The throttled producers, each with the timer that checks whether it is still
-        throttled."""
+        """Maps each throttled producer to a timer that checks whether the throttling has ended."""
         self._waited: set[ProducerSession] = set()
 
     @property
@@ -79,7 +78,7 @@ class PublishThrottle:
                 session.on_pace()
 
     def leave(self, session: ProducerSession) -> None:
-        """Drop the waiting batches of a producer that has left, and refund the rate limit."""
+        """Drop a departed producer's queued batches, and refund their rate-limit tokens."""
         self._waited.discard(session)
         if (timer := self.throttled.pop(session, None)) is not None:
             timer.cancel()

@@ -25,14 +25,14 @@ from magnetar.runtime.clock import Clock
 Key = tuple[int, int]
 
 FULL_BACKLOG_BYTES = 1 << 62
-"""A count of unsent bytes so large that the dispatcher stops sending to the consumer."""
+"""The count of unsent bytes that a pull session reports to make the dispatcher stop sending."""
 
 LEASE_OVER = "not settled within its lease"
 
 READING_S = 0.05
 """Minimum time for which a pull waits if there is a backlog.
 
-This leaves time to read the messages from the bookies.
+The wait gives the broker time to read the messages from the bookies.
 """
 
 
@@ -69,7 +69,7 @@ class PullSession:
     # --- called by the subscription
 
     def attached(self, consumer: ConsumerSession) -> None:
-        """Set the consumer that was opened with this session's callbacks."""
+        """Link this pull session to the consumer session that was opened for it."""
         consumer.exact = True
         self._consumer = consumer
 
@@ -253,7 +253,7 @@ class PullSession:
     def extend(self, positions: Sequence[MessagePosition], lease_s: float) -> None:
         """Renew the leases of these messages.
 
-        If any lease has expired, raise InvalidArgument and renew none.
+        If any of the leases has expired, raise InvalidArgument without renewing any lease.
         """
         self.last_used_s = self._clock.monotonic_s()
         for position in positions:
@@ -271,7 +271,7 @@ class PullSession:
             self._lease(key, self._end_leases(key, bits_of(position)), lease_s)
 
     def _end_leases(self, key: Key, mask: int) -> int:
-        """End the leases of these messages. Return the mask of those that had a lease."""
+        """End the leases of these messages. Return a bitmap of the messages that were leased."""
         ended, kept = 0, []
         for lease in self._leases.get(key, ()):
             ended |= lease.mask & mask
@@ -295,7 +295,7 @@ class PullSession:
 
 
 def position_of(key: Key, mask: int) -> MessagePosition:
-    """Return the position that selects the messages in `mask` of this entry."""
+    """Build a message position from an entry's key and a bitmap of its messages."""
     return MessagePosition(*key, batch_mask=mask)
 
 

@@ -95,10 +95,10 @@ class PullSessions:
         return sum(session.leased_entries for _, session in self._sessions.values())
 
     async def receive(self, opening: OpenConsumer, request: PullRequest) -> PullResult:
-        """Pull messages, waiting up to the requested time for the first one.
+        """Pull messages. If none is available, wait up to the requested time.
 
-        Raises InvalidArgument for an invalid request, ConsumerBusy if a limit is reached, and any
-        error of opening a consumer.
+        Raises InvalidArgument for an invalid request, and ConsumerBusy if a limit is reached.
+        Errors from opening the consumer propagate.
         """
         self._host.refuse_if_closing()
         self._check(opening, request)
@@ -253,7 +253,7 @@ class PullSessions:
             self._drop_settled()
 
     def _drop_settled(self) -> None:
-        """Remove the deadlines of leases that ended early, which would otherwise pile up."""
+        """Remove the deadlines of leases that ended early, to free their memory."""
         self._deadlines = [
             deadline for deadline in self._deadlines if deadline[2].holds(deadline[3], deadline[0])
         ]

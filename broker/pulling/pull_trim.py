@@ -28,9 +28,9 @@ def delivered_position(delivery: Delivery) -> MessagePosition:
 def trim_to_bytes(
     deliveries: Sequence[Delivery], max_bytes: int
 ) -> tuple[list[Delivery], list[MessagePosition]]:
-    """Split deliveries into those that fit in `max_bytes` and the positions of the rest.
+    """Trim deliveries to at most `max_bytes`, but always keep at least one message.
 
-    At least one message is always kept.
+    Return the deliveries to send and the positions of the removed messages.
     """
     left = max_bytes
     for number, delivery in enumerate(deliveries):
@@ -45,11 +45,11 @@ def trim_to_bytes(
 def isolate_last_attempt(
     deliveries: Sequence[Delivery], max_deliveries: int
 ) -> tuple[list[Delivery], list[MessagePosition]]:
-    """Trim deliveries so that a failed message on its last attempt is sent alone.
+    """Trim deliveries so that a message on its last allowed attempt is sent alone.
 
-    If that message crashes the worker, the whole response counts as failed. Sending it alone keeps
-    other messages from being dead-lettered with it. Return the deliveries to send and the positions
-    of the rest.
+    The message has failed before, and may crash the worker. A crash counts as a failure for every
+    message in the response, so healthy messages could be dead-lettered too. Return the deliveries
+    to send and the positions of the removed messages.
     """
     for number, delivery in enumerate(deliveries):
         if delivery.redelivery_count > 0 and 0 < max_deliveries <= delivery.redelivery_count + 1:

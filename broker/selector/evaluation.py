@@ -229,7 +229,10 @@ def _like(expression: Like) -> Condition:
 
 
 def _converted(expression: Expression, kind: ValueKind) -> Evaluate:
-    """Compile an expression. If its type is `ValueKind.OPEN`, convert its value to `kind`."""
+    """Compile an expression to a function that returns a value of type `kind`.
+
+    Only properties and string fields (`ValueKind.OPEN`) are converted.
+    """
     value = _value(expression)
     if kind_of(expression) is not ValueKind.OPEN or kind is ValueKind.TEXT:
         return value

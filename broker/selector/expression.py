@@ -64,8 +64,8 @@ class Literal:
 class TruthLiteral:
     """The literal TRUE or FALSE.
 
-    If `Literal` held these values, the nodes for TRUE and 1 would compare equal, as True and 1 do
-    in Python.
+    This class is separate from `Literal` because `True == 1` in Python. With one class, the nodes
+    for TRUE and 1 would compare equal.
     """
 
     value: bool
@@ -208,9 +208,9 @@ def size_of(expression: Expression) -> int:
 
 
 def wildcards_of(expression: Expression) -> int:
-    """Return the total length of the LIKE patterns that contain `_`.
+    """Return the total length of the LIKE patterns that contain the wildcard `_`.
 
-    This bounds the cost of matching, per character of the text.
+    Matching these patterns takes at most this many steps per character of the matched text.
     """
     return sum(
         len(one.pattern)

@@ -51,9 +51,9 @@ KEYWORDS = frozenset(
 class Token:
     """One token of a filter expression.
 
-    `text` has keywords in upper case, and names and strings without their quotes. `quoted` is true
-    for a name in double quotes, which always refers to a property, even if a message field has the
-    same name.
+    In `text`, keywords are in upper case, and names and strings have no quotes. `quoted` is true
+    for a name in double quotes. A quoted name always refers to a property, never to a message
+    field.
     """
 
     kind: Kind

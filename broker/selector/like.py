@@ -17,7 +17,10 @@ For longer texts, the result is SQL's UNKNOWN.
 
 @dataclass(frozen=True, slots=True)
 class _Piece:
-    """A fixed-length part of a LIKE pattern, without %. `pattern` is set if it contains `_`."""
+    """The part of a LIKE pattern between two % signs.
+
+    If the part contains the wildcard `_`, `pattern` holds an equivalent regular expression.
+    """
 
     text: str
     length: int
@@ -49,8 +52,10 @@ class LikePattern:
         self._wildcards = any(piece.pattern is not None for piece in self._pieces)
 
     def matches(self, text: str) -> bool | None:
-        """Return whether the text matches, or None (unknown) if it is too long for a pattern with
-        `_`.
+        """Return whether the text matches the pattern.
+
+        Return None (SQL's UNKNOWN) if the pattern contains `_` and the text exceeds
+        `MAX_WILDCARD_TEXT`.
         """
         if self._wildcards and len(text) > MAX_WILDCARD_TEXT:
             return None

@@ -47,7 +47,7 @@ class MessageFilter:
 def parse_filter(tags: str, expression: str) -> MessageFilter | None:
     """Parse tags and an expression into a filter.
 
-    Return None if neither restricts the messages. Raises FilterSyntaxError.
+    Return None if there is no tag restriction and no expression. Raises FilterSyntaxError.
     """
     wanted = parse_tags(tags)
     parsed = parse_expression(expression) if expression.strip() else None

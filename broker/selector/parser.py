@@ -46,7 +46,10 @@ _SUMS = {one.value: one for one in (Arithmetic.ADD, Arithmetic.SUBTRACT)}
 _PRODUCTS = {one.value: one for one in (Arithmetic.MULTIPLY, Arithmetic.DIVIDE)}
 _FIELDS = {one.value: one for one in FieldName}
 _ROCKETMQ_NAMES = {"TAGS": FieldName.TAG, "KEYS": FieldName.KEY}
-"""RocketMQ's reserved names. A property of the same name takes precedence."""
+"""Maps RocketMQ's reserved names to message fields.
+
+If a message has a property with the same name, the property is used instead of the field.
+"""
 _CONDITION = (ValueKind.TRUTH, ValueKind.OPEN)
 _NUMBER = (ValueKind.NUMBER, ValueKind.OPEN)
 _TEXT = (ValueKind.TEXT, ValueKind.OPEN)

@@ -1,15 +1,15 @@
 """Keeps the unacknowledged messages of disconnected consumers, in case they reconnect.
 
-During the grace period, no other consumer gets these messages. A consumer that reconnects lists the
+During a grace period, no other consumer gets these messages. A reconnecting consumer lists the
 messages that its application is processing, and keeps them. Its other messages were only
 prefetched, and are redelivered. No redelivery count is incremented.
 
-A consumer that does not reconnect in time may have crashed. Its messages are marked as suspected of
-causing the crash. A message counts as failed only if it was already suspected and the application
-had started to process it (see `broker.state.suspects`).
+If a consumer does not reconnect in time, one of its messages may have crashed it. All its messages
+are therefore marked as suspects (see `broker.state.suspects`). A message counts as failed only if
+it was already a suspect and the application had started to process it.
 
-A consumer whose credentials expired gets a grace period even if it has no messages, and remains the
-exclusive or active consumer.
+A consumer whose credentials expired gets a grace period even if it has no messages. It remains the
+exclusive or active consumer during that period.
 """
 
 from __future__ import annotations
@@ -54,9 +54,9 @@ class Absences:
                 return
 
     def refuse_if_reserved(self, request: OpenConsumer) -> None:
-        """Raise ConnectionFailed if the subscription is reserved for a consumer that may reconnect.
+        """Raise ConnectionFailed if the subscription is reserved for a disconnected consumer.
 
-        A subscription that allows only one consumer is reserved while that consumer renews its
+        A single-consumer subscription is reserved while its consumer reconnects with renewed
         credentials.
         """
         if (
@@ -70,7 +70,7 @@ class Absences:
             )
 
     def admit(self, consumer: ConsumerSession, request: OpenConsumer, epoch: int) -> None:
-        """Add a consumer. If it is reconnecting, it keeps the messages that it is processing."""
+        """Add a consumer. A reconnecting consumer keeps the messages that it was processing."""
         dispatcher = self._subscription.dispatcher
         consumer.reports_begun = request.reports_begun
         consumer.return_token = (
@@ -119,8 +119,8 @@ class Absences:
 
 
 def _identity(request: OpenConsumer) -> str:
-    """Return a string by which to recognize a reconnecting client that has no `return_token`.
+    """Return a string that identifies a client across reconnects.
 
-    Clients of release 0.1.0 send no token.
+    Clients of release 0.1.0 send no `return_token`, so the broker recognizes them by this string.
     """
     return f"{request.host}/{request.consumer_name} {request.peer}"

@@ -24,9 +24,10 @@ from magnetar.errors import InvalidArgument, MagnetarError
 from magnetar.runtime.clock import Clock
 
 Acknowledge = Callable[[int, int, MessagePosition], None]
-"""A function that acknowledges a position, given its entry's first ordinal and message count.
+"""A function that acknowledges a message position.
 
-It raises InvalidArgument if the position is invalid.
+Its arguments are the entry's first offset, the entry's message count, and the position. It raises
+InvalidArgument if the position is invalid.
 """
 
 
@@ -53,7 +54,7 @@ class AcknowledgingHost(Protocol):
 class Acknowledging:
     """Applies and stores one subscription's acknowledgements.
 
-    All ordinals below `durable_floor` are durably acknowledged.
+    All messages before the offset `durable_floor` are durably acknowledged.
     """
 
     def __init__(
@@ -144,8 +145,8 @@ class Acknowledging:
     ) -> None:
         """Acknowledge messages that the dispatcher does not track.
 
-        Their entries are read from the log to find their ordinals. If a seek happens meanwhile, the
-        remaining positions are ignored.
+        The offsets of these messages are unknown, so their entries are read from the log. If the
+        subscription seeks during the reads, the remaining messages are not acknowledged.
         """
         epoch = self._host.epoch
         for acknowledge, position in requested:
@@ -191,14 +192,14 @@ class Acknowledging:
     # --- messages skipped by the broker
 
     def acknowledge_below(self, first_ordinal: int) -> None:
-        """Acknowledge all messages below this ordinal."""
+        """Acknowledge all messages before the offset `first_ordinal`."""
         if self._host.cursor.floor < first_ordinal:
             self._advance(first_ordinal)
             self.schedule_flush()
             self._host.wake()
 
     def acknowledge_range(self, first: int, end: int) -> None:
-        """Acknowledge the ordinals first..end-1 without delivering them.
+        """Acknowledge the messages with offsets in `range(first, end)` without delivering them.
 
         None of these messages may be in flight.
         """
@@ -208,7 +209,7 @@ class Acknowledging:
             self._record_skipped(lambda delta: delta.add_range(first, end))
 
     def acknowledge_mask(self, key: Key, first: int, count: int, mask: int) -> None:
-        """Acknowledge the messages in `mask` of one entry without delivering them."""
+        """Acknowledge the entry's messages in the bitmap `mask` without delivering them."""
         host = self._host
         if not host.name:
             host.cursor.advance(first)  # a reader's cursor needs only this entry's bits
@@ -219,10 +220,10 @@ class Acknowledging:
             self._record_skipped(lambda delta: delta.add_mask(first, mask))
 
     def acknowledge_ordinals(self, ranges: Iterable[tuple[int, int, int]]) -> None:
-        """Acknowledge messages by ordinal. Each item of `ranges` is (first, end, mask).
+        """Acknowledge messages by offset. Each item of `ranges` is (first, end, bitmap).
 
-        Bit i of the mask selects the message with the ordinal `first + i`. A mask of -1 selects all
-        ordinals first..end-1.
+        Bit i of the bitmap selects the message at offset `first + i`. A bitmap of -1 selects all of
+        `range(first, end)`.
         """
         cursor = self._host.cursor
         before = cursor.floor, cursor.acknowledged_above_floor
@@ -250,7 +251,8 @@ class Acknowledging:
     def _settle_with(self, on_done: OnDone, invalid: InvalidArgument | None = None) -> None:
         """Call `on_done` once all acknowledgements so far are durable.
 
-        Its argument is the write error if the write failed, and otherwise `invalid`.
+        If the write fails, `on_done` receives the write error. Otherwise it receives the value of
+        `invalid`.
         """
         complete = on_done if invalid is None else (lambda error: on_done(error or invalid))
         writing = self._writing_since_s is not None
@@ -272,7 +274,7 @@ class Acknowledging:
     def _flush(self) -> None:
         """Write all pending changes.
 
-        Changes made during the write are collected for the next one.
+        Changes made during this write are collected for the next write.
         """
         self._flush_scheduled = False
         host = self._host
@@ -329,9 +331,10 @@ class Acknowledging:
         self._delta = OrdinalBitmap()
 
     def complete(self, error: MagnetarError | None) -> None:
-        """Complete all pending acknowledgements. They fail with `error`, or succeed if it is None.
+        """Complete all pending acknowledgements.
 
-        Later calls of `flushed` raise the same error.
+        If `error` is None, they succeed. Otherwise they fail with that error, and so do later calls
+        of `flushed`.
         """
         self._ended_by = error
         waiting, self._waiting = self._waiting, []

@@ -1,9 +1,9 @@
 """Decides which filter and options a subscription has after a consumer joins.
 
-If no other consumer is connected or expected to reconnect, the new consumer's filter and options
-replace the stored ones. This holds even if the consumer only uses the defaults. If there are other
-consumers, the new one must request the same filter. It may omit the options, but must not request
-different ones. A consumer that reconnects changes nothing.
+If no other consumer is connected or expected to reconnect, the new consumer's settings replace the
+stored settings. This holds even if the consumer only uses the defaults. Otherwise the new consumer
+must request the stored filter, and must either omit the options or request the stored options. A
+reconnecting consumer never changes the settings.
 """
 
 from __future__ import annotations
@@ -64,8 +64,9 @@ def agreed_settings(
 
     Raises:
         InvalidArgument: The settings conflict, and the consumer is reconnecting.
-        ConnectionFailed: They conflict only with disconnected consumers, so a retry may succeed.
-        ConsumerBusy: They conflict in any other case.
+        ConnectionFailed: Only disconnected consumers use conflicting settings, so a retry may
+            succeed.
+        ConsumerBusy: The settings conflict in any other case.
     """
     if _same_filter(current, wanted):
         wanted = replace(wanted, tags=current.tags, expression=current.expression)

@@ -22,7 +22,7 @@ async def skip_messages(log: TopicLog, subscription: Subscription, messages: int
 
 
 def skip_target(log: TopicLog, subscription: Subscription, messages: int) -> int:
-    """Return the ordinal at which delivery continues after skipping this many messages.
+    """Return the offset at which delivery continues after skipping this many messages.
 
     Raises InvalidArgument if `messages` is less than 1.
     """
@@ -50,7 +50,7 @@ async def expire_messages(subscription: Subscription, older_than_ms: int) -> int
 
 
 async def skip_below(subscription: Subscription, end: int) -> int:
-    """Skip all messages below this ordinal, including those that consumers have prefetched."""
+    """Skip all messages before the offset `end`, including prefetched messages."""
     before = subscription.backlog_messages
     subscription.acknowledge_below(end)
     skipped = before - subscription.backlog_messages
@@ -60,7 +60,10 @@ async def skip_below(subscription: Subscription, end: int) -> int:
 
 
 def ordinal_after_unacknowledged(cursor: Cursor, messages: int) -> int:
-    """Return the lowest ordinal that has `messages` unacknowledged messages before it."""
+    """Return the offset just after the cursor's first N unacknowledged messages.
+
+    N is the value of `messages`.
+    """
     at, left = cursor.floor, messages
     for chunk, bits in cursor.chunks():
         start = chunk << CHUNK_BITS
@@ -80,7 +83,7 @@ def ordinal_after_unacknowledged(cursor: Cursor, messages: int) -> int:
 
 
 def _place_of_bit(bits: int, number: int) -> int:
-    """Return the index of the `number`-th lowest set bit, counting from 1."""
+    """Return the index of the Nth lowest set bit, where N is `number` and starts at 1."""
     low, high = 0, bits.bit_length()
     while low < high:
         middle = (low + high) // 2

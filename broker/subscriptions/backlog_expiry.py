@@ -35,10 +35,10 @@ class BacklogHost(ExpiryHost, Protocol):
     def backlog_messages(self) -> int: ...
 
     def dropping(self, below: int) -> None:
-        """Report that messages below this ordinal are about to expire in this cluster."""
+        """Report that messages before the offset `below` are about to expire in this cluster."""
 
     def acknowledge_range(self, first: int, end: int) -> None:
-        """Acknowledge the ordinals first..end-1 without delivering them."""
+        """Acknowledge the messages with offsets in `range(first, end)` without delivering them."""
 
 
 class BacklogExpiry:
@@ -58,7 +58,7 @@ class BacklogExpiry:
         self._seen_floor = -1
         self._quiet_until_ms: int | None = 0
         self._unfinished = False
-        """Whether the last scan stopped early, at its limit of reads or pending dead letters."""
+        """Whether the last scan stopped early, at a limit on reads or pending dead letters."""
 
     async def run(self) -> None:
         """Scan the backlog once for expired messages.
@@ -94,9 +94,10 @@ class BacklogExpiry:
     async def run_without_consumers(self) -> int | None:
         """Scan the backlog of a subscription without consumers for expired messages.
 
-        Unlike `run`, this also scans whenever the cursor has moved since the last scan. Return the
-        wall-clock time of the next scan in milliseconds, or 0 to scan again soon. Return None if no
-        scan is needed until the backlog changes.
+        Unlike `run`, this method also rescans if the cursor has moved since the last scan.
+
+        Return the wall-clock time of the next scan in milliseconds, or 0 if the next scan should
+        happen soon. Return None if no scan is needed until the backlog changes.
         """
         if not self._host.backlog_messages:
             return None
@@ -108,9 +109,9 @@ class BacklogExpiry:
         return 0 if self._unfinished else self._quiet_until_ms or None
 
     async def expire_older_than(self, age_ms: int) -> int:
-        """Discard the messages older than `age_ms` that are not in flight, and return their number.
+        """Discard the messages older than `age_ms`, and return how many were discarded.
 
-        They are not dead-lettered.
+        Messages in flight are kept. The discarded messages are not dead-lettered.
         """
         self._expiry.begin_turn()
         before = self._host.backlog_messages
@@ -123,10 +124,10 @@ class BacklogExpiry:
         self._quiet_until_ms = 0
 
     async def _expire_until(self, time_ms: int, *, exhausted: bool) -> None:
-        """Discard the messages appended up to this time, except those in flight.
+        """Discard the messages appended up to this time, except for messages in flight.
 
-        If `exhausted` is true, messages that reached `max_deliveries` are not discarded either,
-        because they must still be dead-lettered.
+        If `exhausted` is true, messages that reached `max_deliveries` are also kept, because they
+        must still be dead-lettered.
         """
         after = await self._log.before_time(time_ms + 1)
         end = await self._log.ordinal_after(after)
@@ -157,7 +158,7 @@ class BacklogExpiry:
         return kept
 
     async def _read_head(self) -> None:
-        """Expire messages from the start of the backlog up to the first unexpired one."""
+        """Expire messages from the start of the backlog, up to the first unexpired message."""
         floor = self._host.cursor.floor
         if self._host.backlog_messages == 0:
             return
@@ -186,8 +187,8 @@ class BacklogExpiry:
     def _expire_entry(self, entry: StoredEntry, in_flight: int) -> bool:
         """Expire the entry's messages whose time to live has passed.
 
-        Return False if the scan must stop, because a message has not expired yet or too many are
-        waiting to be dead-lettered.
+        Return False if the scan must stop. The scan stops at an unexpired message, or when too many
+        messages are waiting to be dead-lettered.
         """
         mask = full_mask(entry.count)
         mask &= ~self._host.cursor.mask(entry.first_ordinal, entry.count)

@@ -50,13 +50,16 @@ def bounds_met(subscription: SubscriptionView) -> list[Block]:
 
 
 def text_of(subscription: SubscriptionView, block: Block) -> str:
-    """Return the description of a blocking reason that is shown to operators."""
+    """Return the text that explains to operators why delivery is blocked."""
     problem = subscription.state_problem if block is Block.STATE_NOT_DURABLE else None
     return block.value if problem is None else f"{block.value}: {problem}"
 
 
 class BoundMonitor:
-    """Logs a warning when a subscription reaches a limit, and asks its consumers to acknowledge."""
+    """Logs a warning when a subscription reaches a limit.
+
+    It also asks the consumers to send their buffered acknowledgements.
+    """
 
     def __init__(self, subscription: SubscriptionView, clock: Clock) -> None:
         self._subscription = subscription

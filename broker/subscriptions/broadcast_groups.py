@@ -15,9 +15,9 @@ from magnetar.errors import ConsumerBusy
 def with_internal_name(request: OpenConsumer, existing: Subscriptions[Any]) -> OpenConsumer:
     """Return the request with the subscription name that the broker uses internally.
 
-    Each member of a broadcast group has an internal subscription of its own. Raises InvalidArgument
-    for an invalid request, and ConsumerBusy if a broadcast group and an ordinary subscription would
-    have the same name.
+    The internal name differs for a member of a broadcast group, because each member has its own
+    subscription. Raises InvalidArgument for an invalid request. Raises ConsumerBusy if a broadcast
+    group and an ordinary subscription would have the same name.
     """
     if request.kind is SubscriptionKind.BROADCAST:
         own = member_name(request.subscription, request.consumer_name)
@@ -29,7 +29,7 @@ def with_internal_name(request: OpenConsumer, existing: Subscriptions[Any]) -> O
 
 
 def check_free(name: str, existing: Subscriptions[Any]) -> None:
-    """Raise ConsumerBusy if the name would clash between a broadcast group and a subscription."""
+    """Raise ConsumerBusy if a broadcast group and a subscription would share this name."""
     if member_of(name):
         if group_of(name) in existing:
             raise ConsumerBusy(

@@ -20,9 +20,7 @@ class Subscriptions(dict[str, T]):
         self._groups: dict[str, dict[str, None]] = {}
 
     def members_of(self, group: str) -> list[str]:
-        """Return the sorted subscription names of a group's members, or [] if there is no such
-        group.
-        """
+        """Return the sorted subscription names of a group's members, or [] for an unknown group."""
         return sorted(self._groups.get(group, ()))
 
     def shown(self, name: str) -> bool:

@@ -72,10 +72,10 @@ class DeadLetterRecovery:
                 end = await self._dead_letter_from(ordinal)
 
     async def _dead_letter_from(self, ordinal: int) -> int:
-        """Read entries from this ordinal on, and dead-letter messages that reached
-        `max_deliveries`.
+        """Read entries from the offset `ordinal`, and dead-letter their exhausted messages.
 
-        Return the ordinal after the entries that were read.
+        A message is exhausted once it has reached `max_deliveries`. Return the offset at which the
+        next read starts.
         """
         while True:
             try:

@@ -2,7 +2,7 @@
 
 A consumer is expected back for `consumer_return_ms` after its connection broke. During that time,
 new consumers cannot change the subscription's filter or options. The number of consumers is stored
-in the state ledger, so that the next broker to own the topic also waits for them.
+in the state ledger, so that the topic's next owner also waits for these consumers.
 """
 
 from __future__ import annotations
@@ -50,9 +50,7 @@ class ExpectedConsumers:
         self._subscription.kind, self._stored = record.kind, record
 
     def loaded(self) -> None:
-        """Start the grace period of the consumers that were connected to the topic's previous
-        owner.
-        """
+        """Give the consumers of the topic's previous owner a grace period in which to reconnect."""
         for _ in range(self._stored.consumers):
             self.expect()
 
@@ -63,7 +61,10 @@ class ExpectedConsumers:
         self.store_soon()
 
     def settle(self) -> None:
-        """Stop expecting one consumer, because it has reconnected or its grace period has ended."""
+        """Decrement the number of consumers that are expected to reconnect.
+
+        Call this when a consumer has reconnected or its grace period has ended.
+        """
         if self._timers:
             self._timers.popleft().cancel()
         self.store_soon()

@@ -25,7 +25,7 @@ def start_of(request: OpenConsumer, topic_created_ms: int) -> InitialPosition:
 
 
 def is_later_topic(request: OpenConsumer, topic_created_ms: int) -> bool:
-    """Return whether the topic is newer than the consumer's pattern subscription."""
+    """Return whether the topic was created after the consumer subscribed to a topic pattern."""
     return 0 < request.subscribed_ms <= topic_created_ms
 
 

@@ -93,13 +93,16 @@ class SubscriptionHost(Protocol):
 
     @property
     def state_problem(self) -> str | None:
-        """The error that keeps writes to the state ledger from succeeding, or None."""
+        """The error that currently makes writes to the state ledger fail, or None."""
 
     def write_state(self, record: StateRecord, on_done: OnDone) -> None:
         """Append a record to the state ledger. A failure closes the topic."""
 
     def guarded_dispatch_blocked(self) -> Block | None:
-        """Return why dispatch must wait because another broker may be dispatching, or None."""
+        """Return the reason to pause dispatch if another broker may still be serving the topic.
+
+        Return None if dispatch is safe.
+        """
 
     async def delete_subscription(self, name: str) -> None: ...
 
@@ -107,13 +110,13 @@ class SubscriptionHost(Protocol):
         """Handle acknowledgements of this subscription that have become durable."""
 
     def seeking(self, subscription: Subscription, floor: int) -> None:
-        """Prepare for a seek that is about to move the cursor to the ordinal `floor`."""
+        """Prepare for a seek that is about to move the cursor to the offset `floor`."""
 
     def rewound(self, subscription: Subscription, floor: int) -> None:
-        """Handle a reset of the subscription's cursor that has become durable."""
+        """Handle a completed seek, once the cursor's new offset `floor` is durable."""
 
     def dropping(self, subscription: Subscription, below: int) -> None:
-        """Note that the subscription's messages below this ordinal are being dropped unconsumed."""
+        """Note that unconsumed messages before the offset `below` are being discarded."""
 
     def subscription_idle(self, subscription: Subscription) -> None:
         """Handle the departure of the subscription's last consumer."""
@@ -127,8 +130,8 @@ class SubscriptionHost(Protocol):
 class Subscription:
     """One subscription of a topic.
 
-    A `durable` subscription is stored in the state ledger. Each reader has a subscription of its
-    own, with an empty name.
+    If `durable` is true, the subscription is stored in the state ledger. Each reader has its own
+    subscription, whose name is empty.
     """
 
     def __init__(
@@ -153,11 +156,11 @@ class Subscription:
         self.created_ms = created_ms
         self.cursor = Cursor(floor)
         self.start = floor
-        """The ordinal (message number) at which the subscription started.
+        """The message offset at which the subscription started.
 
-        If the true start is unknown, this is a later ordinal. Acknowledged messages from here on
-        were really consumed. Earlier messages may only have been skipped when the subscription was
-        created.
+        From this offset on, an acknowledged message was really consumed. Earlier messages also
+        count as acknowledged, but may never have been delivered. If the true start is unknown, a
+        later offset is used.
         """
         self.counts = RedeliveryCounts(recorded=durable)
         self.epoch = 0
@@ -188,7 +191,7 @@ class Subscription:
         self.is_new = False
         """Whether this broker created the subscription, and no consumer has joined yet."""
         self.last_seek = ""
-        """The id of the last seek that covered all partitions, used to ignore retries of it."""
+        """The id of the last seek on all partitions. A retry with the same id is ignored."""
         self._start = asyncio.Lock()
         self._started = False
         self.deleted = False
@@ -197,12 +200,12 @@ class Subscription:
         self._recalled = False
         self.dead_lettered_messages = 0
         self.forward_plans: dict[str, ForwardPlanned] = {}
-        """For each target topic, the batch of dead letters or redriven messages being published.
+        """For each target topic, the unconfirmed batch of dead letters or redriven messages.
 
-        It is not known yet whether the target topics have stored these batches.
+        A batch stays here until it is known whether the target topic stored the batch.
         """
         self.created: asyncio.Future[None] | None = None
-        """The write that creates a durable subscription. Await it before the first use."""
+        """Completes once a new durable subscription is stored. Await it before the first use."""
 
     def _mode(self, kind: SubscriptionKind) -> Mode:
         return Mode(kind, holds(self.options.hold, kind) and bool(self.name), self._partition)
@@ -244,7 +247,7 @@ class Subscription:
 
     @property
     def durable_floor(self) -> int:
-        """The ordinal below which all messages are durably acknowledged."""
+        """The offset before which all messages are durably acknowledged."""
         return self._acknowledging.durable_floor
 
     @property
@@ -293,7 +296,7 @@ class Subscription:
 
     @property
     def state_problem(self) -> str | None:
-        """The error that keeps writes to the state ledger from succeeding, or None."""
+        """The error that currently makes writes to the state ledger fail, or None."""
         return self._host.state_problem
 
     # --- dispatch
@@ -315,7 +318,7 @@ class Subscription:
         """Stop dispatch permanently, because the topic is about to move to another broker.
 
         Consumers are asked to flush their acknowledgements and to release their prefetched
-        messages, as when a failover consumer is put on standby.
+        messages.
         """
         self._recalled = True
         for consumer in self.consumers:
@@ -581,8 +584,8 @@ class Subscription:
     ) -> tuple[Sequence[MessagePosition], MessagePosition | None]:
         """Filter out the positions of messages that were delivered before the last seek.
 
-        A late acknowledgement of such a message would keep it from being delivered again after the
-        seek.
+        The seek may require these messages to be delivered again, and a late acknowledgement would
+        prevent that.
         """
 
         def counts(position: MessagePosition) -> bool:
@@ -599,23 +602,23 @@ class Subscription:
         await self._acknowledging.flushed()
 
     def dropping(self, below: int) -> None:
-        """Report that unconsumed messages below this ordinal are about to be discarded.
+        """Report that the unconsumed messages before the offset `below` will be discarded.
 
-        The broker discards messages by acknowledging them. This call keeps those acknowledgements
+        The broker discards messages by acknowledging them. This call keeps these acknowledgements
         from being replicated to other clusters.
         """
         if self.cursor.floor < below:
             self._host.dropping(self, below)
 
     def drop_below(self, ordinal: int) -> None:
-        """Discard all messages below this ordinal, in this cluster only."""
+        """Discard all messages before the offset `ordinal`, in this cluster only."""
         self.dropping(ordinal)
         self.acknowledge_below(ordinal)
 
     async def withdraw_below(self, ordinal: int) -> None:
-        """Ask consumers to drop prefetched messages below this ordinal.
+        """Ask consumers to drop their prefetched messages before the offset `ordinal`.
 
-        Call this after the cursor has skipped those messages.
+        Call this after the cursor has skipped these messages.
         """
         if not self.consumers or ordinal < 1:
             return
@@ -626,12 +629,12 @@ class Subscription:
                 consumer.notify(Withdrawn(MessagePosition(entry.ledger_id, entry.entry_id, index)))
 
     def acknowledge_below(self, first_ordinal: int) -> None:
-        """Acknowledge all messages below this ordinal."""
+        """Acknowledge all messages before the offset `first_ordinal`."""
         self._acknowledging.acknowledge_below(first_ordinal)
         self.expiry.forget_below(self.cursor.floor)
 
     def acknowledge_range(self, first: int, end: int) -> None:
-        """Acknowledge the ordinals first..end-1 without delivering them.
+        """Acknowledge the messages with offsets in `range(first, end)` without delivering them.
 
         None of these messages may be in flight.
         """
@@ -645,8 +648,8 @@ class Subscription:
     def acknowledge_ordinals(self, ranges: Iterable[tuple[int, int, int]]) -> None:
         """Acknowledge messages that were consumed in another cluster, even if in flight here.
 
-        Each item of `ranges` is (first, end, mask). Bit i of the mask selects the message with the
-        ordinal `first + i`. A mask of -1 selects all ordinals first..end-1.
+        Each item of `ranges` is (first, end, bitmap). Bit i of the bitmap selects the message at
+        offset `first + i`. A bitmap of -1 selects all of `range(first, end)`.
         """
         self._acknowledging.acknowledge_ordinals(ranges)
 
@@ -706,7 +709,7 @@ class Subscription:
         self.expected.loaded()
 
     def snapshot(self) -> list[StateRecord]:
-        """Return the whole state as records."""
+        """Return the subscription's whole state as records for the state ledger."""
         floor = self.cursor.floor
         records: list[StateRecord] = [
             SubscriptionCreated(self.name, self.kind, min(self.start, floor), self.created_ms)
@@ -829,7 +832,7 @@ class Subscription:
             return await self._reset(after, floor)
 
     async def seek_ordinal(self, floor: int) -> None:
-        """Seek to the message with this ordinal, or to the first one after it that is stored."""
+        """Seek to the first stored message at or after the offset `floor`."""
         async with self._start:
             after = await self._log.before_ordinal(floor)
             floor = max(floor, await self._log.ordinal_after(after))
@@ -838,7 +841,10 @@ class Subscription:
             await self._reset(after, floor)
 
     async def rewind(self, ordinal: int) -> None:
-        """Move the cursor back to this ordinal or earlier, to follow a seek in another cluster."""
+        """Move the cursor back to the offset `ordinal` or earlier.
+
+        This applies a seek that was made in another cluster.
+        """
         async with self._start:
             floor = min(ordinal, self.cursor.floor)
             await self._reset(await self._log.before_ordinal(floor), floor)

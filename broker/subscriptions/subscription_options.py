@@ -31,7 +31,7 @@ def holds(hold: HoldFailedKeys, kind: SubscriptionKind) -> bool:
 
 
 class SubscriptionOptions:
-    """The stored options. An empty `dead_letter_topic` means the default one."""
+    """A subscription's stored options. An empty `dead_letter_topic` selects the default topic."""
 
     def __init__(self, subscription: SubscriptionView) -> None:
         self._subscription = subscription

@@ -54,10 +54,10 @@ def snapshot_of(subscription: Subscription) -> SubscriptionStats:
 
 
 def _waiting_keys(subscription: Subscription) -> tuple[int, int]:
-    """Count the blocked keys, as a pair.
+    """Return two counts of blocked keys.
 
-    The first number is for keys behind a failed message. The second is for keys whose previous
-    consumer still has messages in flight.
+    The first counts the keys that are blocked by a failed message. The second counts the keys whose
+    previous consumer still has messages in flight.
     """
     held = draining = 0
     order = subscription.dispatcher.order
@@ -114,7 +114,7 @@ def _blocked(subscription: Subscription, held: int, draining: int) -> Iterator[B
 
 
 def _capacity_reasons(subscription: Subscription) -> Iterator[Blocked]:
-    """Yield the reasons why consumers cannot take messages, and the limits that are reached."""
+    """Yield the reasons why consumers cannot take messages, including any limits reached."""
     dispatcher = subscription.dispatcher
     sender = dispatcher.sender
     names: dict[Block, list[str]] = {}

@@ -1,4 +1,4 @@
-"""The interface through which a subscription's parts use it, which avoids circular imports."""
+"""The interface of `Subscription` for its helper classes, which avoids circular imports."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tenants.policies import TopicPolicies
 
 
 class SubscriptionView(Protocol):
-    """The members of `Subscription` that its parts use."""
+    """The attributes and methods of `Subscription` that its helper classes use."""
 
     name: str
     dispatcher: Dispatcher
