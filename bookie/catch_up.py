@@ -1,8 +1,8 @@
 """Repairs the index from the log while the bookie runs.
 
 After a failed write, the index is reopened. It then lacks the batches written since its last flush,
-but the log still has their records. Reads return UNKNOWN until those records are indexed again. A
-lookup in the incomplete index could report a stored entry as absent (R16).
+but the log still has their records. Reads return UNKNOWN until those records are indexed again,
+because the incomplete index could make a stored entry look absent (R16).
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ async def catch_up(index: Index, files: LogFiles, reached: LogPosition) -> None:
 def _is_indexable(commit: FoundCommit) -> bool:
     """Return whether the commit is intact enough to be indexed.
 
-    All record headers must be intact. A damaged body is tolerated only in an entry.
+    All record headers must be intact. Only the records of entries may have a damaged body.
     """
     return commit.damaged_at is None and all(
         record.body_is_intact or record.header.kind == RecordKind.ADD for record in commit.records

@@ -17,10 +17,10 @@ def with_checksum(record: bytes) -> bytes:
 
 
 def verified(content: bytes) -> bytes:
-    """Verify the checksum of a file's content and return the record without it.
+    """Verify the checksum in a JSON file's content, and return the JSON without that field.
 
-    Content without a checksum, as older releases wrote it, is returned unchanged. Raises
-    InvalidFrame.
+    Files from older releases have no checksum and are returned unchanged. Raises InvalidFrame if
+    the checksum is wrong.
     """
     head, found, _ = content.rpartition(_FIELD)
     if not found:

@@ -65,7 +65,7 @@ _log = logging.getLogger(__name__)
 
 
 _LIVE: Final = struct.Struct(">QQQQI")
-"""The binary layout of the ids and location of an entry that compaction will copy.
+"""The binary layout of an entry's ledger id, entry id and location, for compaction's work list.
 
 The packed values sort by ledger id and entry id. Packing saves memory, because there may be a
 million entries.
@@ -170,11 +170,10 @@ class Compactor:
         return frozenset(place.file_id for place in self._storage.states.node_state.known_damage)
 
     async def rewrite(self, file_id: FileId) -> bool:
-        """Copy the entries of a damaged file to a new file, and return whether the old one is gone.
+        """Copy a damaged file's entries to a new file. Return whether the damaged file is gone.
 
-        The old file is kept if a needed entry is damaged, or if the disk is too full. It is also
-        kept while the bookie has an unrepaired data loss that may stem from this file. Raises
-        StorageError.
+        The damaged file is kept in three cases: a needed entry is unreadable, the disk is too full,
+        or the file may be the cause of an unrepaired data loss. Raises StorageError.
         """
         storage = self._storage
         async with self._lock:
@@ -236,9 +235,10 @@ class Compactor:
             storage.indexer.write_all()
 
     def _next_batch(self, tried: set[FileId]) -> tuple[list[FileId], int]:
-        """Return the next files to compact, and a shortfall of disk space in bytes.
+        """Return the next files to compact, and the number of bytes of free space that are lacking.
 
-        The shortfall is the extra free space needed for the first file that did not fit, or 0.
+        The number refers to the first file that was skipped for lack of space. It is 0 if no file
+        was skipped.
         """
         files = self._storage.files
         candidates = [one for one in self._candidates() if one not in tried]
@@ -266,9 +266,9 @@ class Compactor:
         return batch, short_of
 
     def _small_runs(self, candidates: list[FileId], usable_bytes: int) -> list[FileId]:
-        """Return the small files left by earlier compactions, if there are enough to merge them.
+        """Return the small files left by earlier compactions, if there are enough to merge.
 
-        Merging them saves file descriptors, because every file stays open.
+        Merging saves file descriptors, because every file stays open.
         """
         files, limit = self._storage.files, self._storage.limits.file_bytes // _SMALL_RUN_DIVISOR
         small = [one for one in candidates if is_run(one) and files[one].size_bytes < limit]
@@ -316,7 +316,8 @@ class Compactor:
     ) -> list[bytes] | None:
         """Return the file's entries that are still needed, or None if one of them is damaged.
 
-        Also add to `ledgers` every ledger that may have a state record in the file.
+        The set `ledgers` is an output: it receives every ledger that may have a state record in the
+        file.
         """
         storage = self._storage
         live: list[bytes] = []
@@ -346,8 +347,8 @@ class Compactor:
     async def _index_is_faster(self, file_id: FileId) -> bool:
         """Return whether the index finds the file's undeleted entries faster than a file scan.
 
-        A scan also reads the file's deleted data. An index lookup also visits the entries that the
-        same ledgers have in other files.
+        A scan wastes time on the file's deleted data. The index is sorted by ledger, so an index
+        lookup wastes time on a ledger's entries in other files.
         """
         files, index = self._storage.files, self._storage.index
         ledgers = with_yields([*files.usage.in_file(file_id)])

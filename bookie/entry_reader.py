@@ -1,4 +1,4 @@
-"""Reads entries: the recent ones from memory, the others from the log files through the index."""
+"""Reads recent entries from memory, and older entries from the log files through the index."""
 
 from __future__ import annotations
 
@@ -31,13 +31,14 @@ class EntryReader:
         self._table, self._index, self._files = table, index, files
         self._limits, self._counters = limits, counters
         self.damage_accepted = False
-        """Whether recovery reads report a damaged entry as absent, so the ledger ends before it.
+        """Whether a read for ledger recovery reports a damaged entry as absent.
 
-        An operator sets this, and it lasts until the next start.
+        Recovery then closes the ledger before that entry. An operator sets this flag, which lasts
+        until the bookie restarts.
         """
 
     def read(self, ledger: Ledger, request: ReadRequest) -> ReadReply:
-        """Return consecutive entries from the first requested one, or an error status."""
+        """Return consecutive entries, starting at the first requested id, or an error status."""
         entries: list[StoredEntry] = []
         status: Status | None = None
         if not ledger.deleted:
@@ -59,9 +60,10 @@ class EntryReader:
         return ReadReply(status)
 
     def _gather(self, ledger: Ledger, request: ReadRequest, entries: list[StoredEntry]) -> None:
-        """Append the available entries to `entries`.
+        """Read the requested entries and append them to the list `entries`, as far as they exist.
 
-        A damaged record raises CorruptRecord, after the entries before it were appended.
+        Raises CorruptRecord at the first damaged record. The entries appended so far stay in the
+        list.
         """
         recent = ledger.recent
         entry_limit = min(request.max_entries, self._limits.max_read_entries)

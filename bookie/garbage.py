@@ -31,9 +31,9 @@ FOLDER_BITS: Final = 12
 """Ledgers share a folder in the metadata store if their ids differ only in this many low bits."""
 NEWEST_LISTS: Final = 256
 OTHER_LISTS: Final = 256
-"""The number of metadata folders with older ledgers that one garbage collection round lists.
+"""The number of metadata folders of older ledgers to list in each garbage collection round.
 
-The folders with the newest ledgers are listed in every round.
+The folders of the newest ledgers are listed in every round.
 """
 ROUNDS_PER_FULL_SCAN: Final = 240
 """The number of garbage collection rounds between two scans of the whole index.
@@ -110,7 +110,7 @@ class GarbageCollector:
                 _log.exception("garbage collection failed")
 
     async def collect(self, *, full_scan: bool = True) -> GarbageResult:
-        """Run one round, over all ledgers if `full_scan` is set.
+        """Run one round of garbage collection. If `full_scan` is true, check every ledger.
 
         Raises StorageError if the disk or the index fails.
         """
@@ -173,7 +173,7 @@ class GarbageCollector:
         return deleted, True
 
     async def _absent(self, suspects: list[LedgerId]) -> list[LedgerId]:
-        """Return those of `suspects` that have had no metadata for at least `absent_for_s`."""
+        """Return the given ledgers whose metadata has been missing for at least `absent_for_s`."""
         absent = []
         for ledger_id in suspects:
             since_s = self._absent_since_s.pop(ledger_id, None)

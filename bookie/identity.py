@@ -76,15 +76,14 @@ async def establish_identity(
     accept_loss: bool = False,
     newer_than_metadata: bool = False,
 ) -> Cookie | None:
-    """Check that the cookie on disk matches the metadata, or create one for a new bookie.
+    """Check that the cookie on disk matches the metadata, or create a cookie for a new bookie.
 
     `newer_than_metadata` means that the metadata was restored from a backup, which may be older
     than this bookie.
 
-    Normally return None. If the disk was lost and `accept_loss` is set, return a new cookie. The
+    Normally return None. If the disk was lost and `accept_loss` is true, return a new cookie. The
     caller must first record the data loss durably, and then write the cookie with `adopt`. In the
-    opposite order, a crash could leave an empty disk that has a valid cookie and no record of the
-    loss.
+    opposite order, a crash could leave an empty disk with a valid cookie and no record of the loss.
 
     Raises WrongIdentity.
     """

@@ -17,7 +17,7 @@ from magnetar.ids import EntryId, LedgerId
 
 @dataclass(slots=True)
 class IndexBatch:
-    """Changes that are applied together, in the order of the fields."""
+    """Changes to the index that are applied together, in the order of this class's fields."""
 
     locations: list[tuple[LedgerId, EntryId, Location]] = field(default_factory=list)
     states: dict[LedgerId, bytes] = field(default_factory=dict)
@@ -32,7 +32,7 @@ class IndexBatch:
     position: LogPosition | None = None
     """The log position up to which the index is complete after this batch."""
     is_repeated: bool = False
-    """Whether the batch was read from the log again, because the index had lost it."""
+    """Whether the index had lost this batch, so that the batch was rebuilt from the log."""
 
 
 class Index(Protocol):
@@ -62,10 +62,10 @@ class Index(Protocol):
     def reopen(self, reached: LogPosition | None) -> None:
         """Reopen the index after an error, so that it accepts writes again.
 
-        `reached` is the log position that was indexed before the error. Reopening may lose the
-        batches written since the last flush. The caller must then write them again, with
-        `is_repeated` set. Until the index is back at `reached`, other writes and ledger lookups
-        raise CorruptRecord.
+        `reached` is the log position up to which the index was complete before the error. Reopening
+        may lose the batches written since the last flush. The caller must write those batches
+        again, with `is_repeated` set. Until the index is complete up to that position again, new
+        batches and ledger lookups raise CorruptRecord.
 
         Raises StorageError.
         """
@@ -76,9 +76,10 @@ class Index(Protocol):
     def locate(
         self, ledger_id: LedgerId, first: EntryId, max_entries: int, max_bytes: int
     ) -> list[Location]:
-        """Return the locations of consecutive entries from `first`, within the limits.
+        """Return the locations of consecutive entries, starting at the entry id `first`.
 
-        The first entry is returned even if it exceeds `max_bytes`.
+        The result is limited by `max_entries` and `max_bytes`, but the first entry is returned even
+        if it is larger than `max_bytes`.
         """
 
     def last_entry(self, ledger_id: LedgerId) -> EntryId:

@@ -1,4 +1,4 @@
-"""Writes durable records to the index in small batches, after they were acknowledged."""
+"""Writes log records to the index in small batches, once they are durable and acknowledged."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _log = logging.getLogger(__name__)
 
 
 class Indexer:
-    """Writes records to the index, and keeps them readable in memory until then."""
+    """Writes records to the index. Until a record is indexed, it stays readable in memory."""
 
     def __init__(
         self,
@@ -142,7 +142,10 @@ class Indexer:
         self._written(taken, batch)
 
     def _count(self, batch: IndexBatch) -> list[tuple[FileId, LedgerId, int]]:
-        """Update the batch's counters of bytes per file and ledger, and return the new totals."""
+        """Compute how many bytes each ledger has in each file once the batch's entries are added.
+
+        The new totals are stored in the batch and also returned.
+        """
         sums: dict[tuple[FileId, LedgerId], int] = {}
         for ledger_id, _, location in batch.locations:
             pair = (location.file_id, ledger_id)

@@ -30,9 +30,9 @@ ALL_LEDGERS: Final = LedgerId(2**63 - 1)
 class LedgerState:
     """The stored state of one ledger on this bookie.
 
-    `version` counts the changes. The bookie numbers its data losses (`NodeState.limbo_epoch`), and
-    `limbo_cleared` is the latest loss that is resolved for this ledger. A loss is resolved once the
-    ledger is verified or an operator accepts the loss.
+    `version` counts the changes of this state. The bookie numbers its data losses in
+    `NodeState.limbo_epoch`. `limbo_cleared` is the number of the latest loss that is resolved for
+    this ledger. A loss is resolved once the ledger is verified or an operator accepts the loss.
     """
 
     fenced: bool = False
@@ -67,13 +67,13 @@ class LedgerState:
 
 @dataclass(frozen=True, slots=True)
 class NodeState:
-    """The stored state of the bookie itself, which records whether it has lost data.
+    """The stored state of the bookie itself, which records whether the bookie has lost data.
 
-    After a data loss the bookie is in limbo: it cannot tell a lost entry from one that it never
-    had. This affects the ledger ids up to `limbo_ceiling`.
+    After a data loss the bookie is in limbo: it cannot tell whether a missing entry was lost or
+    never arrived. Limbo affects the ledger ids up to `limbo_ceiling`.
 
-    The bookie may also have lost the records of which ledgers were fenced. It therefore treats all
-    ledger ids up to `fence_ceiling` as fenced, even after the limbo has ended.
+    The bookie may also have forgotten which ledgers were fenced. It therefore treats all ledger ids
+    up to `fence_ceiling` as fenced, even after the limbo has ended.
     """
 
     limbo_epoch: int = 0

@@ -15,7 +15,7 @@ from magnetar.ids import NO_ENTRY_ID, EntryId, LedgerId
 class Ledger:
     """The in-memory state of one ledger.
 
-    `recent` holds all entries that are not indexed yet, and the cached ones.
+    `recent` holds all entries that are not indexed yet, and also caches some indexed entries.
     """
 
     __slots__ = (
@@ -97,13 +97,17 @@ class LedgerTable:
     def pin(self, ledger_id: LedgerId) -> None:
         """Keep the ledger in memory until `unpin` is called.
 
-        Use this while the ledger's newest state is not in the index, where a reload would look for
-        it.
+        Use this while the ledger's newest state is not indexed yet. Reloading the ledger from the
+        index would then give an outdated state.
         """
         self._pins[ledger_id] = self._pins.get(ledger_id, 0) + 1
 
     def unpin(self, ledger_id: LedgerId) -> None:
-        """Undo one `pin`, once the state is in the index or will never be stored."""
+        """Undo one call of `pin`.
+
+        Call this once the ledger's new state is indexed, or once it is certain that the state will
+        not be stored.
+        """
         left = self._pins.pop(ledger_id, 1) - 1
         if left:
             self._pins[ledger_id] = left
@@ -127,9 +131,10 @@ class LedgerTable:
         return ledger
 
     def _stored_confirmed(self, ledger_id: LedgerId, last: EntryId) -> EntryId:
-        """Return the last add confirmed (LAC) stored with entry `last`, or -1 if unreadable.
+        """Return the last add confirmed (LAC) stored with the given entry.
 
-        Returning -1 is safe, because a bookie's LAC is only a lower bound for the real one.
+        Return -1 if the entry is unreadable. That is safe, because a bookie's LAC is only a lower
+        bound for the writer's LAC.
         """
         try:
             for header, _ in self._files.read(self._index.locate(ledger_id, last, 1, 0)):

@@ -86,8 +86,8 @@ class LogRecord:
         self.is_message = False
         """Whether the record holds producers' messages.
 
-        On a full disk such records are dropped first, because other bookies may store them, or the
-        broker can send them again later.
+        On a full disk, message records are dropped first. Other bookies may store the messages, or
+        the broker can send them again later.
         """
         self.on_done: Callable[[Status], None] | None = None
         """The callback for the outcome.
@@ -127,10 +127,10 @@ PENDING, LOGGED, INDEXED, DROPPED = range(4)
 
 
 class LogOwner(Protocol):
-    """The receiver of the outcome of each record that is appended to the log."""
+    """Receives the outcome of each record that is appended to the log."""
 
     def committed(self, records: list[LogRecord], position: LogPosition) -> None:
-        """Handle records that are now durable, as is the whole log up to `position`."""
+        """Handle records that have become durable. The log is now synced up to `position`."""
 
     def dropped(self, records: list[LogRecord]) -> None:
         """Handle records that were not stored because the disk was full."""
@@ -188,11 +188,12 @@ class Log:
         return self._mark
 
     async def begin(self, carried: Sequence[LogRecord]) -> None:
-        """Start a new log file, and copy into it the `carried` records from the old log's tail.
+        """Start a new log file, and write into it the records saved from the old log's tail.
 
-        The tail is the part after the last position known to be synced. A crash may have left it
-        half written. Replay treats any damage before the synced position as corruption. New commit
-        headers therefore keep reporting the old synced position until `unpin` is called.
+        The tail is the part after the last position known to be synced. A crash may have left the
+        tail half written. New commit headers keep reporting the old synced position until `unpin`
+        is called. Otherwise, after another crash, replay would mistake the half-written tail for
+        corruption of synced data.
 
         Raises DiskFull or DiskFailure.
         """
@@ -301,8 +302,8 @@ class Log:
     async def _write_what_fits(self, batch: list[LogRecord]) -> list[LogRecord]:
         """Write the batch and return the written records.
 
-        If the disk is full, drop the records that hold messages and retry with the other records.
-        Those are small, and include the ledger deletions that free space.
+        If the disk is full, drop the message records and write the rest. The remaining records are
+        small, and they include ledger deletions, which free space.
         """
         try:
             return await self._write(batch)
@@ -377,16 +378,16 @@ class Log:
 
 
 def files_record(files: LogFiles) -> LogRecord:
-    """Return a FILES record that lists the files that now belong to the log."""
+    """Return a FILES record, which lists the log's current files."""
     return LogRecord.control(RecordKind.FILES, encode_files(tuple(sorted(files.listed))))
 
 
 def place_records(
     records: Sequence[LogRecord], file_id: FileId, offset: int, parts: list[Buffer]
 ) -> int:
-    """Lay out the records from `offset` on, and return the offset after the last one.
+    """Assign consecutive file offsets to the records, and append their encoded bytes to `parts`.
 
-    This sets the location of each record and appends its encoded bytes to `parts`.
+    The first record is placed at `offset`. Return the offset after the last record.
     """
     add = parts.append
     for record in records:

@@ -21,11 +21,11 @@ _MERGE_BYTES: Final = 8 << 20
 
 
 class DamagedRecord(CorruptRecord):
-    """A record cannot be read at the location that the index has for it."""
+    """The index points to a log record that cannot be read."""
 
 
 def file_id_of(number: int, run: bool = False) -> FileId:
-    """Return the id of the file with this number. Set `run` for a file written by compaction."""
+    """Return the id of the file with this number. `run` is true if compaction wrote the file."""
     return FileId(2 * number + run)
 
 
@@ -55,9 +55,9 @@ class LogFiles:
         self._open: dict[FileId, AppendFile] = {}
         self.usage = Usage()
         self.ledgers_with_state: dict[FileId, set[LedgerId]] = {}
-        """For each file that this process created, the ledgers that have a state record in it."""
+        """For each file created since startup, the ledgers that have a state record in it."""
         self.listed: set[FileId] = set()
-        """The files that belong to the log. A file written by compaction is added once complete."""
+        """The files that belong to the log. Compaction adds a file once it is complete."""
         self._next_number = 1
         self.replayed_bytes = 0
         """The number of bytes that the replay at startup has read so far."""
@@ -86,7 +86,7 @@ class LogFiles:
         return file_id, file
 
     async def unlink(self, file_id: FileId) -> None:
-        """Delete the file. Nothing may refer to it any more."""
+        """Delete the file. The caller must ensure that nothing refers to the file any more."""
         file = self._open.pop(file_id, None)
         self.usage.drop_file(file_id)
         self.ledgers_with_state.pop(file_id, None)
@@ -110,7 +110,7 @@ class LogFiles:
         return sum(file.size_bytes for file in self._open.values())
 
     def live_bytes(self, file_id: FileId) -> int:
-        """Return the bytes in the file that belong to ledgers that are not deleted."""
+        """Return how many bytes in the file belong to undeleted ledgers."""
         return self.usage.file_bytes(file_id)
 
     def read(self, locations: list[Location]) -> Iterator[tuple[RecordHeader, bytes]]:

@@ -21,10 +21,10 @@ def handle_loss(
     The bookie normally enters limbo: it stops reporting entries as absent. Ledger recovery then
     waits for other bookies.
 
-    There is one exception: `only_copy` is set, and the disk was restored from an intact snapshot.
-    No other bookie has the data, so recovery would wait forever. The bookie therefore skips limbo.
-    Only the newest entries are missing, so recovery loses no further entries by closing the
-    ledgers.
+    The bookie skips limbo if `only_copy` is true and its disk was restored from an intact snapshot.
+    In that case no other bookie has the data, so recovery would wait forever. The snapshot lacks
+    only the newest entries, so recovery can close each ledger at its last stored entry without
+    losing more.
     """
     if outcome.rolled_back:
         _log_rollback(outcome, only_copy=only_copy)

@@ -79,8 +79,10 @@ class BookieNode:
         """Create the node without starting it.
 
         `on_fatal` is called after a disk failure and must end the process, because the contents of
-        the disk are then unknown. The node may replace a damaged `index` with a new one. So after
-        `stop`, the caller must close `storage.index` rather than the index it passed in.
+        the disk are then unknown.
+
+        After `stop`, the caller must close `storage.index` rather than the `index` argument,
+        because the node may have replaced a damaged index.
         """
         self.settings = settings
         self.keys = ClusterKeys()
@@ -341,9 +343,9 @@ class BookieNode:
     async def _ledger_exists(self, ledger_id: LedgerId) -> bool:
         """Return whether garbage collection must keep the ledger's data (R19).
 
-        A ledger without metadata counts as deleted only if the metadata store has this disk's
-        cookie. The cookie proves that this is the right store. In an empty or wrong store, every
-        ledger would look deleted.
+        In an empty or wrong metadata store, every ledger would look deleted. So a ledger without
+        metadata counts as deleted only if the store has this disk's cookie, which proves that it is
+        the right store.
         """
         if await self._ledgers.exists(ledger_id):
             return True

@@ -18,7 +18,7 @@ _log = logging.getLogger(__name__)
 
 
 class PendingRecords:
-    """Passes records to the log and, as its `LogOwner`, completes the requests that wait."""
+    """Passes records to the log, and completes the waiting requests when the log reports back."""
 
     def __init__(
         self,
@@ -128,6 +128,7 @@ class PendingRecords:
 def _counted_bytes(record: LogRecord) -> int:
     """Return the number of bytes that the record adds to `PendingRecords.size_bytes`.
 
-    A FILES record counts as 0, because its body is rebuilt when it is written and may change size.
+    A FILES record, which lists the log's files, counts as 0. Its body is rebuilt just before the
+    write, so its size may change while it is pending.
     """
     return 0 if record.kind == RecordKind.FILES else len(record.body)

@@ -72,8 +72,7 @@ class RecordKind(IntEnum):
     FILES = 4
     """The list of the log's files.
 
-    At startup, a file that is not in the list is deleted. A listed file that is missing counts as
-    data loss.
+    At startup, unlisted files are deleted. If a listed file is missing, the bookie has lost data.
     """
     AUDIT = 5
     """A note for the operator that explains a change of state."""

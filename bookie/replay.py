@@ -56,13 +56,16 @@ class ReplayOutcome:
     next_sequence: int = 0
     node_state: NodeState = field(default_factory=NodeState)
     carried: list[LogRecord] = field(default_factory=list)
-    """The intact records after the last position known to be synced. They go into a new file."""
+    """The intact records after the last position known to be synced.
+
+    Startup copies these records into a new log file.
+    """
     torn: list[Damage] = field(default_factory=list)
     corrupt: list[Damage] = field(default_factory=list)
     corrupt_entries: list[tuple[LedgerId, EntryId]] = field(default_factory=list)
     lost_files: list[FileId] = field(default_factory=list)
     leftovers: list[FileId] = field(default_factory=list)
-    """The obsolete files, to delete once the `carried` records are durable in a new file."""
+    """The obsolete files. Startup deletes them once the new log file is written and synced."""
     index_rebuilt: bool = False
 
     @property
@@ -72,7 +75,7 @@ class ReplayOutcome:
 
     @property
     def damaged(self) -> bool:
-        """Whether a log file is missing, or a corrupt region was found that is not yet known."""
+        """Whether a log file is missing, or replay found new corruption."""
         known = self.node_state.known_damage
         return bool(self.lost_files or any(d.start not in known for d in self.corrupt))
 
@@ -292,8 +295,8 @@ class Replay:
     async def _index_run(self, file_id: FileId) -> None:
         """Index a file that compaction wrote.
 
-        Such a file is added to the log only after it is fully written. Any unreadable part
-        therefore counts as corruption, not as a write that a crash interrupted.
+        Compaction adds a file to the log only after the file is fully written. An unreadable part
+        therefore cannot be an interrupted write, and counts as corruption.
         """
         self._write()
         for found in scan_file(self._files[file_id], file_id):

@@ -34,9 +34,9 @@ from metadata.store import MetadataStore
 
 REPORTED_MARK_NAME: Final = "told.json"
 SAVE_EVERY: Final = 10
-"""While the log is busy, the reported log position is saved to disk only once in this many reports.
+"""While the log is busy, only one in this many reports of the log position is also saved to disk.
 
-Each save takes two syncs.
+The reports go to the metadata store. Saving to disk is costly, because it takes two syncs.
 """
 _FINAL_REPORT_TIMEOUT_S: Final = 1.0
 """The longest time that a stopping bookie waits for the metadata store."""
@@ -69,10 +69,10 @@ class RestoreDetector:
         self._reports_since_save = 0
 
     async def load_mark(self) -> LogPosition:
-        """Return the log position that this bookie last reported as synced. Call it before replay.
+        """Return the log position that this bookie last reported as synced.
 
-        The position is stored both on disk and in the metadata store, and the higher one is
-        returned.
+        The disk and the metadata store each have a copy of the position, and the higher value is
+        returned. Call this before replay.
         """
         self._reported = self._saved = _read(self._disk)
         recorded = await self._marks.read() or _NO_MARK
@@ -89,8 +89,8 @@ class RestoreDetector:
     async def check_stored_ledgers(self) -> None:
         """Detect a metadata restore by comparing the next ledger id with the ids on this disk.
 
-        Call this after replay and before serving. It also works on a disk from an older release,
-        which did not save its log position.
+        Call this after replay and before serving. Unlike the comparison of log positions, this
+        check also works on a disk from an older release.
         """
         held = max(self._storage.files.usage.ledgers(), default=-1)
         await self.check(held + 1)
@@ -98,8 +98,9 @@ class RestoreDetector:
     async def check(self, seen: int = 0) -> LedgerId:
         """Detect and record a restore of the metadata, and return the next ledger id.
 
-        All ledger ids below `seen` are known to be allocated, so a lower next id indicates a
-        restore. Raises MetadataError.
+        The caller knows that all ledger ids below the value of `seen` are allocated. If the store's
+        next id is lower than that value, the store was restored from a backup. Raises
+        MetadataError.
         """
         reported = self._reported  # read first: another task may report a newer mark meanwhile
         seen = max(seen, reported.next_ledger)
@@ -165,7 +166,10 @@ class RestoreDetector:
             _log.info("cannot record in the metadata where the log ends: %r", error)
 
     def check_file(self) -> None:
-        """Verify the file with the last reported log position. If wrong, schedule a rewrite."""
+        """Verify the file that stores the last reported log position.
+
+        If the file is wrong, schedule a rewrite.
+        """
         if _read(self._disk) != self._saved:
             self._saved = _NO_MARK
 
@@ -177,8 +181,8 @@ class RestoreDetector:
     async def _save(self) -> None:
         """Save to disk the log position that was last reported to the metadata store.
 
-        Never save a position that was not reported yet. If the disk has a newer position than the
-        metadata store, the bookie concludes that the metadata was restored from a backup.
+        Never save a position before reporting it. The disk would then be ahead of the metadata
+        store, and the bookie would wrongly conclude that the metadata was restored from a backup.
         """
         reported = self._reported
         if _values(reported) == _values(self._saved):

@@ -70,7 +70,7 @@ class RocksIndex:
         self._options.disable_wal = True  # type: ignore[method-assign, assignment]
 
     def _open(self, folder: Path) -> RocksFolder:
-        """Open the database and read all keys that a start needs, to detect damage early."""
+        """Open the database, and read the keys needed at startup to detect damage early."""
         files = RocksFolder(
             folder,
             write_buffer_bytes=_WRITE_BUFFER_BYTES,

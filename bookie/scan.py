@@ -37,7 +37,7 @@ class FoundRecord:
 
 @dataclass(frozen=True, slots=True)
 class FoundCommit:
-    """A commit with an intact header, and those of its records whose headers are intact."""
+    """A commit with an intact header. It lists only the records that have intact headers too."""
 
     file_id: FileId
     header: CommitHeader
@@ -68,9 +68,10 @@ class Damage:
 
 
 def scan_file(file: AppendFile, file_id: FileId, start: int = 0) -> Iterator[FoundCommit | Damage]:
-    """Yield the file's commits from `start` on, and a `Damage` for each unreadable region.
+    """Yield the file's commits, and a `Damage` for each unreadable region.
 
-    `start` must be 0 or the end of a commit. Raises OutOfResources.
+    The scan begins at the offset `start`, which must be 0 or the end of a commit. Raises
+    OutOfResources.
     """
     size = file.size_bytes
     nonce = _nonce(file, file_id)

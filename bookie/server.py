@@ -1,7 +1,8 @@
 """The bookie's side of the protocol with brokers, over any `Network`.
 
-A client must prove that it has the cluster key before it can do anything else. Bytes that violate
-the protocol get an error frame, and close only their own connection.
+A client must prove that it has the cluster key before it can do anything else. A client that
+violates the protocol receives an error frame and is disconnected. Other connections are not
+affected.
 """
 
 from __future__ import annotations

@@ -31,8 +31,9 @@ class BookieSettings:
     only_copy: bool = False
     """Whether this bookie has the only copy of its data, as in a standalone server.
 
-    If so, and its disk is restored from a snapshot, the bookie accepts the loss of the newest
-    entries. Otherwise it would wait to copy them back from other bookies.
+    The flag matters after the disk is restored from a snapshot. If it is true, the bookie accepts
+    the loss of the newest entries. If it is false, the bookie waits to copy them from other
+    bookies.
     """
     runs_repair: bool = False
     """Whether this bookie takes part in re-replication, which needs other bookies."""

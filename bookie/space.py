@@ -25,9 +25,9 @@ _log = logging.getLogger(__name__)
 class WriteStatus:
     """The kinds of writes that a bookie accepts, as published in its registration.
 
-    `reason` says why the bookie refuses messages, and is empty while it accepts them. `takes_state`
-    says whether it accepts topic state, such as consumers' acknowledgements. That may be true even
-    while the bookie is read-only.
+    `reason` says why the bookie refuses messages, and is empty while messages are accepted.
+    `takes_state` says whether the bookie accepts topic state, such as consumers' acknowledgements.
+    A read-only bookie may still accept topic state.
     """
 
     reason: str = ""
@@ -102,7 +102,7 @@ class SpaceGuard:
         self.check()
 
     def index_fails(self, fails: bool) -> None:
-        """Record whether writes to the index fail. While they do, messages are refused."""
+        """Record whether index writes are failing. The bookie refuses messages while they fail."""
         self._index_fails = fails
         self.check()
 
@@ -185,8 +185,8 @@ class SpaceGuard:
         """Return whether the disk still counts as full after a write failed for lack of space.
 
         The disk counts as full until its free space grows, or until a fixed number of checks have
-        passed. The limit on checks covers a disk quota: if an operator raises the quota, writes
-        work again but the reported free space stays the same.
+        passed. The second condition is needed for disk quotas: raising a quota lets writes succeed,
+        but does not change the reported free space.
         """
         if self._full_at_bytes is None:
             return False

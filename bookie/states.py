@@ -24,7 +24,8 @@ _log = logging.getLogger(__name__)
 class StoredStates:
     """Changes the stored states of ledgers and of the bookie.
 
-    Each change returns whether it became durable, which is False if the disk is full or has failed.
+    Each method that makes a change returns whether the change became durable. It returns False if
+    the disk is full or has failed.
     """
 
     def __init__(
@@ -38,10 +39,13 @@ class StoredStates:
         self._table, self._index, self._pending = table, index, pending
         self._clock, self._counters = clock, counters
         self.on_node_state: Callable[[], None] = lambda: None
-        """Called once a change to the bookie's own state, which records data loss, is durable."""
+        """Called after a change to the bookie's data loss state has become durable."""
 
     async def fence(self, ledger: Ledger) -> bool:
-        """Fence the ledger. Once the fence is durable, every earlier add has its final outcome."""
+        """Fence the ledger.
+
+        Once the fence is durable, every earlier add has either been stored or failed for good.
+        """
         ledger.fenced = True
         if ledger.state.fenced:
             return True
@@ -150,7 +154,7 @@ class StoredStates:
     async def carry_states(self, ledger_ids: list[LedgerId]) -> bool:
         """Append the current states of the bookie and of these ledgers to the log again.
 
-        Compaction can then delete the old files that held those states.
+        Compaction can then delete the old log files without losing any state.
         """
         records = [LogRecord.control(RecordKind.NODE_STATE, self.node_state.encode())]
         for ledger_id in ledger_ids:

@@ -98,8 +98,8 @@ class BookieStorage:
     ) -> None:
         """Replay the log and start a new log file.
 
-        `reported_mark` is the position that this bookie last reported as synced. A log that ends
-        before it has lost data.
+        `reported_mark` is the position that this bookie last reported as synced. If the log ends
+        before that position, data was lost.
         """
         await self.files.open_present()
         self.files.reserve(reported_mark.file_id)
@@ -158,9 +158,9 @@ class BookieStorage:
             self.pending.log.kill()
 
     async def _cut_tail(self, outcome: ReplayOutcome) -> None:
-        """Remove the end of the old log, which a crash may have left half written.
+        """Remove the tail of the old log, which a crash may have left half written.
 
-        Its intact records must already be durable in the new log file.
+        The tail's intact records must already be durable in the new log file.
         """
         mark_file, offset = outcome.mark
         if mark_file in self.files and self.files[mark_file].size_bytes > offset:
@@ -173,8 +173,8 @@ class BookieStorage:
     def add(self, request: AddRequest, on_done: Callable[[Status], None]) -> None:
         """Store an entry, and call `on_done` once with the outcome.
 
-        The call comes immediately if the add is refused or the entry is already durable, and
-        otherwise after the commit.
+        The callback runs immediately if the add is refused or the entry is already durable.
+        Otherwise it runs after the commit.
         """
         try:
             status = self._accept(request, on_done)
@@ -290,7 +290,7 @@ class BookieStorage:
             return ReadReply(Status.UNKNOWN)
 
     async def read_lac(self, request: ReadLacRequest) -> ReadLacReply:
-        """Return the ledger's highest LAC and last durable entry, after fencing it if requested."""
+        """Return the ledger's highest LAC and last durable entry, after an optional fence."""
         if not self.pending.accepting:
             return ReadLacReply(Status.UNKNOWN)
         try:
@@ -343,9 +343,9 @@ class BookieStorage:
                 _log.error("cannot check the disk: %s", error)
 
     def _check_log_exists(self) -> None:
-        """Fail the log if its active file was deleted.
+        """Put the log into the failed state if its active file was deleted.
 
-        A deleted file can still be written and synced, but its data does not survive a restart.
+        Writes and syncs to a deleted file still succeed, but the data does not survive a restart.
         """
         name = file_name(self.log.active_file_id)
         if self.serving and name not in self._disk.names(name):
@@ -354,7 +354,7 @@ class BookieStorage:
     async def indexed_in(
         self, file_id: FileId
     ) -> AsyncIterator[tuple[LedgerId, EntryId, Location]]:
-        """Yield every entry that the index places in this file, even if its record is damaged."""
+        """Yield the file's entries according to the index, including damaged entries."""
         for ledger_id in list(self.files.usage.in_file(file_id)):
             first, last = 0, self.index.last_entry(ledger_id)
             while first <= last:

@@ -120,8 +120,8 @@ class AckTracker:
     def replace_slot(self, slot: int) -> None:
         """Record that the bookie at ensemble index `slot` is replaced from entry LAC + 1 on.
 
-        The old bookie's acknowledgements above the LAC no longer count (R6). Any earlier entries
-        that it never stored are left to re-replication.
+        The old bookie's acknowledgements above the LAC no longer count (R6). If the old bookie
+        missed earlier entries, re-replication copies them later.
         """
         invariant(self.frozen, "R6", "an ensemble changes only while completions are frozen")
         keep = ~(1 << slot)
@@ -134,7 +134,7 @@ class AckTracker:
     def fail_slot(self, slot: int) -> None:
         """Stop waiting for acknowledgements from the failed bookie at ensemble index `slot`.
 
-        Its count of unacknowledged bytes, `behind_bytes`, keeps growing until it is replaced.
+        The bookie's count of unacknowledged bytes keeps growing until the bookie is replaced.
         """
         keep = ~(1 << slot)
         self._tracked &= keep

@@ -72,7 +72,10 @@ class _PendingReadLac(NamedTuple):
 
 
 class BookieLink:
-    """The connection to one bookie. A callback never runs before its submit call has returned."""
+    """The connection to one bookie.
+
+    The `submit_*` methods always return before the request's callback runs.
+    """
 
     def __init__(
         self,
@@ -103,9 +106,10 @@ class BookieLink:
         self._retry_at_s = 0.0
         self._last_received_s = 0.0
         self._probe_started_s: float | None = None
-        """The time of the first request after an idle period, until the bookie sends any frame.
+        """The time at which the first request after an idle period was sent.
 
-        It is None at all other times. It is used to detect a connection that died while idle.
+        It is reset to None when the bookie sends any frame. A long wait reveals that the connection
+        died while it was idle.
         """
         self._handshake: ClientHandshake | None = None
         self._takes_state = False
@@ -322,7 +326,7 @@ class BookieLink:
             _fail_read(read)
 
     def sweep(self, now_s: float) -> None:
-        """Fail the requests that have timed out with UNKNOWN, and close a dead connection."""
+        """Complete each timed-out request with UNKNOWN, and close the connection if it is dead."""
         since_s = self._probe_started_s
         if since_s is not None and now_s - since_s >= self._limits.ping_timeout_s:
             self._replace()
@@ -345,7 +349,7 @@ class BookieLink:
             self._lost()
 
     def _replace(self) -> None:
-        """Replace a connection that died while idle, and resend its requests on the new one."""
+        """Reconnect after an idle connection has died, and resend the pending requests."""
         _log.info(
             "the connection to bookie %s died while it was idle; opening a new one", self._bookie
         )

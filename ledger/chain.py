@@ -47,14 +47,14 @@ from magnetar.errors import (
 from magnetar.ids import EntryId, LedgerId
 
 OnAppended = Callable[[Position | LedgerError], None]
-"""The callback of an append. Each is called once, in the order of the appends.
+"""The callback of an append. Callbacks run once each, in the order of the appends.
 
-It receives the entry's position, LedgerFenced (outcome unknown) or LedgerClosed (certainly not
+The argument is the entry's position, LedgerFenced (outcome unknown) or LedgerClosed (certainly not
 stored).
 """
 
 CLOSE_TIMEOUT_S: Final = 5.0
-"""The time that `close` waits for pending entries before it closes the ledger without them."""
+"""How long `close` waits for pending entries. Entries still pending then are left out."""
 
 
 class ChainState(Enum):
@@ -79,7 +79,7 @@ TRANSITIONS: Final = {
 
 
 class EndedLedger(NamedTuple):
-    """A closed ledger of the chain, whose size is to be written to the topic record."""
+    """A closed ledger and its size, which must be written to the topic's metadata."""
 
     ledger_id: LedgerId
     entries: int
@@ -93,13 +93,19 @@ class ChainRecorder(Protocol):
     """
 
     async def record_chain(self, ended: Sequence[EndedLedger], opened: LedgerId | None) -> None:
-        """Record that the `ended` ledgers are closed, and add `opened` to the list if given."""
+        """Store in the topic's metadata which ledgers were closed and which ledger was opened.
+
+        `opened` is None if there is no new ledger.
+        """
 
     async def record_snapshot(self, opened: LedgerId | None) -> None:
-        """Replace the whole list with the snapshot ledger `opened`, or empty it for None."""
+        """Replace the topic's list of ledgers with the single ledger that holds a snapshot.
+
+        If `opened` is None, the list becomes empty.
+        """
 
     async def may_reference(self, ledger_id: LedgerId) -> bool:
-        """Read the topic record, and return False only if it certainly does not list the ledger."""
+        """Return whether the topic's stored metadata lists the ledger, or True if unsure."""
 
 
 class _Pending(NamedTuple):
@@ -111,8 +117,8 @@ class _Pending(NamedTuple):
 class _Snapshot:
     """A snapshot of a topic's state that is waiting to be written.
 
-    `covers` is the number of queued appends, counted from the oldest, that the snapshot already
-    includes.
+    The snapshot already includes the oldest queued appends. `covers` is the number of those
+    appends.
     """
 
     records: Sequence[bytes]
@@ -225,7 +231,7 @@ class LedgerChain:
         return self._roll_wanted or self._stuck or self._close_wanted or self._snapshot is not None
 
     def open_ahead(self) -> None:
-        """Try once to open a ledger for appends that are expected soon."""
+        """Try once to open a ledger in advance, because appends are expected soon."""
         self._open_wanted = True
         self._kick()
 
@@ -248,10 +254,10 @@ class LedgerChain:
             self._check()
 
     async def replace_with_snapshot(self, records: Sequence[bytes]) -> None:
-        """Write the records to a new ledger that replaces all earlier ones.
+        """Write the records to a new ledger, which then replaces all earlier ledgers.
 
-        Appends wait meanwhile. If the metadata store is unavailable, this raises ConnectionLoss and
-        changes nothing.
+        Appends wait until the replacement is done. If the metadata store is unavailable, this
+        raises ConnectionLoss and changes nothing.
         """
         if self._snapshot is not None:
             raise AlreadyClosed(f"a snapshot of {self._name} is already being written")
@@ -399,9 +405,9 @@ class LedgerChain:
     async def _drained(self, writer: LedgerWriterHandle) -> None:
         """Wait until the entries in flight are stored.
 
-        Return early if the writer is blocked. The entries then go to the next ledger. Waiting for
-        full bookies could deadlock: they need free space to store the entries, and this ledger's
-        space can be freed only after it is closed.
+        If the writer is blocked, return early and leave the entries for the next ledger. Waiting
+        could deadlock when the bookies are full: they need free space to store the entries, but
+        this ledger's space can be freed only after the ledger is closed.
         """
         loop, retry_s = asyncio.get_running_loop(), self._ledgers.limits.bookies_retry_s
         while self._sent and not self._stuck and self.state is ChainState.ENDING:
@@ -434,10 +440,11 @@ class LedgerChain:
     async def _adopt(
         self, writer: LedgerWriterHandle, recorded: Coroutine[None, None, None]
     ) -> None:
-        """Await `recorded`, the write that adds the writer's new ledger to the topic record.
+        """Wait for the metadata write that adds the writer's new ledger to the topic.
 
         If the write fails, stop the writer and raise the error. A failed write may still have been
-        applied, so the ledger is deleted only if a new read of the record does not list it.
+        applied. So the topic's metadata is read again, and the ledger is deleted only if it is not
+        listed there.
         """
         try:
             await recorded
@@ -448,7 +455,10 @@ class LedgerChain:
             raise
 
     async def _discard(self, writer: LedgerWriterHandle) -> None:
-        """Delete a ledger that the topic record does not list. A failure only wastes space."""
+        """Delete a ledger that the topic's metadata does not list.
+
+        A failed deletion is harmless, apart from the wasted space.
+        """
         writer.abandon("the topic record does not list it")
         with contextlib.suppress(MetadataError):
             await self._ledgers.delete(writer.ledger_id)
@@ -473,7 +483,10 @@ class LedgerChain:
             self.fence(error)
 
     def _writer_stuck(self) -> None:
-        """Roll over at once, because the writer needs a new ledger. Pending entries move there."""
+        """Roll over to a new ledger at once, because the current writer cannot continue.
+
+        Pending entries are written to the new ledger.
+        """
         self._stuck = True
         self._wake.set()
         self._kick()
@@ -539,7 +552,7 @@ class LedgerChain:
         self._start_writing(writer)
 
     async def _wait_until_stored(self, stored: asyncio.Future[None]) -> bool:
-        """Wait for `stored` to complete, and return whether it did.
+        """Wait for the given future, and return whether it completed.
 
         The wait ends early if the writer is stuck, the chain is fenced, or the close timeout
         expires.
@@ -575,7 +588,10 @@ class LedgerChain:
 
 
 async def _add_all(writer: LedgerWriterHandle, records: Sequence[bytes]) -> None:
-    """Add the records in order and wait until all are stored. Raises the first error."""
+    """Append the records to the ledger in order, and wait until every record is stored.
+
+    If an append fails, raise its error.
+    """
     done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
     left = len(records)
 

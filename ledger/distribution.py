@@ -10,7 +10,10 @@ from magnetar.ids import EntryId
 
 @lru_cache(maxsize=1024)
 def write_sets(ensemble_size: int, write_quorum: int) -> tuple[tuple[int, ...], ...]:
-    """Return each write set as ensemble indexes. An entry uses set `entry_id % ensemble_size`."""
+    """Return all write sets of an ensemble, each as a tuple of ensemble indexes.
+
+    An entry uses the write set at index `entry_id % ensemble_size`.
+    """
     return tuple(
         tuple((first + offset) % ensemble_size for offset in range(write_quorum))
         for first in range(ensemble_size)
@@ -33,8 +36,8 @@ def write_set(entry_id: EntryId, ensemble_size: int, write_quorum: int) -> tuple
 class QuorumCoverage:
     """Tracks whether enough bookies have responded to a fence request (R8).
 
-    Enough have responded once no write set has `ack_quorum` unfenced bookies left. The old writer
-    can then no longer get any entry confirmed.
+    The responses suffice once every write set has fewer than `ack_quorum` unfenced bookies. The old
+    writer can then no longer get any entry confirmed.
     """
 
     def __init__(self, quorums: Quorums) -> None:

@@ -1,8 +1,8 @@
 """Deletes the ledgers that were removed from a topic.
 
-The compare-and-set that removes a ledger from one of the topic's lists also adds it to
-`doomed_ledgers`, where it stays until it is deleted. So after a crash or an outage of the metadata
-store, the topic's next owner finishes the deletions (M6, I20).
+One compare-and-set removes a ledger from the topic's list and adds it to `doomed_ledgers`, the list
+of pending deletions. The ledger stays on that list until it is deleted. So after a crash or an
+outage of the metadata store, the topic's next owner can finish the deletions (M6, I20).
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from metadata.topics import TopicRecord
 
 
 def with_doomed(record: TopicRecord, ledger_ids: Iterable[LedgerId]) -> TopicRecord:
-    """Return the record with these ledgers marked for deletion.
+    """Return the topic record with the given ledgers marked for deletion.
 
-    The caller must have removed them from the record's other lists.
+    The caller must already have removed the ledgers from the record's lists of ledgers in use.
     """
     return replace(record, doomed_ledgers=(*record.doomed_ledgers, *ledger_ids))
 

@@ -53,10 +53,10 @@ __all__ = ["LedgerLimits", "LedgerStore", "LedgerWriterHandle", "ReadHandle"]
 
 
 class ReadHandle:
-    """Reads one ledger up to `last_entry`.
+    """Reads one ledger, up to the entry id `last_entry`.
 
-    That is the end of a closed ledger. For an open ledger, it is the LAC when the handle was
-    created.
+    For a closed ledger, `last_entry` is its final entry. For an open ledger, it is the last add
+    confirmed (LAC) at the time the handle was created.
     """
 
     def __init__(
@@ -80,9 +80,10 @@ class ReadHandle:
     async def read(
         self, first_entry: EntryId, max_entries: int, max_bytes: int
     ) -> list[StoredEntry]:
-        """Return consecutive entries from `first_entry` on, within the limits but at least one.
+        """Return consecutive entries, starting at `first_entry`.
 
-        Raises EntryNotFound if the entry certainly does not exist, and EntryUnknown for other
+        The result respects `max_entries` and `max_bytes`, but always has at least one entry. Raises
+        EntryNotFound if the first entry certainly does not exist, and EntryUnknown for other
         failures.
         """
         if first_entry > self.last_entry:
@@ -150,10 +151,10 @@ class LedgerStore:
         properties: tuple[tuple[str, str], ...] = (),
         reserved: ReservedId | None = None,
     ) -> LedgerWriterHandle:
-        """Create a ledger on the writable bookies, with a smaller ensemble if there are too few.
+        """Create a ledger. If too few bookies are writable, use a smaller ensemble than requested.
 
-        Raises NotEnoughBookies if there are fewer than the ack quorum, and also ConnectionLoss or
-        SessionExpired.
+        Raises NotEnoughBookies if the writable bookies cannot form an ack quorum. Also raises
+        ConnectionLoss and SessionExpired.
         """
         ledger_id = None
         if reserved is not None and reserved.connection == self._fresh_ids.connection:
@@ -180,7 +181,7 @@ class LedgerStore:
         )
 
     async def reserve_id(self, quorums: Quorums) -> ReservedId:
-        """Allocate a ledger id in advance, which saves a later `create` most of its round trips.
+        """Allocate a ledger id in advance, so that a later `create` needs fewer round trips.
 
         Raises the same errors as `create`.
         """
@@ -227,11 +228,10 @@ class LedgerStore:
         )
 
     async def adopt(self, ledger_id: LedgerId, quorums: Quorums) -> ReadHandle:
-        """Recreate a ledger's metadata, and recover the ledger.
+        """Recreate a ledger's lost metadata, and recover the ledger.
 
-        Use this when the metadata store was restored from a backup that is older than the ledger.
-        Recovery searches all bookies for the entries. The call can be repeated after an
-        interruption.
+        Use this after the metadata store was restored from a backup older than the ledger. Recovery
+        searches all bookies for the entries. The call can be repeated after an interruption.
 
         Raises NotEnoughBookies or RecoveryAborted. Raises AlreadyExists if the ledger has metadata
         that this method did not create.
@@ -286,8 +286,8 @@ class LedgerStore:
     async def _confirmed(self, metadata: LedgerMetadata) -> EntryId:
         """Return the highest LAC that the bookies of the last ensemble report.
 
-        Enough bookies of every write set must respond. Otherwise a bookie that never received the
-        ledger could make it look empty.
+        Enough bookies of every write set must respond, or this raises EntryUnknown. With fewer
+        responses, a bookie that missed all adds could make the ledger look empty.
         """
         fragment = metadata.fragments[-1]
         request = ReadLacRequest(metadata.ledger_id)
@@ -311,10 +311,11 @@ class LedgerStore:
         return EntryId(confirmed)
 
     async def recover(self, ledger_id: LedgerId) -> ReadHandle:
-        """Fence the ledger, find its last entry, and close it (R8-R14).
+        """Fence the ledger, find its last entry, and close the ledger (R8-R14).
 
-        This stops its writer, so only a new owner may call it. Raises LedgerNotFound,
-        SessionExpired, or RecoveryAborted if the last entry cannot be determined.
+        Fencing stops the ledger's writer, so only a new owner may call this method. Raises
+        RecoveryAborted if the last entry cannot be determined. Also raises LedgerNotFound and
+        SessionExpired.
         """
         for attempt in range(1, self.limits.recovery_attempts + 1):
             run = RecoveryAttempt(

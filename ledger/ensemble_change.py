@@ -21,9 +21,10 @@ def with_replacements(
     old_lacks_copies: bool,
     new_lacks_copies: bool,
 ) -> LedgerMetadata:
-    """Return the metadata with bookies of the last ensemble replaced from LAC + 1 on.
+    """Return the metadata after an ensemble change that takes effect at entry LAC + 1.
 
-    If the last fragment has no confirmed entries it is replaced. Otherwise a new fragment is added.
+    The new ensemble normally starts a new fragment. If the last fragment has no confirmed entries,
+    the new fragment takes its place.
     """
     last = metadata.fragments[-1]
     first_entry = EntryId(last_add_confirmed + 1)
@@ -49,10 +50,11 @@ def with_replacements(
 def without_replacements(
     metadata: LedgerMetadata, first_entry: EntryId, replaced: Mapping[BookieId, BookieId]
 ) -> LedgerMetadata:
-    """Return the metadata with ensemble changes undone in the fragments from `first_entry` on.
+    """Return the metadata with some ensemble changes undone.
 
-    `replaced` maps each new bookie to the original bookie, which is put back. The changed fragments
-    are marked as under-replicated.
+    `replaced` maps each replacement bookie to the original bookie. The original bookies are put
+    back in the fragments that start at or after `first_entry`. The changed fragments are marked as
+    under-replicated.
     """
     return replace(
         metadata,
@@ -76,7 +78,7 @@ def marked_under_replicated(metadata: LedgerMetadata) -> LedgerMetadata:
 def closed(
     metadata: LedgerMetadata, last_entry: EntryId, length_bytes: int, *, lacks_copies: bool
 ) -> LedgerMetadata:
-    """Return the metadata of the ledger closed at `last_entry`, which is then final (R14)."""
+    """Return the metadata with the ledger closed. Its last entry can then never change (R14)."""
     invariant(metadata.state is not LedgerState.CLOSED, "R14", "the ledger is already closed")
     last = metadata.fragments[-1]
     invariant(

@@ -89,10 +89,10 @@ class FramedBookieClient:
         return await future
 
     def check_links(self) -> set[BookieId]:
-        """Return the registered bookies to which the last connection attempt failed.
+        """Return the registered bookies whose last connection attempt failed.
 
-        This also starts to reconnect to those bookies. A later call can then see that a bookie is
-        back, even if no request was sent to it.
+        This also starts to reconnect to those bookies. So a later call notices that a bookie is
+        back, even if no request was sent in between.
         """
         links = {one: link for one, link in self._links.items() if self._resolve(one) is not None}
         for link in links.values():
@@ -144,7 +144,7 @@ def _settle(future: asyncio.Future[T], result: T) -> None:
 
 
 def _verified(request: ReadRequest, reply: ReadReply) -> ReadReply:
-    """Return the reply with only the entries before the first invalid one.
+    """Return the reply, cut off before its first invalid entry.
 
     An entry is invalid if it was not requested or has a wrong digest. If the very first entry is
     invalid, return a reply with the status UNKNOWN.

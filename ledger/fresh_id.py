@@ -1,9 +1,9 @@
-"""Allocates ids for new ledgers, and makes sure that no bookie already has them (R1).
+"""Allocates ids for new ledgers, and makes sure that the ids are not in use on bookies (R1).
 
 A metadata store that was restored from a backup would hand out used ids again. Bookies detect a
-restore and advance the id counter, but that may take a second. So after each new connection to the
-metadata store, the first id is checked with the bookies. It is used only if they have no such
-ledger.
+restore and advance the id counter, but that may take a second. So the first id after each new
+connection to the metadata store is checked: it is used only if the bookies have no ledger with that
+id.
 """
 
 from __future__ import annotations
@@ -75,7 +75,9 @@ class FreshIds:
     ) -> bool:
         """Return whether any bookie of the ensemble has the ledger.
 
-        The result is False once an ack quorum, or every bookie that responds, reports it as absent.
+        Return False as soon as an ack quorum of bookies report the ledger as absent. Fewer reports
+        are enough if the remaining bookies do not respond. Raises NotEnoughBookies if no bookie
+        responds.
         """
         request = ReadLacRequest(ledger_id)
         requests = [

@@ -35,12 +35,15 @@ _PROOF = struct.Struct(f">BQ{_MAC_BYTES}s")
 _ERROR = struct.Struct(">BQB")
 
 STATE_ADDS: Final = 1
-"""The feature bit that lets an add be flagged as topic state, such as acknowledgements.
+"""The handshake feature bit for adds that are flagged as topic state.
 
-A bookie reserves disk space for such adds.
+Topic state includes consumers' acknowledgements. A bookie reserves disk space for these adds.
 """
 FEATURES: Final = STATE_ADDS
-"""The optional features of this version, as bits. A connection uses those that both sides have."""
+"""The optional protocol features that this version supports, as a bit mask.
+
+A connection uses only the features that both sides support.
+"""
 
 
 class HandshakeState(Enum):

@@ -32,7 +32,7 @@ class BookieHealth:
         self._suspects: dict[BookieId, float] = {}
 
     def failed(self, bookie: BookieId) -> None:
-        """Quarantine a bookie that failed an add. Failures during its quarantine are ignored."""
+        """Quarantine a bookie that failed an add, unless it is already quarantined."""
         now = self._clock.monotonic_s()
         known = self._failures.get(bookie)
         limits = self._limits
@@ -60,10 +60,11 @@ class BookieHealth:
         return [*self._suspects]
 
     def writable(self, *, state: bool = False) -> list[Candidate]:
-        """Return the writable bookies, with those that failed recently (quarantined) last.
+        """Return the writable bookies. Quarantined bookies, which failed recently, come last.
 
-        If `state` is set, return the bookies that accept topic state, such as acknowledgements. A
-        nearly full bookie accepts that even though it refuses messages.
+        If `state` is true, a bookie counts as writable if it accepts topic state, such as
+        consumers' acknowledgements. A nearly full bookie refuses messages but still accepts topic
+        state.
         """
         good, failed = self._split(state)
         return good + failed
@@ -89,7 +90,7 @@ class BookieHealth:
         return good, failed
 
     def next_release_s(self) -> float | None:
-        """Return the seconds until the next quarantine ends, or None if there is none."""
+        """Return the seconds until the next quarantine ends, or None without any quarantine."""
         now = self._clock.monotonic_s()
         waits = [one.until_s - now for one in self._failures.values() if one.until_s > now]
         return min(waits) if waits else None

@@ -8,6 +8,9 @@ class ProtocolViolation(AssertionError):
 
 
 def invariant(holds: bool, rule: str, text: str) -> None:
-    """Raise ProtocolViolation unless `holds` is true, even under `python -O`."""
+    """Raise ProtocolViolation if the condition is false.
+
+    Unlike `assert`, this check also runs under `python -O`.
+    """
     if not holds:
         raise ProtocolViolation(f"{rule}: {text}")

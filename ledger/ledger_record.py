@@ -15,8 +15,8 @@ from metadata.ledgers import LedgerMetadata, LedgerRepository
 class Conflict:
     """The result of a ledger metadata write that conflicted with another write.
 
-    It holds the metadata as it is now. The caller's write was either rejected or already
-    overwritten.
+    It holds the ledger's current metadata. The caller's write was either rejected, or applied and
+    then overwritten.
     """
 
     metadata: LedgerMetadata
@@ -26,7 +26,7 @@ class Conflict:
 class LedgerRecords:
     """Wraps a `LedgerRepository` to retry requests while the metadata store is unavailable.
 
-    SessionExpired and LedgerNotFound are raised, because retrying cannot help.
+    SessionExpired and LedgerNotFound are passed on to the caller, because retrying cannot help.
     """
 
     def __init__(self, ledgers: LedgerRepository, clock: Clock, limits: LedgerLimits) -> None:

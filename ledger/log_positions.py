@@ -1,4 +1,4 @@
-"""Arithmetic on the positions of entries in a log."""
+"""Navigates a log that spans several ledgers: finds entry positions and adds up sizes."""
 
 from __future__ import annotations
 
@@ -56,17 +56,17 @@ class LogPositions(ABC):
         return Position(self.last_confirmed.ledger_id, EntryId(self.last_confirmed.entry_id + 1))
 
     def position_after(self, position: Position) -> Position:
-        """Return the position of the next entry.
+        """Return the position of the entry that follows the given position.
 
-        At the end of the log, return a position from which `read` finds future entries.
+        If there is no such entry yet, return a position from which `read` will find future entries.
         """
         return self.resolve(Position(position.ledger_id, EntryId(position.entry_id + 1)))
 
     def resolve(self, position: Position) -> Position:
-        """Return the first existing position at or after `position`.
+        """Return the position of the first existing entry at or after the given position.
 
-        The argument may be in a trimmed ledger or past the end of its ledger. A position after the
-        end of the log is returned unchanged.
+        The given position may be in a trimmed ledger or past the end of its ledger. A position
+        after the end of the whole log is returned unchanged.
         """
         ledgers = self.record.ledgers
         at = bisect_left(ledgers, position.ledger_id, key=lambda info: info.ledger_id)

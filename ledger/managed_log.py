@@ -37,7 +37,7 @@ from metadata.topics import LedgerInfo, Owner, TopicRecord, TopicRepository
 
 MAX_OPEN_READERS: Final = 64
 TRIM_BATCH_SIZE: Final = 1_000
-"""The maximum number of ledgers that one write removes from the list."""
+"""The maximum number of ledgers that one metadata write trims from a topic."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,7 +86,7 @@ class ManagedLog(LogPositions):
         self.last_confirmed = _last_of(owned.record)
         """The position of the last stored entry, or BEFORE_FIRST if there is none."""
         self.last_append_ms = 0
-        """The wall-clock time of the last append, which the caller sets. 0 means unknown."""
+        """The wall-clock time of the last append, or 0 if unknown. The caller sets it."""
         self._learned_bytes: dict[LedgerId, int] = {}
         self._first_ordinals: dict[LedgerId, int] = {}
         self.state = StateLog(
@@ -113,11 +113,11 @@ class ManagedLog(LogPositions):
     ) -> ManagedLog:
         """Take ownership of an existing topic, given by its full name, and open its log.
 
-        `on_fenced` is called once if another owner is detected, after which the log stops serving.
+        If another owner is detected later, the log stops serving and calls `on_fenced` once.
 
-        Raises LedgerFenced if `may_take` refuses or another broker takes the topic first, and
-        RecoveryAborted if too few bookies respond. Also raises NotFound, ConnectionLoss and
-        SessionExpired.
+        Raises LedgerFenced if the `may_take` callback forbids the takeover, or if another broker
+        takes the topic first. Raises RecoveryAborted if too few bookies respond. Also raises
+        NotFound, ConnectionLoss and SessionExpired.
         """
         warm = warm or WarmStart()
         owned = await OwnedTopic.claim(
@@ -159,7 +159,7 @@ class ManagedLog(LogPositions):
 
     @property
     def policy(self) -> LogPolicy:
-        """The quorums and limits of future ledgers. It may be set at any time."""
+        """The quorums and rollover limits for future ledgers. It may be set at any time."""
         return self._policy
 
     @policy.setter
@@ -198,7 +198,10 @@ class ManagedLog(LogPositions):
         self._first_ordinals[ledger_id] = ordinal
 
     def set_ledger_size(self, ledger_id: LedgerId, size_bytes: int) -> None:
-        """Set the size of a closed ledger if the topic record lacks it. `maintain` stores it."""
+        """Supply the size of a closed ledger whose size is missing from the topic record.
+
+        The next call of `maintain` writes the size to the record.
+        """
         for info in self.record.ledgers:
             if info.ledger_id == ledger_id and info.entries > 0 and not info.size_bytes:
                 self._learned_bytes[ledger_id] = size_bytes
@@ -207,9 +210,10 @@ class ManagedLog(LogPositions):
         return replace(record, ledgers=tuple(map(self._learned, record.ledgers)))
 
     def _learned(self, info: LedgerInfo) -> LedgerInfo:
-        """Return `info` with the values from `set_ledger_size` and `note_first_ordinal` filled in.
+        """Return the ledger's info, completed with values that the topic record does not have yet.
 
-        The `info` of the open ledger is returned unchanged.
+        The values come from `set_ledger_size` and `note_first_ordinal`. Only the info of a closed
+        ledger is completed.
         """
         if info.entries == UNKNOWN_ENTRIES:
             return info
@@ -259,8 +263,8 @@ class ManagedLog(LogPositions):
     async def close(self, successor: BrokerRegistration | None = None) -> None:
         """Store the pending entries, close the ledgers, and reject further appends (M10).
 
-        If `successor` is given, it is recorded as the new owner (M16). Otherwise this broker stays
-        the recorded owner until another one takes the topic. Raises LedgerFenced.
+        If `successor` is given, that broker is recorded as the new owner (M16). Otherwise this
+        broker stays the recorded owner until another broker takes the topic. Raises LedgerFenced.
         """
         await self.schedule.close()
         self._handing_over = successor is not None
@@ -280,14 +284,13 @@ class ManagedLog(LogPositions):
         self._fence(LedgerFenced(f"this broker no longer serves {self.record.name}: {reason}"))
 
     async def trim(self, keep_from: Position) -> int:
-        """Delete the closed ledgers that end before `keep_from`, and return their number.
+        """Delete the closed ledgers that end before `keep_from`, and return how many were deleted.
 
         Each ledger is first removed from the topic's list, and then deleted (M6). In the opposite
-        order, a crash could leave a listed ledger that no longer exists, which would look like data
-        loss.
+        order, a crash could leave a deleted ledger on the list, which would look like data loss.
 
-        The topic record holds the id of each ledger that awaits deletion. Ledgers are removed in
-        batches to keep that record small.
+        Ledgers are trimmed in batches. This keeps the topic record small, because the record holds
+        the id of each ledger that awaits deletion.
         """
         count = 0
         while True:
@@ -366,10 +369,10 @@ class ManagedLog(LogPositions):
     # -- ChainRecorder -------------------------------------------------------------------------
 
     async def record_chain(self, ended: Sequence[EndedLedger], opened: LedgerId | None) -> None:
-        """Write the closed ledgers and the newly opened one to the topic record.
+        """Store in the topic record which ledgers were closed and which ledger was opened.
 
-        While the topic is being handed over to another broker, the last closed ledger is held back.
-        `close` records it in the same write as the new owner.
+        During a hand-off to another broker, closing the last ledger causes no write here. Instead,
+        `close` records the closed ledger and the new owner in a single write.
         """
         self._unrecorded += ended
         if opened is not None or not self._handing_over:
@@ -400,10 +403,11 @@ class ManagedLog(LogPositions):
     # -- reading -------------------------------------------------------------------------------
 
     async def read(self, start: Position, max_entries: int, max_bytes: int) -> list[LogEntry]:
-        """Return confirmed entries from `start` on, or [] at the end of the log.
+        """Return confirmed entries from the position `start` on, or [] at the end of the log.
 
-        The result may span ledgers. It stays within the limits, but has at least one entry. `start`
-        may be in a trimmed ledger or past the end of its ledger.
+        The result may span ledgers. It respects `max_entries` and `max_bytes`, but the first entry
+        is returned even if it is too large. The start position may be in a trimmed ledger or past
+        the end of its ledger.
 
         Raises EntryUnknown if the read should be retried later, and EntryNotFound or LedgerNotFound
         if data of a listed ledger is lost.
@@ -460,10 +464,10 @@ class ManagedLog(LogPositions):
 
 
 async def _recover(record: TopicRecord, ledgers: LedgerStore) -> dict[LedgerId, tuple[int, int]]:
-    """Recover the ledgers that the previous owner left open.
+    """Recover the ledgers that the topic record still lists as open.
 
-    Return the entry count and size of each. There is at most one such ledger, unless an owner
-    failed between closing a ledger and recording that.
+    Return the entry count and size of each ledger. Normally only one ledger is listed as open.
+    There can be more if an owner closed a ledger but failed before updating the record.
     """
     sizes: dict[LedgerId, tuple[int, int]] = {}
     for info in record.ledgers:

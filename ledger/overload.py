@@ -1,9 +1,9 @@
 """Retries adds that a bookie refused because it was overloaded.
 
-Such a refusal does not count as a bookie failure. Otherwise heavy load would fail all bookies at
-once, and the resulting ensemble changes would add load by resending entries. A bookie does count as
-failed once it has refused an add for `overload_timeout_s`, or lags `slow_bookie_bytes` behind the
-others.
+A refusal does not count as a bookie failure. Otherwise heavy load would make all bookies count as
+failed at once, and the resulting ensemble changes would add load by resending entries. A bookie
+does count as failed once it has refused an add for `overload_timeout_s`, or lags
+`slow_bookie_bytes` behind the other bookies.
 """
 
 from __future__ import annotations
@@ -21,9 +21,10 @@ NEVER_REFUSED: Final = -1.0
 
 
 class HeldAdd(NamedTuple):
-    """An add that an overloaded bookie refused, and that waits for its retry.
+    """An add that waits to be retried, because an overloaded bookie refused it.
 
-    If the bookie still refuses it at the monotonic time `deadline_s`, the bookie counts as failed.
+    `deadline_s` is a monotonic time. If the bookie still refuses the add at that time, the bookie
+    counts as failed.
     """
 
     target: Target
@@ -32,7 +33,7 @@ class HeldAdd(NamedTuple):
 
 
 class Overload:
-    """Queues one writer's adds that overloaded bookies refused, to resend after a backoff."""
+    """Holds a writer's adds that overloaded bookies refused, and resends them after a backoff."""
 
     def __init__(
         self, clock: Clock, limits: LedgerLimits, resend: Callable[[HeldAdd], None]

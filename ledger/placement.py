@@ -19,7 +19,10 @@ from magnetar.ids import BookieId
 
 _SIMILAR_RATIO: Final = 1.5
 _MAX_WEIGHT: Final = 3.0
-"""The cap on a bookie's weight relative to the median, so an empty disk does not get all writes."""
+"""The cap on a bookie's placement weight, which is its free space divided by the median.
+
+Without the cap, a bookie with an empty disk would get nearly all new ledgers.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +59,10 @@ class Placement:
     def extend(
         self, kept: Collection[Candidate], candidates: Sequence[Candidate], count: int
     ) -> list[Candidate]:
-        """Choose up to `count` bookies to add to `kept`, and return only the new ones."""
+        """Choose up to `count` more bookies for a partial ensemble, and return only the additions.
+
+        `kept` holds the bookies that are already in the ensemble.
+        """
         taken = {candidate.bookie_id for candidate in kept}
         rest = self._in_order([one for one in candidates if one.bookie_id not in taken])
         ensemble = [*kept]
@@ -86,11 +92,11 @@ class Placement:
 
 
 def _crowding(candidate: Candidate, ensemble: Sequence[Candidate]) -> tuple[int, ...]:
-    """Return a sort key that is lowest for the candidate that best spreads the ensemble.
+    """Return a sort key that ranks candidates by how well they spread the ensemble over racks.
 
-    The key first counts the ensemble's bookies in the candidate's region and rack. Ties go to the
-    region and rack that were chosen longest ago. This keeps adjacent bookies of the ensemble, which
-    store copies of the same entries, in different racks.
+    A lower key is better. The key first counts the ensemble's bookies in the candidate's region and
+    rack. Ties go to the region and rack that were chosen longest ago. This puts neighbors in the
+    ensemble into different racks, which matters because neighbors store copies of the same entries.
     """
     if not candidate.rack:
         return 0, 0, -1, -1

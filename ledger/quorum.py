@@ -11,8 +11,8 @@ from magnetar.errors import InvalidArgument, NotEnoughBookies
 class Quorums:
     """The ensemble size, write quorum and ack quorum of a ledger (R1).
 
-    Entries are striped over `ensemble_size` bookies. Each is sent to `write_quorum` of them, and
-    counts as stored once `ack_quorum` have acknowledged it.
+    Entries are striped over `ensemble_size` bookies. Each entry is sent to `write_quorum` bookies,
+    and counts as stored once `ack_quorum` bookies have acknowledged it.
     """
 
     ensemble_size: int = 3
@@ -28,13 +28,14 @@ class Quorums:
 
     @property
     def negatives_needed(self) -> int:
-        """The number of "no such entry" responses that prove an entry missed its ack quorum."""
+        """How many bookies must report an entry as absent to prove that it was never confirmed."""
         return self.write_quorum - self.ack_quorum + 1
 
     def fitted(self, writable: int) -> Quorums:
-        """Return the quorums for a new ledger when only `writable` bookies are available.
+        """Return the quorums for a new ledger, reduced to fit the number of writable bookies.
 
-        The ack quorum is never lowered. Raises NotEnoughBookies if `writable` is below it.
+        The ack quorum is never lowered. Raises NotEnoughBookies if there are too few bookies for
+        the ack quorum.
         """
         if writable < self.ack_quorum:
             raise NotEnoughBookies(

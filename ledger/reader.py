@@ -99,7 +99,7 @@ class RangeRead:
         ]
 
     def _preferred(self, run: _Run) -> list[BookieId]:
-        """Return the bookies to ask for the sub-range `run`, in the order in which to try them.
+        """Return the bookies that store entries of the given sub-range, in the order to try them.
 
         The bookie that has the whole sub-range comes first. Bookies that recently failed a read
         come last.
@@ -141,10 +141,10 @@ class RangeRead:
 
     @property
     def finished(self) -> bool:
-        """Whether `result` is ready.
+        """Whether the read is done, so that `result` can be called.
 
         The range is split into sub-ranges that are read in parallel. The result ends at the first
-        missing entry, so this does not wait for sub-ranges after that entry.
+        missing entry, so the read can be done while later sub-ranges are still pending.
         """
         for run in self._runs:
             if not run.settled:

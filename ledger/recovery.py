@@ -123,7 +123,10 @@ NOTHING: Final[Effects] = ()
 
 
 class LedgerRecovery:
-    """The state machine of one recovery attempt. `candidates` may replace bookies that fail."""
+    """The state machine of one attempt to recover a ledger.
+
+    `candidates` are the spare bookies that can replace a failed bookie during the recovery.
+    """
 
     def __init__(
         self,
@@ -135,8 +138,9 @@ class LedgerRecovery:
     ) -> None:
         """Create the recovery attempt.
 
-        Pass `all_bookies` only if the metadata was restored from a backup and may lack the ledger's
-        later ensembles. Recovery then reads from all those bookies.
+        If `all_bookies` is given, recovery reads from those bookies instead of only the ledger's
+        ensemble. This is needed only after a metadata restore, which may have lost the ledger's
+        later ensembles.
         """
         self.metadata = metadata
         self.version = version
@@ -169,7 +173,10 @@ class LedgerRecovery:
         self._failed = 0
         self._excluded: set[BookieId] = set()
         self._unconfirmed: dict[BookieId, BookieId] = {}
-        """Maps each replacement bookie that has stored no entry yet to the original one."""
+        """Maps each replacement bookie to the original bookie of its ensemble position.
+
+        A replacement is removed from this map once it has stored an entry.
+        """
         self._known_length_bytes = 0
         self._length_known = False
 
@@ -184,7 +191,10 @@ class LedgerRecovery:
     # -- R8: mark, then fence ------------------------------------------------------------------
 
     def begin(self) -> Effects:
-        """Start the recovery by marking the ledger as in recovery, unless it is closed."""
+        """Start the recovery by setting the ledger's state to IN_RECOVERY.
+
+        A ledger that is already closed needs no recovery.
+        """
         if self.metadata.state is LedgerState.CLOSED:
             self._move(RecoveryEvent.FOUND_CLOSED)
             return (Closed(self.metadata, self.version),)
@@ -251,7 +261,7 @@ class LedgerRecovery:
         return self._continue_reading()
 
     def _continue_reading(self) -> Effects:
-        """Write back to the bookies the entries that were already read, then read the next ones."""
+        """Write the entries read so far back to the bookies, and then read the next entries."""
         effects: list[Effect] = []
         while (body := self._found.pop(self._next_read, None)) is not None:
             effects.extend(self._add_again(body))
@@ -335,10 +345,11 @@ class LedgerRecovery:
         return NOTHING
 
     def _end_deleted(self) -> Effects:
-        """Close the ledger before its last fragment, because the bookies have deleted its data.
+        """End the recovery of a ledger whose data the bookies have already deleted.
 
-        This happens if a metadata restore brings back the record of a deleted ledger. No needed
-        entry is lost, because the ledger was deleted on purpose.
+        This happens if a metadata restore brings back the metadata of a deleted ledger. The ledger
+        is closed just before its last fragment. No needed entry is lost, because the ledger was
+        deleted on purpose.
         """
         end = EntryId(self.metadata.fragments[-1].first_entry - 1)
         self._unstored.clear()
@@ -414,8 +425,9 @@ class LedgerRecovery:
     def _marked_if_behind(self) -> LedgerMetadata:
         """Return the metadata, marked as under-replicated if a bookie may lack confirmed entries.
 
-        Recovery rewrites only the entries after the last add confirmed (LAC). A bookie may also
-        lack earlier entries. The mark makes re-replication copy those (R18).
+        Recovery rewrites only the entries after the last add confirmed (LAC), but a bookie may also
+        lack earlier entries. Marking the fragment makes re-replication copy the earlier entries
+        (R18).
         """
         lac, metadata = self._start_lac, self.metadata
         if self._all_bookies or lac < 0:

@@ -32,11 +32,11 @@ class RecoveryAttempt:
         placement: Placement,
         bookies_to_search: Callable[[LedgerMetadata], Awaitable[tuple[BookieId, ...]]],
     ) -> None:
-        """Create the attempt.
+        """Create the recovery attempt.
 
-        `bookies_to_search` normally returns an empty tuple. If the metadata was restored from a
-        backup and may lack some of the ledger's ensembles, it returns all bookies that may have the
-        ledger.
+        `bookies_to_search` returns the bookies to read from in addition to the ledger's ensemble.
+        There are normally none. They are needed after a metadata restore, which may have lost the
+        ledger's later ensembles.
         """
         self._client = client
         self._records = records

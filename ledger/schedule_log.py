@@ -1,7 +1,7 @@
 """The log in which a topic stores its delayed messages, in order of arrival.
 
-Its ledgers are listed in the same topic record as those of the message log, so a new owner fences
-both logs. The first append creates the first ledger, so a topic without delayed messages has none.
+One topic record lists the ledgers of both this log and the message log, so a new owner fences both
+logs. Ledgers are created on demand, so a topic without delayed messages has no ledger in this log.
 """
 
 from __future__ import annotations
@@ -134,7 +134,7 @@ class ScheduleLog:
     def first_needed_ledger(self, last_unneeded: Position) -> int:
         """Return the id of the first ledger that `trim` would keep.
 
-        If it would keep none, return the lowest id that the next ledger may have.
+        If `trim` would delete every ledger, return a lower bound for the id of the next new ledger.
         """
         for ledger_id in self.ledger_ids:
             if not self._is_unneeded(ledger_id, last_unneeded):
@@ -142,11 +142,10 @@ class ScheduleLog:
         return max(self.last_confirmed.ledger_id, last_unneeded.ledger_id) + 1
 
     async def trim(self, last_unneeded: Position) -> int:
-        """Delete the closed ledgers with no entries after `last_unneeded`, and return how many.
+        """Delete the closed ledgers that end at or before the given position. Return their number.
 
         Each ledger is first removed from the topic's list, and then deleted (M6). In the opposite
-        order, a crash could leave a listed ledger that no longer exists, which would look like data
-        loss.
+        order, a crash could leave a deleted ledger on the list, which would look like data loss.
         """
         gone = [
             ledger_id
@@ -169,10 +168,7 @@ class ScheduleLog:
         return len(gone)
 
     def _is_unneeded(self, ledger_id: LedgerId, last_unneeded: Position) -> bool:
-        """Return whether the ledger is closed and has no entries after `last_unneeded`.
-
-        A ledger may be empty if an owner failed while opening it.
-        """
+        """Return whether the ledger is closed and has no entries after the given position."""
         end = self._ends.get(ledger_id)
         return end is not None and (end < 0 or Position(ledger_id, end) <= last_unneeded)
 
@@ -222,10 +218,10 @@ class ScheduleLog:
     # -- reading -------------------------------------------------------------------------------
 
     async def read_after(self, after: Position, max_entries: int, max_bytes: int) -> list[LogEntry]:
-        """Return confirmed entries that follow `after`, all from one ledger, or [] at the end.
+        """Return the confirmed entries after the given position, or [] at the end of the log.
 
-        Raises EntryUnknown if the read should be retried later, and EntryNotFound or LedgerNotFound
-        if data is lost.
+        One call returns entries from only one ledger. Raises EntryUnknown if the read should be
+        retried later, and EntryNotFound or LedgerNotFound if data is lost.
         """
         for ledger_id in self.ledger_ids:
             first = after.entry_id + 1 if ledger_id == after.ledger_id else 0

@@ -1,8 +1,8 @@
-"""Stores a topic's delayed messages in runs: closed ledgers that are sorted by due time.
+"""Stores a topic's delayed messages in runs. A run is a closed ledger sorted by due time.
 
-The topic record lists a run as unfinished before its first entry is written, so that after a crash
-the next owner finds and deletes it. A run takes effect once the record marks it as finished. If it
-was merged from older runs, the same compare-and-set removes those.
+Before a run's first entry is written, the topic record lists the run as unfinished. After a crash,
+the next owner can therefore find and delete the run. A run takes effect once the record marks it as
+finished. If the run was merged from older runs, the same compare-and-set removes the older runs.
 """
 
 from __future__ import annotations
@@ -25,15 +25,15 @@ from metadata.topics import ScheduleRun, TopicRecord
 
 UNFINISHED: Final = -1
 PENDING_BYTES: Final = 2 << 20
-"""The maximum number of unconfirmed bytes while a sorted run of delayed messages is written."""
+"""The maximum number of bytes in flight while a ledger of sorted delayed messages is written."""
 MAX_OPEN_READERS: Final = 128
 
 
 class Covered(NamedTuple):
-    """How far the log of delayed messages has been copied into sorted runs (ledgers by due time).
+    """How far a topic's log of delayed messages has been copied into ledgers sorted by due time.
 
-    The runs contain all messages up to the log position `record`, and all with a sequence number
-    below `sequence`.
+    Every message up to the log position `record` has been copied. So has every message with a
+    sequence number below `sequence`.
     """
 
     record: Position
@@ -75,11 +75,11 @@ class RunWriter:
             await self._wait()
 
     async def complete(self, replaced: Sequence[LedgerId], covered: Covered | None) -> ScheduleRun:
-        """Finish this sorted run: wait for its entries, close its ledger, and record it as
-        finished.
+        """Finish this ledger of sorted delayed messages, and record that it is complete.
 
-        The same metadata write removes the older runs in `replaced`. Raises the same errors as
-        `write`.
+        This waits for the pending entries, closes the ledger, and updates the topic record.
+        `replaced` lists the older ledgers that were merged into this ledger. The same update
+        removes them from the topic. Raises the same errors as `write`.
         """
         while self._writer.last_add_confirmed + 1 < self.entries:
             await self._wait()
@@ -137,7 +137,7 @@ class ScheduleRuns:
 
     @property
     def covered(self) -> Covered:
-        """The point up to which the log of delayed messages has been copied into sorted runs."""
+        """How far the log of delayed messages has been copied into ledgers sorted by due time."""
         record = self._owned.record
         ledger_id, entry_id = record.schedule_covered
         return Covered(
@@ -145,9 +145,9 @@ class ScheduleRuns:
         )
 
     async def begin(self) -> RunWriter:
-        """Create a ledger for a new sorted run of delayed messages, and return its writer.
+        """Create a ledger for delayed messages sorted by due time, and return its writer.
 
-        The topic record lists the run as unfinished. Raises NotEnoughBookies, ConnectionLoss or
+        The topic record lists the ledger as unfinished. Raises NotEnoughBookies, ConnectionLoss or
         LedgerFenced.
         """
         writer = RunWriter(self, await self._ledgers.create(self._quorums()))
@@ -168,7 +168,7 @@ class ScheduleRuns:
     async def completed(
         self, run: ScheduleRun, replaced: Sequence[LedgerId], covered: Covered | None
     ) -> None:
-        """Record a sorted run of delayed messages as finished, and delete the `replaced` runs.
+        """Mark a ledger of sorted delayed messages as finished, and delete the ledgers it replaces.
 
         Raises LedgerFenced.
         """
@@ -200,7 +200,7 @@ class ScheduleRuns:
             await self._deleted(ledger_ids)
 
     async def drop_unfinished(self) -> None:
-        """Delete the sorted runs that an earlier owner or a failed attempt left half written."""
+        """Delete the ledgers of sorted delayed messages that were left half written."""
         unfinished = _unfinished(self._owned.record)
         if unfinished:
             # Check the record again: a write whose caller was cancelled may have completed a run.
@@ -214,10 +214,11 @@ class ScheduleRuns:
     async def read(
         self, ledger_id: LedgerId, first: int, max_entries: int, max_bytes: int
     ) -> list[bytes]:
-        """Return entries from `first` on, from a finished ledger of sorted delayed messages.
+        """Read a finished ledger of sorted delayed messages, starting at the entry id `first`.
 
-        The result stays within the limits, but has at least one entry. Raises EntryUnknown if the
-        read should be retried later, and EntryNotFound or LedgerNotFound if data is lost.
+        The result respects `max_entries` and `max_bytes`, but always has at least one entry. Raises
+        EntryUnknown if the read should be retried later, and EntryNotFound or LedgerNotFound if
+        data is lost.
         """
         reader = self._readers.get(ledger_id)
         if reader is None:

@@ -1,8 +1,8 @@
 """The log of a topic's state records, which a snapshot replaces from time to time.
 
-The topic record lists the state ledgers, and replay reads them in order. A snapshot is stored
-completely in a new ledger before the list is changed to contain only that ledger. So after a crash
-at any moment, either the old ledgers or the new one are in effect (M4).
+The topic record lists the state ledgers, and replay reads them in order. A snapshot is first stored
+completely in a new ledger. Only then does that ledger replace the old ledgers in the list. So after
+a crash at any moment, either the old ledgers or the snapshot are in effect (M4).
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ REPLAY_ENTRIES: Final = 4096
 REPLAY_BYTES: Final = 4 << 20
 
 ReadAhead = dict[LedgerId, list[bytes]]
-"""The records of each state ledger that were read before this broker took over the topic.
+"""A topic's state records by ledger, read in advance before this broker takes over the topic.
 
-They stay valid, because confirmed entries never change.
+The records stay valid after the takeover, because confirmed entries never change.
 """
 
 
@@ -65,9 +65,10 @@ class StateLog:
     async def recover(
         cls, state_ledgers: Sequence[LedgerId], ledgers: LedgerStore, read: ReadAhead
     ) -> list[bytes]:
-        """Recover the ledgers and return their records, reusing those that are already in `read`.
+        """Recover a topic's state ledgers, and return their records.
 
-        Raises RecoveryAborted or EntryUnknown.
+        The `read` argument caches the records that were read in advance, so they are not read
+        again. Raises RecoveryAborted or EntryUnknown.
         """
         readers = await asyncio.gather(*(ledgers.recover(one) for one in state_ledgers))
         for reader in readers:
@@ -78,9 +79,9 @@ class StateLog:
     async def read_ahead(
         cls, state_ledgers: Sequence[LedgerId], ledgers: LedgerStore, read: ReadAhead
     ) -> None:
-        """Add the confirmed records to `read`, without fencing their writer (R15).
+        """Read a topic's confirmed state records in advance, without fencing their writer (R15).
 
-        Raises LedgerNotFound or EntryUnknown.
+        The records are added to the `read` dictionary. Raises LedgerNotFound or EntryUnknown.
         """
         for ledger_id in state_ledgers:
             await _read_remaining(await ledgers.open(ledger_id), read)
@@ -96,9 +97,10 @@ class StateLog:
         return self._chain.blocked_reason
 
     async def replay(self) -> list[bytes]:
-        """Return the records that earlier owners wrote, oldest first.
+        """Return the records that the topic's earlier owners wrote, oldest first.
 
-        This releases their memory, so a second call returns an empty list.
+        The log does not keep the records in memory afterwards, so a second call returns an empty
+        list.
         """
         records, self._recovered = self._recovered, []
         return records

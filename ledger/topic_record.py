@@ -1,7 +1,7 @@
 """The owner's access to a topic's metadata record.
 
-The owner claims and changes the record by compare-and-set. It loses the record permanently at the
-first sign of another owner (M2).
+The owner claims and changes the record by compare-and-set. At the first sign that another broker
+owns the topic, all further writes are refused permanently (M2).
 """
 
 from __future__ import annotations
@@ -83,13 +83,13 @@ class OwnedTopic:
         self._lock = asyncio.Lock()
         self._fenced: LedgerFenced | None = None
         self._unconfirmed: TopicRecord | None = None
-        """The topic record of a write that was cancelled midway and may or may not be applied."""
+        """The topic record of a cancelled write, which may or may not have been applied."""
         self.record = record
         self.owner = owner
         self.deleted: set[LedgerId] = set()
-        """The ledgers that are already deleted, but that the record still lists for deletion.
+        """The deleted ledgers that the topic record still lists as awaiting deletion.
 
-        The next write of the record removes them from `doomed_ledgers`.
+        The next write of the record removes them from that list, `doomed_ledgers`.
         """
 
     @classmethod
@@ -106,11 +106,12 @@ class OwnedTopic:
     ) -> OwnedTopic:
         """Become the topic's owner, with a higher epoch than all earlier owners.
 
-        `grant` describes a planned hand-off. If the previous owner has already recorded this broker
-        with the epoch in `grant`, nothing is written.
+        `grant` describes a planned hand-off. In a hand-off, the previous owner may already have
+        recorded this broker as the new owner. In that case no metadata write is needed.
 
-        Raises NotFound if the topic does not exist, and LedgerFenced if `may_take` refuses or
-        another broker takes the topic first. Also raises ConnectionLoss and SessionExpired.
+        Raises NotFound if the topic does not exist. Raises LedgerFenced if the `may_take` callback
+        forbids the takeover, or if another broker takes the topic first. Also raises ConnectionLoss
+        and SessionExpired.
         """
         if grant is not None:
             owner = Owner(broker_id, incarnation, grant.epoch)
@@ -143,7 +144,7 @@ class OwnedTopic:
             self._fenced = LedgerFenced(f"this broker no longer owns {self.record.name}: {reason}")
 
     async def may_reference(self, ledger_id: LedgerId) -> bool:
-        """Read the topic record, and return False only if it certainly does not list the ledger."""
+        """Read the topic record, and return whether it lists the ledger. Return True if unsure."""
         try:
             record, _ = await self._topics.get(self.record.name)
         except NotFound:
@@ -170,7 +171,10 @@ class OwnedTopic:
         raise self._fenced
 
     async def drop_deleted(self) -> None:
-        """Remove the deleted ledgers from the record's `doomed_ledgers`. Raises LedgerFenced."""
+        """Remove the deleted ledgers from the topic record's list of pending deletions.
+
+        Raises LedgerFenced.
+        """
         if self.deleted:
             await self.update(
                 lambda record: replace(
@@ -182,11 +186,11 @@ class OwnedTopic:
             )
 
     async def update(self, change: Callable[[TopicRecord], TopicRecord]) -> TopicRecord:
-        """Apply a pure function to the record, store the result and return it.
+        """Apply a pure function to the topic record, store the result and return it.
 
-        Calls run one at a time, in order, and retry while the metadata store is unavailable. If
-        another broker changed the record, the topic was deleted or the session ended, this and all
-        later calls raise LedgerFenced.
+        Calls run one at a time, in order, and retry while the metadata store is unavailable. Raises
+        LedgerFenced if another broker changed the record, the topic was deleted or the session
+        ended. All later calls then raise LedgerFenced too.
         """
         async with self._lock:
             if self._fenced is not None:
@@ -210,9 +214,9 @@ class OwnedTopic:
             return wanted
 
     async def _resolve_unconfirmed(self, unconfirmed: TopicRecord) -> None:
-        """Find out whether a cancelled write was applied, and if so, update the cached record.
+        """Check whether a cancelled write was applied, and if so, update the cached record.
 
-        If another broker has changed the record instead, the next write detects that.
+        A change by another broker is ignored here, because the next write will detect it.
         """
         while True:
             try:
@@ -246,10 +250,10 @@ class OwnedTopic:
             pause_s = min(pause_s * 2, self._limits.metadata_retry_max_s)
 
     async def _settled(self, wanted: TopicRecord) -> TopicVersion | None:
-        """Check whether a write of `wanted` succeeded although its response was lost.
+        """Check whether a write of the topic record succeeded, after its response was lost.
 
-        Return the record's new version if it did, or None if the record cannot be read now. Raises
-        BadVersion if another process changed the record.
+        Return the record's new version if the write succeeded, or None if the record cannot be read
+        now. Raises BadVersion if another process changed the record.
         """
         try:
             record, version = await self._topics.get(wanted.name)

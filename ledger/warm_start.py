@@ -20,8 +20,8 @@ from metadata.topics import TopicRecord
 class WarmStart:
     """Data that a topic's next owner fetches in advance, so that it can open the log sooner.
 
-    Pass it to only one `ManagedLog.open`. It may hold an ownership epoch and a reserved ledger id,
-    and neither may be used twice.
+    Pass each instance to `ManagedLog.open` only once. An instance may hold an ownership epoch and a
+    reserved ledger id, and neither may be used twice.
     """
 
     grant: Grant | None = None
@@ -30,10 +30,10 @@ class WarmStart:
     being_written: bool = False
 
     async def prepare(self, record: TopicRecord, ledgers: LedgerStore, quorums: Quorums) -> None:
-        """Reserve a ledger id and read the topic's state ledgers ahead.
+        """Reserve a ledger id, and read the topic's state ledgers in advance.
 
-        If this is cancelled, the partial result is still usable. Raises NotEnoughBookies,
-        MetadataError, or the errors of `StateLog.read_ahead`.
+        If the call is cancelled, the data fetched so far is still usable. Raises NotEnoughBookies,
+        MetadataError, LedgerNotFound or EntryUnknown.
         """
         self.being_written = bool(record.ledgers) and record.ledgers[-1].entries == UNKNOWN_ENTRIES
         self.ledger_id = await ledgers.reserve_id(quorums)

@@ -66,7 +66,10 @@ class Status(IntEnum):
     BAD_REQUEST = 8
     OVERLOADED = 9
     DAMAGED = 10
-    """The bookie has the entry but cannot read it. Release 0.1.0 treats this as UNKNOWN."""
+    """The bookie has the entry but cannot read it.
+
+    Clients of release 0.1.0 do not know this status and treat it as UNKNOWN.
+    """
 
 
 NEGATIVES: Final = frozenset((Status.NO_ENTRY, Status.NO_LEDGER))
@@ -92,7 +95,10 @@ _STATUSES: Final = {int(status): status for status in Status}
 def entry_digest(
     ledger_id: LedgerId, entry_id: EntryId, last_add_confirmed: EntryId, body: Buffer
 ) -> int:
-    """Return the CRC32C of the entry's ids, LAC and body, which also detects a misplaced body."""
+    """Return the CRC32C of the entry's ids, LAC and body.
+
+    The ids are included so that a body stored under the wrong id fails the check.
+    """
     place = _DIGEST.pack(ledger_id, entry_id, last_add_confirmed, len(body))
     return crc32c(body, crc32c(place))
 
@@ -101,12 +107,12 @@ def entry_digest(
 class AddRequest:
     """A request to store one entry.
 
-    A fenced ledger accepts `recovery` adds but not normal ones (R9). `state` marks topic state,
-    such as consumers' acknowledgements. A nearly full bookie still accepts those adds, so that
-    consumers can drain the backlog.
+    `recovery` marks an add by ledger recovery, which even a fenced ledger accepts (R9). `state`
+    marks an add of topic state, such as consumers' acknowledgements. A nearly full bookie still
+    accepts topic state, so that consumers can drain the backlog.
 
-    The dataclass is not frozen, because one is created for every entry and frozen ones take three
-    times as long to create.
+    The dataclass is not frozen, for speed: every entry needs a request, and a frozen dataclass
+    takes three times as long to create.
     """
 
     ledger_id: LedgerId
@@ -140,7 +146,7 @@ class AddRequest:
 
 @dataclass(frozen=True, slots=True)
 class ReadRequest:
-    """A request for consecutive entries. With `fence`, the ledger is fenced first (R11)."""
+    """A request for consecutive entries. If `fence` is true, the ledger is fenced first (R11)."""
 
     ledger_id: LedgerId
     first_entry_id: EntryId
@@ -151,7 +157,10 @@ class ReadRequest:
 
 @dataclass(frozen=True, slots=True)
 class ReadLacRequest:
-    """A request for the bookie's highest LAC. With `fence`, the ledger is fenced first (R8)."""
+    """A request for the highest LAC that a bookie knows for a ledger.
+
+    If `fence` is true, the ledger is fenced first (R8).
+    """
 
     ledger_id: LedgerId
     fence: bool = False
@@ -159,7 +168,7 @@ class ReadLacRequest:
 
 @dataclass(frozen=True, slots=True)
 class AddReply:
-    """The common status of `count` adds with consecutive request ids."""
+    """One reply for several adds that have consecutive request ids and the same status."""
 
     status: Status
     count: int = 1
@@ -183,7 +192,10 @@ class StoredEntry:
 
 @dataclass(frozen=True, slots=True)
 class ReadReply:
-    """Consecutive entries from the first requested one. If there are none, `status` says why."""
+    """The reply to a read: consecutive entries, starting at the first requested id.
+
+    If the reply has no entries, `status` says why.
+    """
 
     status: Status
     entries: tuple[StoredEntry, ...] = ()
@@ -191,7 +203,7 @@ class ReadReply:
 
 @dataclass(frozen=True, slots=True)
 class ReadLacReply:
-    """The bookie's highest LAC and highest entry id for a ledger. Each is -1 if it has none."""
+    """A bookie's highest LAC and highest entry id for a ledger. -1 means that there is none."""
 
     status: Status
     last_add_confirmed: EntryId = NO_ENTRY_ID
@@ -221,7 +233,10 @@ def encode_add(request_id: int, request: AddRequest) -> tuple[bytes, Buffer]:
 
 
 def without_state_flag(parts: tuple[Buffer, ...]) -> tuple[Buffer, ...]:
-    """Return an encoded request without the state flag, which bookies of release 0.1.0 reject."""
+    """Return the encoded request with its "topic state" flag cleared.
+
+    Bookies of release 0.1.0 reject adds that have this flag.
+    """
     header, *body = parts
     if header[0] != Kind.ADD or not header[_FLAGS_AT] & _STATE_FLAG:
         return parts

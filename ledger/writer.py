@@ -75,8 +75,8 @@ TRANSITIONS: Final = {
 class Target(NamedTuple):
     """The bookie to which an add is sent.
 
-    `slot` is its index in the ensemble, and `generation` counts the replacements at that index.
-    Pass both to `add_reply` with the reply.
+    `slot` is the bookie's index in the ensemble, and `generation` counts the replacements at that
+    index. Pass both values to `add_reply` with the bookie's reply.
     """
 
     slot: int
@@ -166,7 +166,7 @@ class LedgerWriter:
 
     @property
     def last_add_confirmed(self) -> EntryId:
-        """The highest entry id that is stored along with all earlier ones, or -1."""
+        """The highest entry id up to which all entries are stored, or -1."""
         return EntryId(self._acks.last_add_confirmed)
 
     @property
@@ -198,7 +198,10 @@ class LedgerWriter:
 
     @property
     def banned(self) -> frozenset[BookieId]:
-        """The bookies that had a different body for an entry. This ledger never reuses them."""
+        """The bookies that this ledger must never use again.
+
+        A bookie is banned if it already had an entry with the same id but a different body.
+        """
         return frozenset(self._banned)
 
     # -- entries -------------------------------------------------------------------------------
@@ -235,7 +238,10 @@ class LedgerWriter:
         return self._fail_slot(slot, status)
 
     def expects(self, target: Target) -> bool:
-        """Return whether the writer is running and the target is neither failed nor replaced."""
+        """Return whether replies from the target bookie still count.
+
+        They count while the writer is running and the bookie has neither failed nor been replaced.
+        """
         return (
             target.generation == self._generations[target.slot]
             and not self._failed >> target.slot & 1
@@ -286,7 +292,7 @@ class LedgerWriter:
     def repair(
         self, metadata: LedgerMetadata, version: int, candidates: Sequence[Candidate]
     ) -> Effects:
-        """Start an ensemble change that replaces failed bookies with `candidates`.
+        """Start an ensemble change that replaces failed bookies with some of the candidates.
 
         `metadata` and `version` must be freshly read. No entry is confirmed until the change is
         written. If there is no replacement, mark the fragment as under-replicated instead, and keep
@@ -322,9 +328,9 @@ class LedgerWriter:
     def _assign(
         self, failed: tuple[int, ...], chosen: list[BookieId]
     ) -> tuple[tuple[int, BookieId], ...]:
-        """Pair the ensemble indexes in `failed` with the bookies in `chosen`.
+        """Assign the chosen replacement bookies to the ensemble indexes of the failed bookies.
 
-        A failed bookie that is chosen again keeps its old index.
+        If a failed bookie is itself chosen as a replacement, it keeps its old index.
         """
         ensemble = self.ensemble
         own = [(slot, ensemble[slot]) for slot in failed if ensemble[slot] in chosen]
@@ -421,7 +427,7 @@ class LedgerWriter:
     # -- closing -------------------------------------------------------------------------------
 
     def begin_close(self, metadata: LedgerMetadata, version: int) -> Effects:
-        """Start to close the ledger at the LAC. Pending entries will not be part of it (R14)."""
+        """Start to close the ledger at the LAC, leaving out the pending entries (R14)."""
         if self.state is not WriterState.OPEN:
             return NOTHING
         if stopped := self.metadata_seen(metadata, version):
@@ -488,6 +494,9 @@ class LedgerWriter:
 
 
 def _same_ensemble(one: LedgerMetadata, other: LedgerMetadata) -> bool:
-    """Return whether the last fragments of both have the same first entry and ensemble."""
+    """Return whether two versions of a ledger's metadata agree on the last fragment.
+
+    Only the fragment's first entry and ensemble are compared.
+    """
     last, wanted = one.fragments[-1], other.fragments[-1]
     return (last.first_entry, last.ensemble) == (wanted.first_entry, wanted.ensemble)

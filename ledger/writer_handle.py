@@ -1,8 +1,9 @@
 """Runs the state machine of `ledger.writer` with asyncio.
 
-Adding an entry needs no coroutine and no Future: `add_nowait` sends it, and replies and completions
-use callbacks. Ensemble changes, closing and reading changed metadata are slow, so one task for each
-ledger does them, one at a time. That task exists only while there is work.
+Adding an entry needs no coroutine and no Future: `add_nowait` sends the entry, and replies and
+completions use callbacks. The slow operations are ensemble changes, closing, and reading changed
+metadata. Each ledger has a background task that runs these operations one at a time. The task
+exists only while there is work.
 """
 
 from __future__ import annotations
@@ -40,9 +41,10 @@ from metadata.bookies import BookieDirectory
 from metadata.ledgers import LedgerMetadata
 
 OnAdded = Callable[[EntryId | LedgerError], None]
-"""The callback of an add. Each is called once, in the order of the adds.
+"""The callback of an add. Callbacks run once each, in the order of the adds.
 
-It receives the entry's id, LedgerClosed (certainly not stored) or LedgerFenced (outcome unknown).
+The argument is the entry's id, LedgerClosed (certainly not stored) or LedgerFenced (outcome
+unknown).
 """
 
 _log = logging.getLogger(__name__)
@@ -83,8 +85,8 @@ class LedgerWriterHandle:
         self.on_stuck: Callable[[], None] | None = None
         """Called when the owner should roll over to a new ledger.
 
-        That is the case if this ledger's failed bookies cannot be replaced, if it has too many
-        fragments, or if re-replication needs it closed.
+        There are three causes: this ledger's failed bookies cannot be replaced, the ledger has too
+        many fragments, or re-replication needs the ledger closed.
         """
         self._cancels = [
             directory.on_change(self._bookies_changed),
@@ -102,7 +104,7 @@ class LedgerWriterHandle:
 
     @property
     def last_add_confirmed(self) -> EntryId:
-        """The highest entry id that is stored along with all earlier ones, or -1."""
+        """The highest entry id up to which all entries are stored, or -1."""
         return self._core.last_add_confirmed
 
     @property
@@ -138,8 +140,8 @@ class LedgerWriterHandle:
     def beyond_repair(self) -> bool:
         """Whether this ledger cannot reach its ack quorum, although a new ledger could.
 
-        A bookie that reports a conflicting entry is banned from this ledger, but not from new ones.
-        The result is True if too few other bookies are available.
+        A bookie that reports a conflicting entry is banned from this ledger, but a new ledger may
+        use it. So this is True when an ack quorum is possible only with banned bookies.
         """
         core = self._core
         if core.reaches_quorum or core.state is not WriterState.OPEN:
@@ -285,9 +287,9 @@ class LedgerWriterHandle:
             self._kick()
 
     def _kick(self) -> None:
-        """Start the task that writes ensemble changes and closes the ledger, if it is not running.
+        """Start the background task for ensemble changes and closing.
 
-        A stopped writer starts no task.
+        Do nothing if the task is already running or the writer has stopped.
         """
         if self._stopped is None and self._task is None:
             self._task = asyncio.create_task(

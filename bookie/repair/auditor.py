@@ -1,8 +1,8 @@
 """Finds under-replicated ledgers and repairs them.
 
 Each ledger is assigned to one running bookie by rendezvous hashing. This spreads the work over the
-cluster and needs neither locks nor a queue. If two bookies both consider a ledger theirs, it is
-repaired twice, which is harmless.
+cluster and needs neither locks nor a queue. Two bookies may briefly disagree and repair the same
+ledger, which is harmless.
 """
 
 from __future__ import annotations
@@ -70,12 +70,11 @@ class Auditor:
         self._short_of_bookies += lacks_copies(metadata, self._roster())
 
     async def _check_ends(self, metadata: LedgerMetadata) -> None:
-        """Check once that each bookie has its last entry of each finished fragment, and copy what
-        is missing.
+        """Check that no bookie lacks the end of a finished fragment, and copy any missing entries.
 
-        A writer ends a fragment without waiting for the slowest bookie. That bookie's last adds may
-        still fail afterwards. The fragment is then not marked as under-replicated, so only this
-        check finds the gap.
+        A writer ends a fragment without waiting for the slowest bookie, so the last adds to that
+        bookie may still fail. The writer does not mark the fragment as under-replicated in that
+        case, so only this check finds the gap. Each fragment is checked once.
         """
         checked, roster = self._checked[metadata.ledger_id], self._roster()
         new = [copy for copy in copies_of(metadata, metadata.last_entry) if copy.last > checked]

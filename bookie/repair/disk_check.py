@@ -1,8 +1,8 @@
-"""Verifies every byte of a bookie's files, including those that reads of entries never touch.
+"""Verifies every byte of a bookie's files, even the bytes that normal reads never touch.
 
 The log and the index can each be repaired from the other. A damaged header or fence record in the
-log is harmless while the index is intact. A damaged index is harmless while the log is intact. This
-check finds damage on one side before the other side is damaged too.
+log is harmless while the index is intact. A damaged index is harmless while the log is intact. The
+check aims to find damage while one of the two is still intact.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class DiskCheck:
         self.small_files = small_files
 
     async def index(self, throttle: Throttle) -> None:
-        """Read the whole index. Any damage sets its `damaged` flag, and the node rebuilds it."""
+        """Verify the whole index. A damaged index is flagged, so that the node rebuilds it."""
         async for size_bytes in with_yields(self._storage.index.verify()):
             await throttle.spend(size_bytes)
 

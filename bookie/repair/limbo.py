@@ -1,9 +1,9 @@
 """Copies lost entries back to a bookie from other bookies, and then ends its limbo (R17).
 
 A bookie that has lost data is in limbo: it does not report entries as absent, because that could
-make ledger recovery truncate a ledger. The limbo ends once two conditions hold. Every ledger that
-was being written to the bookie is closed, and the bookie has all entries that the ledger metadata
-assigns to it.
+make ledger recovery truncate a ledger. The limbo ends once two conditions hold. First, every ledger
+that was being written to the bookie is closed. Second, the bookie again has its full share of each
+ledger's entries.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ from metadata.unclaimed_ledgers import UnclaimedLedgers
 
 
 class Rejoining:
-    """Fetches the entries that this bookie missed, and reports its ledgers that lack metadata.
+    """Catches up after this bookie was away, or after the metadata was restored from a backup.
 
     Its methods raise MetadataError.
     """
@@ -42,9 +42,10 @@ class Rejoining:
         await self._parts.copier.fill_ends(metadata, own)
 
     async def report_unclaimed(self) -> None:
-        """Report this disk's ledgers whose metadata was lost in a restore from a backup.
+        """After a metadata restore, report the ledgers on this disk that have no metadata any more.
 
-        Afterwards, record that the report is complete. See `ledger.repair.restored`.
+        Then record in the metadata store that this bookie's report is complete. See
+        `ledger.repair.restored`.
         """
         restored = await Restorations(self._parts.store).read()
         unclaimed = UnclaimedLedgers(self._parts.store)

@@ -1,7 +1,8 @@
 """Verifies all data that this bookie should have, and replaces damaged or missing entries.
 
 A scrub checks the files first. It then reads the ledger metadata to find entries that never
-arrived. Its position is saved in a file, so a bookie that restarts often still finishes a scrub.
+arrived. The scrub's progress is saved in a file, so even a bookie that restarts often finishes the
+scrub.
 """
 
 from __future__ import annotations

@@ -22,9 +22,7 @@ _log = logging.getLogger(__name__)
 
 
 class RepairService:
-    """Runs each repair job in its own task, so that a scrub, which takes days, blocks no
-    other job.
-    """
+    """Runs each repair job in its own task, so that a days-long scrub does not block other jobs."""
 
     def __init__(
         self,

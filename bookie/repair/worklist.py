@@ -15,9 +15,9 @@ _log = logging.getLogger(__name__)
 
 
 class Worklist:
-    """Calls `visit` for each ledger until it succeeds.
+    """Calls `visit` for each ledger, and retries the ledgers for which the call failed.
 
-    The pause between passes doubles while no visit succeeds.
+    The pause before the next retries doubles as long as every call fails.
     """
 
     def __init__(

@@ -22,7 +22,7 @@ _BATCH_ENTRIES: Final = 256
 _BATCH_BYTES: Final = 1 << 20
 _SLOW_READ_S: Final = 1.0
 _MAX_SLOW_FAILURES: Final = 8
-"""The number of slow, failed reads after which the other bookies count as unreachable."""
+"""How many reads may fail slowly before the source bookies of a copy count as unreachable."""
 _FAILED_READ_BYTES: Final = 16 << 10
 """The number of bytes that the throttle charges for a failed read."""
 
@@ -65,10 +65,13 @@ class Copier:
         self._clock = clock
         self._throttle = Throttle(clock, bytes_per_second)
         self.failing: set[BookieId] = set()
-        """The bookies that failed to store the entries most recently copied to them."""
+        """The bookies for which the latest attempt to store copied entries failed."""
 
     async def first_gap(self, ledger_id: LedgerId, copy: Copy, start: int = 0) -> Gap | None:
-        """Return the first entry from `start` on that the bookie lacks or cannot read, or None."""
+        """Return the first entry that is missing or unreadable in a bookie's copy of a fragment.
+
+        The search begins at the entry id `start`. Return None if there is no gap.
+        """
         while (entry_id := copy.next_entry(max(start, copy.first))) is not None:
             count = min(_BATCH_ENTRIES, copy.last - entry_id + 1)
             reply = await self._client.read(
@@ -83,9 +86,11 @@ class Copier:
         return None
 
     async def fill(self, source: LedgerMetadata, copies: Iterable[Copy]) -> None:
-        """Make the copies complete and durable, reading from the bookies in `source`.
+        """Copy to each bookie the entries that are missing from its copy of a fragment.
 
-        If that fails for any entry, copy as much as possible and then raise RepairIncomplete.
+        The entries are read from the ensembles in the `source` metadata, and are durable when this
+        returns. If an entry cannot be copied, copy as much as possible and then raise
+        RepairIncomplete.
         """
         problem: RepairIncomplete | None = None
         for copy in copies:
@@ -97,7 +102,10 @@ class Copier:
             raise problem
 
     async def fill_ends(self, source: LedgerMetadata, copies: Iterable[Copy]) -> None:
-        """Repair the copies that lack their last entry, and assume the others are complete."""
+        """Repair each bookie's copy of a fragment if the copy lacks its last entry.
+
+        A copy that has its last entry is assumed to be complete.
+        """
         await self.fill(
             source,
             [copy for copy in copies if await self.first_gap(source.ledger_id, copy, copy.tail)],

@@ -24,9 +24,10 @@ from metadata.ledgers import Fragment, LedgerMetadata, LedgerState
 
 @dataclass(frozen=True, slots=True)
 class Copy:
-    """The entries of one fragment that one bookie must store.
+    """One bookie's share of the entries of one fragment.
 
-    These are the entries from `first` to `last` whose write set contains the bookie's slot.
+    The fragment spans the entry ids from `first` to `last`. An entry belongs to the share if the
+    bookie is in the entry's write set.
     """
 
     bookie: BookieId
@@ -38,25 +39,25 @@ class Copy:
 
     @property
     def tail(self) -> int:
-        """The entry id from which to search for the last entry of this copy.
+        """The lowest entry id that can be this bookie's last entry of the fragment.
 
-        With striping, the bookie may not store the fragment's very last entries, so this can be
-        below `last`.
+        Entries are striped over the ensemble, so the fragment's very last entries may belong to
+        other bookies.
         """
         return self.last - (self.ensemble_size - self.write_quorum)
 
     def includes(self, entry_id: int) -> bool:
-        """Return whether the bookie must store this entry of the fragment (R3)."""
+        """Return whether the bookie is in the write set of the given entry (R3)."""
         return self.slot in write_set(EntryId(entry_id), self.ensemble_size, self.write_quorum)
 
     def next_entry(self, start: int) -> EntryId | None:
-        """Return the first entry of this copy from `start` on, or None."""
+        """Return the bookie's first entry id in this fragment that is at least `start`, or None."""
         return next(map(EntryId, filter(self.includes, range(start, self.last + 1))), None)
 
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """A planned repair: write the new `metadata` once the bookies have stored all `copies`."""
+    """A planned repair: the entries to copy, and the ledger metadata to write afterwards."""
 
     metadata: LedgerMetadata
     copies: tuple[Copy, ...]
@@ -68,8 +69,8 @@ Step = Callable[[LedgerMetadata, Roster], Change | None]
 def steps(metadata: LedgerMetadata) -> list[Step]:
     """Return the repair steps for the ledger, in order.
 
-    Each step takes the metadata that the previous one left. A failed step does not block the
-    others.
+    Each step works on the metadata as the previous step left it. If a step fails, the later steps
+    still run.
     """
     if metadata.state is LedgerState.IN_RECOVERY:
         return []
@@ -91,7 +92,10 @@ def must_close(metadata: LedgerMetadata, roster: Roster) -> bool:
 
 
 def lacks_copies(metadata: LedgerMetadata, roster: Roster) -> bool:
-    """Return whether the ledger is under-replicated, judged by its metadata and running bookies."""
+    """Return whether the ledger is under-replicated.
+
+    The answer is based only on the ledger's metadata and on which bookies are running.
+    """
     return (
         metadata.write_quorum < metadata.wanted_write_quorum
         or any(fragment.under_replicated for fragment in metadata.fragments)
@@ -103,7 +107,7 @@ def can_fence(metadata: LedgerMetadata, roster: Roster) -> bool:
     """Return whether enough bookies are available to fence the ledger (R8).
 
     Do not start ledger recovery if this is False. The recovery would fail, but it would still stop
-    the ledger's writer. A writer that keeps running may yet replace the failed bookies.
+    the ledger's writer. Left running, the writer might replace the failed bookies itself.
     """
     coverage = QuorumCoverage(
         Quorums(metadata.ensemble_size, metadata.write_quorum, metadata.ack_quorum)
@@ -117,9 +121,10 @@ def can_fence(metadata: LedgerMetadata, roster: Roster) -> bool:
 def copies_of(
     metadata: LedgerMetadata, last_entry: int, bookie: BookieId | None = None
 ) -> list[Copy]:
-    """Return the entry ranges that `bookie` must store, one for each of its fragments.
+    """Return the entry ranges that the given bookie must store, one range for each fragment.
 
-    If `bookie` is None, return those of all bookies. `last_entry` is the end of the last fragment.
+    If `bookie` is None, return the ranges of all bookies. `last_entry` is the end of the last
+    fragment.
     """
     return [
         copy
@@ -130,7 +135,7 @@ def copies_of(
 
 
 def _replace_bookies(index: int, metadata: LedgerMetadata, roster: Roster) -> Change | None:
-    """Plan to replace the bookies of a fragment that are lost or being decommissioned."""
+    """Plan to replace a fragment's lost and decommissioning bookies."""
     fragment = metadata.fragments[index]
     replacements = _replacements(metadata, fragment, roster)
     if not replacements:
@@ -144,7 +149,7 @@ def _replace_bookies(index: int, metadata: LedgerMetadata, roster: Roster) -> Ch
 def _clear_mark(index: int, metadata: LedgerMetadata, roster: Roster) -> Change | None:
     """Plan to repair a fragment that is flagged as under-replicated, and to clear the flag.
 
-    The flag does not say which bookie lacks entries, so all of them are checked.
+    The flag does not say which bookie lacks entries, so every bookie of the fragment is checked.
     """
     fragment = metadata.fragments[index]
     if not fragment.under_replicated or not all(one in roster.running for one in fragment.ensemble):
@@ -156,8 +161,8 @@ def _clear_mark(index: int, metadata: LedgerMetadata, roster: Roster) -> Change 
 def _widen(metadata: LedgerMetadata, roster: Roster) -> Change | None:
     """Plan to raise the write quorum of a ledger that was created with too few bookies.
 
-    In such a ledger, every bookie stores every entry. The added bookies also get every entry, and
-    nothing is moved. Readers that have the old metadata therefore still find every entry.
+    Such a ledger is not striped: every bookie stores every entry. The added bookies also get every
+    entry, and no entry is moved. So readers with the old metadata still find every entry.
     """
     size = metadata.ensemble_size
     wanted = metadata.wanted_write_quorum - size
@@ -199,10 +204,11 @@ def _replacements(
 def _spares(
     metadata: LedgerMetadata, staying: Sequence[BookieId], roster: Roster, count: int
 ) -> list[BookieId]:
-    """Choose up to `count` bookies to join the bookies in `staying` in an ensemble.
+    """Choose up to `count` bookies to complete an ensemble.
 
-    The choice depends only on the ledger and the available bookies. So a process that resumes an
-    interrupted repair usually picks the same bookies.
+    `staying` holds the bookies that remain in the ensemble. The choice depends only on the ledger
+    and the available bookies. So a process that resumes an interrupted repair usually picks the
+    same bookies.
     """
     kept = list(map(roster.candidate, staying))
     writable = list(map(roster.candidate, roster.writable))

@@ -78,11 +78,12 @@ class Repairer:
                 raise RepairIncomplete(f"bookie {copy.bookie} restarted during the repair")
 
     async def close(self, metadata: LedgerMetadata, version: int) -> None:
-        """Get the ledger closed: ask its writer to roll over, and recover it if that times out.
+        """Ask the ledger's writer to close the ledger, and recover the ledger after a timeout.
 
         Call this repeatedly. It raises RepairIncomplete until `close_timeout_s` has passed since
-        the first call. After that, the writer (or an earlier recovery) is presumed dead. Recovery
-        fences the ledger, so it is safe even if the writer is still alive.
+        the first call. After that, the writer is presumed dead. Recovery fences the ledger, so it
+        is safe even if the writer is still alive. A stalled recovery by another process is taken
+        over after the same timeout.
         """
         ledger_id, waiting = metadata.ledger_id, self._waiting_since_s
         if metadata.state is LedgerState.OPEN and not metadata.close_requested:

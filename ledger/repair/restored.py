@@ -1,11 +1,12 @@
 """Checks that every stored ledger is accounted for after a restore of the metadata (R8, R19).
 
-Restoring the metadata from a backup loses the records of newer ledgers, which bookies still store.
-An operator must either attach each such ledger to a topic (adopt it) or delete it (drop it).
+Restoring the metadata from a backup loses the metadata of newer ledgers, but bookies still store
+their entries. An operator must either attach each of these orphaned ledgers to a topic (adopt it)
+or delete it (drop it).
 
 Adoption asks every bookie for the ledger's entries, and trusts each reply of "no such entry". Two
-rules therefore hold until all these ledgers are handled. A bookie that has lost data must not give
-that reply. And no bookie may be removed from the cluster.
+rules therefore hold until all orphaned ledgers are handled. First, a bookie that has lost data must
+not reply "no such entry". Second, no bookie may be removed from the cluster.
 """
 
 from __future__ import annotations
@@ -19,8 +20,8 @@ from metadata.unclaimed_ledgers import UnclaimedLedgers
 async def require_all_claimed(parts: RepairParts) -> None:
     """Raise RepairIncomplete if a metadata restore may have left ledgers without metadata.
 
-    The check passes once every bookie has reported such ledgers, and an operator has attached each
-    to a topic or deleted it.
+    The check passes once two things have happened. Every bookie has reported its ledgers that lack
+    metadata. An operator has then attached each reported ledger to a topic or deleted it.
     """
     end = (await Restorations(parts.store).read()).end
     if not end:

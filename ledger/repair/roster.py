@@ -24,7 +24,7 @@ class Roster:
     leaving: frozenset[BookieId] = frozenset()
     """The bookies that are being decommissioned."""
     failing: frozenset[BookieId] = frozenset()
-    """The bookies that recently failed to store copied entries. They are the last choice."""
+    """The bookies that recently failed to store copied entries. Repair chooses them last."""
 
     def needs_replacement(self, bookie: BookieId) -> bool:
         """Return whether the bookie is lost or being decommissioned, so its data must be moved."""
@@ -40,7 +40,10 @@ class Roster:
         return list(filter(self.is_writable, self.running))
 
     def candidate(self, bookie: BookieId) -> Candidate:
-        """Return the bookie as a placement candidate, without rack or free space if it is down."""
+        """Return the bookie as a placement candidate.
+
+        If the bookie is down, its rack and free space are unknown and are left empty.
+        """
         known = self.running.get(bookie)
         return Candidate(bookie, known.rack, known.free_bytes) if known else Candidate(bookie)
 
@@ -52,8 +55,8 @@ class Roster:
 class RosterView:
     """Tracks, for one process, which bookies are running, down or being decommissioned.
 
-    A bookie that is down counts as lost after a grace period, which starts when this process
-    notices.
+    A bookie counts as lost once it has been down for a grace period. The period starts when this
+    process notices that the bookie is down.
     """
 
     def __init__(

@@ -7,7 +7,7 @@ from typing import Final
 from magnetar.runtime.clock import Clock
 
 _BURST_S: Final = 0.05
-"""The shortest delay that the throttle sleeps for. Shorter delays add up until they exceed it."""
+"""The shortest sleep of the throttle. Shorter delays are added up into one longer sleep."""
 
 
 class Throttle:
