@@ -1,8 +1,9 @@
-"""The new owner's side of moving a topic between brokers: prefetches its data, then loads it.
+"""The new owner's side of moving a topic between brokers: prefetches the data, then loads the
+topic.
 
-The new owner watches the topic's record to learn when it has become the owner. It therefore loads
-the topic even if the old owner dies right after updating the record. Without this load, a topic
-that no client opens would not deliver its delayed messages.
+The new owner watches the topic's metadata record to learn when it has become the owner. It
+therefore loads the topic even if the old owner dies right after updating the record. The load
+cannot wait for a client, because only a loaded topic delivers its delayed messages.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ _log = logging.getLogger(__name__)
 
 
 class Arrivals:
-    """The topics that other brokers are about to hand to this one, with at most one task each."""
+    """The topics that other brokers are about to hand to this broker. Each has at most one task."""
 
     def __init__(
         self,
@@ -55,10 +56,11 @@ class Arrivals:
         self.tasks: dict[str, asyncio.Task[None]] = {}
 
     async def expect(self, name: str) -> None:
-        """Prepare to take over a topic, and load it once its record names this broker.
+        """Prepare to take over a topic, and load the topic once its record names this broker as the
+        owner.
 
-        Raises if the topic's data cannot be prefetched. A broker that cannot reach the bookies
-        thereby refuses the topic.
+        Raises an error if the topic's data cannot be prefetched, for example because the bookies
+        are unreachable. The error tells the old owner that this broker refuses the topic.
         """
         self._registry.check_capacity()
         if self._registry.get(name) is not None or self._registry.is_busy_with(name):

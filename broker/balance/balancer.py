@@ -31,8 +31,8 @@ POLL_INTERVAL_S: Final = 0.02
 LEAVING_PASSES: Final = 2
 """The number of attempts to hand off topics to other brokers before this broker stops.
 
-The second attempt retries the topics that a target broker refused. It also covers topics that
-arrived here during the first attempt.
+The second attempt retries the topics that a target broker refused. It also moves any topics that
+this broker received during the first attempt.
 """
 
 _log = logging.getLogger(__name__)
@@ -91,7 +91,10 @@ class Balancer:
         return [*self._loops, *self.arrivals.tasks.values(), *self.hand_offs.tasks.values()]
 
     async def leave(self) -> None:
-        """Hand off the topics in use before the broker stops, for at most `stop_s`."""
+        """Hand the topics in use to other brokers before this broker stops.
+
+        The setting `balance.stop_s` limits how long this takes.
+        """
         for task in self._loops:
             task.cancel()
         if not self._limits.stop_s or not self._has_successor():
@@ -116,8 +119,8 @@ class Balancer:
     def peer(self, broker_id: str) -> Peer:
         """Return the `Peer` for a broker id.
 
-        Raises ResourceNotFound if no live broker has the id, or NotSupported if that broker runs an
-        older release that cannot move topics.
+        Raises ResourceNotFound if no live broker has the id. Raises NotSupported if the broker's
+        release is too old to move topics.
         """
         return self if broker_id == self._broker_id else self._connect(self._named(broker_id))
 
@@ -140,9 +143,10 @@ class Balancer:
             await self.hand_offs.move(found, self._named(target_id))
 
     async def drain(self, draining: bool) -> int:
-        """Start or stop draining, and return the number of topics that are still here.
+        """Start or stop draining this broker, and return the number of topics that it still has.
 
-        The call waits briefly for the topics to leave, so that callers can poll without pausing.
+        While draining, the call waits briefly for the topics to move away. Callers can therefore
+        poll in a loop without sleeping.
         """
         if draining and not self._has_successor():
             raise ResourceInUse(

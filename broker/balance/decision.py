@@ -20,9 +20,10 @@ from magnetar.admin.values import BrokerLoad, TopicLoad
 
 MINUTE_S: Final = 60.0
 LARGEST_SHARE: Final = 0.75
-"""The maximum load of a topic to move, as a fraction of the load gap between source and target.
+"""The maximum load of a topic that may be moved, as a fraction of the difference between the loads
+of the source broker and the target broker.
 
-Moving a busier topic would only make the target the overloaded broker.
+Moving a busier topic would only overload the target instead of the source.
 """
 
 Allowed = Mapping[str, frozenset[str]]
@@ -67,7 +68,9 @@ def decide(
 def _moves(
     brokers: Sequence[BrokerLoad], allowed: Allowed, ratio: float, min_load: float
 ) -> Iterator[Move]:
-    """Yield moves away from the busiest broker, one topic at a time, until no move helps."""
+    """Yield moves of single topics away from the busiest broker, until no move improves the
+    balance.
+    """
     loads = {one.broker_id: one.load for one in brokers}
     movable = {one.broker_id: list(one.movable) for one in brokers}
     while movable:
@@ -92,7 +95,10 @@ def _best_move(
     allowed: Allowed,
     ratio: float,
 ) -> tuple[TopicLoad, str] | None:
-    """Return the topic and target that reduce the variance of the loads most, or None."""
+    """Return the topic and target broker of the move that evens out the brokers' loads best.
+
+    The best move reduces the variance of the loads most. Return None if no move is suitable.
+    """
 
     @cache
     def target_among(brokers: frozenset[str]) -> str:

@@ -32,9 +32,10 @@ _log = logging.getLogger(__name__)
 
 
 class Eviction:
-    """Moves topics off this broker when it is draining or a placement policy forbids them here.
+    """Moves topics off this broker when it is draining, or when a placement policy forbids them
+    here.
 
-    Topics in use are handed to other brokers. Unused ones are passed to `unload`.
+    Topics in use are handed to other brokers. Unused topics are only closed, by calling `unload`.
     """
 
     def __init__(
@@ -65,7 +66,7 @@ class Eviction:
         """
 
     async def _misplaced(self, topics: Iterable[Topic]) -> list[Topic]:
-        """Return the topics in use that may not be served here.
+        """Return the topics that placement policies do not allow on this broker.
 
         Unused topics are left out, because maintenance unloads them anyway.
         """
@@ -123,7 +124,8 @@ class Eviction:
         """Start the moves one by one, waiting briefly for each to finish before starting the next.
 
         A move pauses publishing to its topic, and concurrent moves make these pauses longer. The
-        wait is shorter when there are many topics, so that all moves start within the time limit.
+        wait is shorter when there are many topics, so that all moves start within the broker's
+        shutdown time limit.
         """
         head_start_s = min(HEAD_START_S, STARTING_SHARE * self._limits.stop_s / len(topics))
         slots = asyncio.Semaphore(self._limits.max_concurrent_moves)

@@ -27,9 +27,9 @@ from magnetar.runtime.clock import Clock
 from metadata.brokers import BrokerRegistration
 
 REPLAYED_BYTES: Final = 4 << 10
-"""The size above which the state log is compacted before a hand-off.
+"""The size above which a topic's state log is compacted before the topic moves to another broker.
 
-Producers must wait while the target replays that log.
+Producers must wait while the new owner replays the state log, so the log should be short.
 """
 ROUND_TRIPS_S: Final = 0.1
 """The time allowed for a few network round trips between a client and this broker."""
@@ -53,7 +53,8 @@ class HandOffs:
         self.failed = 0
 
     async def move(self, topic: Topic, target: BrokerRegistration) -> None:
-        """Hand the topic over, or wait for its running hand-off.
+        """Hand the topic to the broker `target`. If a hand-off of the topic is already running,
+        wait for it.
 
         Cancelling the caller does not stop the hand-off.
         """
@@ -98,9 +99,10 @@ class HandOffs:
     async def _settle(self, subscription: Subscription) -> None:
         """Wait briefly for the subscription's consumers to acknowledge their messages.
 
-        Otherwise the topic's new owner could redeliver a message to one consumer while another is
-        still processing it. A sole consumer recognizes and discards such duplicates. In that case,
-        wait only for the acknowledgements that are already on their way.
+        Otherwise the topic's new owner could redeliver a message to one consumer while another
+        consumer is still processing it. If there is only one consumer, it recognizes and discards
+        redelivered duplicates. The wait is then shorter, and covers only the acknowledgements that
+        were already sent.
         """
         subscription.recall()
         shared = len(subscription.consumers) + len(subscription.absences) > 1

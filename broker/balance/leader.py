@@ -1,8 +1,8 @@
-"""The leader collects the brokers' loads and proposes moves.
+"""The leader collects the brokers' loads and proposes topic moves.
 
-No other work waits for the leader, and it writes no metadata. If two brokers both act as the
-leader, they may cause needless moves but no harm, because each move is a compare-and-set by the
-topic's owner.
+No other work waits for the leader, and it writes no metadata. It is safe for two brokers to act as
+the leader at once, although they may cause needless moves. The reason is that the topic's owner
+makes each move itself, by compare-and-set.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ from metadata.brokers import BrokerDirectory, hand_off_targets, leader_of
 MEASURED_TOPICS_PER_S: Final = 5_000
 """The maximum number of topics per second whose load a broker has to measure.
 
-To stay below it, the leader asks for load reports less often when there are many topics.
+To stay below this rate, the leader asks for load reports less often when there are many topics.
 """
 
 _log = logging.getLogger(__name__)
 
 
 class Leader:
-    """Balances the cluster's load. It runs on every broker, but acts only on the elected one."""
+    """Balances the cluster's load. It runs on every broker, but acts only on the elected leader."""
 
     def __init__(
         self,
@@ -65,7 +65,7 @@ class Leader:
                 _log.exception("balancing failed")
 
     async def balance(self) -> None:
-        """Collect the loads, and make the moves that are due."""
+        """Collect the brokers' loads, and move topics if the loads are too uneven."""
         brokers = hand_off_targets(self._directory.all())
         loads = await loads_of(brokers, self._connect) if self.elected and len(brokers) > 1 else []
         self._max_topics = max((one.topics for one in loads), default=0)

@@ -1,4 +1,8 @@
-"""Measures load, which is messages per second plus KiB per second, in and out."""
+"""Measures the load of topics and brokers.
+
+Load is the sum of messages per second and KiB per second, counting both incoming and outgoing
+traffic.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +44,10 @@ def _load_of(topic: Topic, now_s: float, window_s: float) -> float:
 async def report(
     broker_id: str, topics: Sequence[Topic], clock: Clock, limits: BalanceLimits
 ) -> BrokerLoad:
-    """Return the broker's total load and its busiest movable topics, at most `reported_topics`."""
+    """Return the broker's total load and its busiest movable topics.
+
+    The report lists at most `limits.reported_topics` topics.
+    """
     loads = await busy_topics(topics, clock, limits.window_s)
     cooled_down_s = clock.monotonic_s() - limits.cooldown_s
     movable = (one for one in loads if one.loaded_s <= cooled_down_s and _moves_without_loss(one))

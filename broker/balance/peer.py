@@ -30,7 +30,10 @@ Connect = Callable[[BrokerRegistration], Peer]
 
 
 def unreachable(broker: BrokerRegistration) -> Peer:
-    """Raise ConnectionFailed. This is the `Connect` function of a broker with no network."""
+    """Always raise ConnectionFailed.
+
+    A broker without a network uses this function in place of connecting to another broker.
+    """
     raise ConnectionFailed(f"this broker cannot call {broker.broker_id}")
 
 

@@ -1,9 +1,9 @@
-"""Sends watchers the list of a namespace's topics, at first and after every change.
+"""Sends watchers the list of a namespace's topics, initially and after every change.
 
 All watchers share the same metadata reads. The namespace is listed again when one of its topics is
 created, deleted or given more partitions. A topic that is watched by name is read again when its
-record changes. If a read fails, the last list stays in use. A watcher's first list comes from a
-read that began after the watcher was added.
+record changes. If a read fails, the last list stays in use. A new watcher never gets a cached list:
+its first list is read after the watcher was added.
 """
 
 from __future__ import annotations
@@ -53,7 +53,9 @@ class TopicWatcher:
 
 @dataclass(eq=False, slots=True)
 class _Matching:
-    """A pattern, its watchers, and its matches in the last listing."""
+    """A topic name pattern, its watchers, and the topics that matched it when they were last
+    listed.
+    """
 
     pattern: TopicPattern
     topics: dict[str, int] = field(default_factory=dict)

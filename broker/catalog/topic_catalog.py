@@ -1,10 +1,11 @@
-"""Creates, grows and lists plain and partitioned topics.
+"""Creates and lists plain and partitioned topics, and adds partitions.
 
     T               plain: one log
     T               partitioned: no log, but partitions T-partition-0 .. T-partition-(n-1),
                     each with its own log, which is created on first use
 
-A name belongs to only one kind. The namespace's watchers are notified after each change.
+A plain topic and a partitioned topic cannot have the same name. The namespace's watchers are
+notified after each change.
 """
 
 from __future__ import annotations
@@ -61,11 +62,11 @@ class TopicCatalog:
         self._creating: WeakValueDictionary[tuple[str, str], asyncio.Lock] = WeakValueDictionary()
 
     async def obtain(self, name: TopicName, *, must_exist: bool = False) -> AnyTopicRecord:
-        """Return the topic's record, creating the topic if the policy allows.
+        """Return the topic's record, creating a missing topic if the namespace's policy allows.
 
-        With `must_exist`, no new topic is created, but a partition of an existing topic may be.
-        Raises TopicNotFound if the topic does not exist and is not created, or if the partition
-        number is out of range.
+        If `must_exist` is true, a missing topic is not created. A partition of an existing topic is
+        still created on first use. Raises TopicNotFound if the topic does not exist and is not
+        created, or if the partition number is out of range.
         """
         try:
             return await self._partitioned.read(name.full)
@@ -98,9 +99,9 @@ class TopicCatalog:
     async def create_topic(
         self, name: TopicName, partitions: int = 0, properties: Mapping[str, str] | None = None
     ) -> None:
-        """Create a plain topic, or a partitioned one if `partitions` is not 0.
+        """Create a plain topic, or a partitioned topic if `partitions` is not 0.
 
-        Raises ResourceExists if a topic of either kind has the name, NamespaceNotFound or
+        Raises ResourceExists if any topic already has the name. Also raises NamespaceNotFound and
         InvalidArgument.
         """
         if not name.persistent:
@@ -146,11 +147,12 @@ class TopicCatalog:
         partitions: int = 0,
         unrecorded: Callable[[TopicName], int] = lambda _name: 0,
     ) -> AsyncIterator[None]:
-        """Check `max_topics_per_namespace` for a topic that the `async with` body creates or grows.
+        """Enforce `max_topics_per_namespace` while the `async with` body creates a topic or adds
+        partitions.
 
-        Raises InvalidArgument if the limit would be exceeded. `unrecorded` counts the namespace's
-        topics that are not in the metadata store. The check takes a lock that is local to this
-        broker, so concurrent requests to different brokers can exceed the limit.
+        Raises InvalidArgument if the limit would be exceeded. The function `unrecorded` returns how
+        many of the namespace's topics are not in the metadata store. The check takes a lock that is
+        local to this broker, so concurrent requests to different brokers can exceed the limit.
         """
         limit = await self._resolver.max_topics(name.tenant, name.namespace)
         if limit <= 0:
@@ -173,8 +175,9 @@ class TopicCatalog:
     async def close_partitions(self, name: TopicName) -> list[TopicName]:
         """Mark a partitioned topic as being deleted, so that no more partitions are created.
 
-        Returns the partitions that may exist. The caller must delete them and then call
-        `forget_topic`. Raises TopicNotFound if the topic does not exist or is not partitioned.
+        Returns the names of all partitions that may exist. The caller must delete these partitions
+        and then call `forget_topic`. Raises TopicNotFound if the topic does not exist or is not
+        partitioned.
         """
         try:
             record = await self._partitioned.mark_deleting(name.full)
@@ -207,9 +210,10 @@ class TopicCatalog:
     async def list_topics(
         self, tenant: str, namespace: str, pattern: str = ""
     ) -> list[CatalogTopic]:
-        """Return the namespace's topics, sorted by name and without their partitions.
+        """Return the namespace's topics, sorted by name. Partitions are not listed separately.
 
-        A `pattern` must match the whole full name. An invalid pattern raises InvalidArgument.
+        If `pattern` is given, it must match a topic's fully qualified name from start to end. An
+        invalid pattern raises InvalidArgument.
         """
         wanted = TopicPattern(pattern) if pattern else None
         found = await self.partitions_by_topic(tenant, namespace)

@@ -77,7 +77,9 @@ class TopicDeletion:
             await self._delete(record, version)
 
     async def by_force(self, name: str, reason: MagnetarError) -> None:
-        """Delete a topic that cannot be loaded, even if its former owner cannot be fenced."""
+        """Delete a topic that cannot be loaded. The deletion proceeds even if fencing its ledgers
+        fails.
+        """
         _log.warning("deleting %s by force although it cannot be loaded: %s", name, reason)
         for _ in range(MAX_MARK_ATTEMPTS):  # each attempt to load the topic changes its record
             record, version = await self._topics.get(name)
@@ -109,7 +111,7 @@ class TopicDeletion:
     async def stop(self) -> None:
         """Cancel the running deletions, and wait until they have stopped.
 
-        Other brokers finish them.
+        Other brokers finish the cancelled deletions later.
         """
         tasks = [*self._finishing.values()]
         self.abandon()

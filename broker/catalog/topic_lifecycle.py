@@ -24,7 +24,7 @@ from magnetar.errors import (
 from magnetar.topic import TopicName
 
 SHOWN_NAMES = 3
-"""The maximum number of subscriptions that are named when a deletion is refused."""
+"""The maximum number of subscriptions to name in the error that refuses to delete a topic."""
 
 
 class TopicLifecycle:
@@ -47,7 +47,8 @@ class TopicLifecycle:
         self._open_topic = open_topic
 
     async def terminate(self, topic: str) -> MessagePosition | None:
-        """Permanently reject new messages, and return the position of the last one, if any.
+        """Make the topic reject new messages permanently, and return its last message's position,
+        if any.
 
         Consumers can still read the stored messages. Repeating the call has no further effect.
         Raises ResourceInUse while the topic has delayed messages.
@@ -64,9 +65,10 @@ class TopicLifecycle:
     async def delete(self, topic: str, *, force: bool = False) -> None:
         """Delete the topic with its messages, subscriptions and policies.
 
-        Raises ResourceInUse if it has clients, subscriptions or delayed messages. `force` instead
-        disconnects clients with TopicNotFound, and also deletes a topic too damaged to load. If
-        this broker fails midway, the next one to find the topic finishes the deletion.
+        Raises ResourceInUse if the topic has clients, subscriptions or delayed messages, unless
+        `force` is true. A forced deletion disconnects the clients with TopicNotFound, and works
+        even if the topic is too damaged to load. If this broker fails midway, the next broker to
+        find the topic finishes the deletion.
         """
         try:
             found = await self._existing(topic)

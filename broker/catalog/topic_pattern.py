@@ -19,7 +19,7 @@ MAX_COMPILED_BYTES: Final = 1 << 20
 
 
 class TopicPattern:
-    """A pattern that must match a topic's entire full name.
+    """A regular expression that must match a topic's fully qualified name from start to end.
 
     The constructor raises InvalidArgument if the pattern is invalid.
     """

@@ -1,7 +1,8 @@
-"""Keeps the subscriptions of a partition consistent with those of its partitioned topic.
+"""Keeps the subscriptions of a partition consistent with the subscriptions of its partitioned
+topic.
 
-A partition that was added later gets the topic's subscriptions when it loads, before it accepts a
-message. A consumer that creates or changes a subscription does so for all partitions.
+A newly added partition gets the topic's subscriptions when it loads, before it accepts a message.
+When a consumer creates or changes a subscription, the change applies to all partitions.
 """
 
 from __future__ import annotations
@@ -27,8 +28,8 @@ from metadata.subscriptions import SubscriptionRecord, SubscriptionRepository
 Subscribe = Callable[[PartitionedTopicRecord, OpenConsumer, Callable[[], bool]], Awaitable[int]]
 """A function that creates or changes a subscription in all partitions, as a consumer requests.
 
-The third argument is a callback that returns whether another request has already made the change.
-If so, the function does nothing. The result is the number of stored messages that a new
+The third argument is a callback. If it returns True, another request has already made the change,
+and the function does nothing. The function returns the number of stored messages that a new
 subscription skips.
 """
 
@@ -54,9 +55,10 @@ class TopicSubscriptions:
         return self._level() >= TOPIC_SUBSCRIPTIONS
 
     async def base_of(self, name: TopicName) -> PartitionedTopicRecord | None:
-        """Return the record of the partitioned topic that `name` is or belongs to.
+        """Return the record of a partitioned topic, given its name or the name of one of its
+        partitions.
 
-        Return None if there is no such topic, or if it is being deleted.
+        Return None if the partitioned topic does not exist or is being deleted.
         """
         try:
             record = await self._catalog.existing(name.base)
@@ -67,7 +69,7 @@ class TopicSubscriptions:
         return None
 
     async def load(self, topic: Topic) -> None:
-        """Give a partition that has just been loaded the subscriptions of its topic."""
+        """Give a newly loaded partition the subscriptions of its partitioned topic."""
         name = TopicName.parse(topic.name)
         if name.partition < 0 or (base := await self.base_of(name)) is None:
             return
@@ -90,8 +92,8 @@ class TopicSubscriptions:
     ) -> None:
         """Create or update the partition's subscription to match the topic-wide `record`.
 
-        A new subscription starts at the message with the ordinal `floor`, or at the earliest
-        message if `floor` is None.
+        `floor` is the ordinal (message number) at which a new subscription starts. None means the
+        earliest message.
         """
         if floor is None:
             _, floor = await topic.log.locate(None, InitialPosition.EARLIEST, 0)
@@ -103,10 +105,12 @@ class TopicSubscriptions:
         await subscription.change_settings(record.settings)
 
     async def admit(self, topic: Topic, request: OpenConsumer) -> OpenConsumer:
-        """Create or update the subscription on all partitions, if a joining consumer requires that.
+        """Create or update the subscription on all partitions, if a joining consumer needs the
+        change.
 
-        Return the request with which the consumer then joins this partition. Raises the errors of
-        `agreed_settings`.
+        Return the request that the consumer must then use to join this partition. If the consumer's
+        settings conflict with the subscription's, raises ConsumerBusy, InvalidArgument or
+        ConnectionFailed (see `agreed_settings`).
         """
         name = TopicName.parse(topic.name)
         lasting = name.persistent and request.durable and request.subscription
@@ -140,7 +144,8 @@ class TopicSubscriptions:
 def _fits(topic: Topic, name: str, request: OpenConsumer) -> bool:
     """Return whether the partition already has the subscription exactly as the consumer wants it.
 
-    Raises the errors of `agreed_settings`.
+    If the consumer's settings conflict with the subscription's, raises ConsumerBusy,
+    InvalidArgument or ConnectionFailed (see `agreed_settings`).
     """
     found = topic.state.subscriptions.get(name)
     if found is None or found.deleted:

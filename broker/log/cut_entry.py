@@ -16,8 +16,9 @@ _log = logging.getLogger(__name__)
 class Cut(NamedTuple):
     """The bytes of an entry to deliver, and which of its messages are for the consumer.
 
-    If the entry is whole, `skip` is a bitmap of the messages to ignore. If it was reduced, `picked`
-    is a bitmap of the original messages that remain.
+    If the entry is sent whole, `skip` is a bitmap of the messages that the consumer must ignore. If
+    messages were removed from the entry, `picked` is a bitmap of the remaining messages, by their
+    original indexes.
     """
 
     body: bytes
@@ -26,17 +27,18 @@ class Cut(NamedTuple):
 
 
 CUT_MESSAGE_COST_BYTES = 250
-"""The CPU cost of extracting one message from a batch, given as the number of bytes that cost as
-much to send.
+"""The CPU cost of extracting one message from a batch.
+
+The unit is bytes: one extraction costs as much as sending this many bytes.
 """
 WHOLE_BYTES = 4_096
 """An entry is sent whole unless removing unwanted messages saves more than this many bytes."""
 
 
 def cutting_cost_bytes(entry: StoredEntry, messages: int) -> int:
-    """Return the CPU cost of reducing an entry to this many messages.
+    """Return the CPU cost of extracting the given number of messages from an entry.
 
-    The cost is given as the number of bytes that cost as much to send.
+    The unit is bytes: the extraction costs as much as sending the returned number of bytes.
     """
     header = parse_header(parse_prefix(entry.body)[1])
     decompressed = 0 if header.codec is Codec.NONE else header.uncompressed_bytes
@@ -44,7 +46,10 @@ def cutting_cost_bytes(entry: StoredEntry, messages: int) -> int:
 
 
 def cutting_pays(entry: StoredEntry, mask: int) -> bool:
-    """Return whether extracting the messages in `mask` is cheaper than sending the whole entry."""
+    """Return whether extracting some messages is cheaper than sending the whole entry.
+
+    `mask` is a bitmask of the messages to extract.
+    """
     size, messages = len(entry.body), mask.bit_count()
     saved = size - size * messages // entry.count
     return saved > WHOLE_BYTES and saved > cutting_cost_bytes(entry, messages)
@@ -56,17 +61,21 @@ def bitmap(bits: int, count: int) -> bytes:
 
 
 def whole_entry(entry: StoredEntry, mask: int) -> Cut:
-    """Return the stored entry unchanged, with the messages outside `mask` marked as skipped."""
+    """Return the stored entry unchanged, with the unwanted messages marked as skipped.
+
+    `mask` is a bitmask of the wanted messages.
+    """
     everything = full_mask(entry.count)
     skip = b"" if mask == everything else bitmap(everything & ~mask, entry.count)
     return Cut(entry.body, skip, b"")
 
 
 def cut_entry(entry: StoredEntry, mask: int, opened: OpenedEntry | None = None) -> Cut:
-    """Return an entry with only the messages of `mask`, which keep their producer's checksums.
+    """Return an entry with only the messages that the bitmask `mask` selects.
 
-    An entry that cannot be decoded is returned whole, so that the consumer sees the error. At most
-    MAX_UNCOMPRESSED_BYTES are decompressed. `opened` caches the decompressed entry between calls.
+    The messages keep their producer's checksums. An entry that cannot be decoded is returned whole,
+    so that the consumer sees the error. At most MAX_UNCOMPRESSED_BYTES are decompressed. `opened`
+    caches the decompressed entry between calls.
     """
     if mask == full_mask(entry.count):
         return Cut(entry.body, b"", b"")
@@ -82,7 +91,9 @@ def cut_entry(entry: StoredEntry, mask: int, opened: OpenedEntry | None = None) 
 
 
 class OpenedEntry:
-    """Caches the last decoded entry, so that splitting it among consumers decompresses it once."""
+    """Caches the last decoded entry, so that an entry split among consumers is decompressed only
+    once.
+    """
 
     __slots__ = ("_entry", "_view")
 
@@ -93,7 +104,7 @@ class OpenedEntry:
     def view(self, entry: StoredEntry) -> EntryView:
         """Return the decoded entry, from the cache if possible.
 
-        Raises InvalidFrame if malformed.
+        Raises InvalidFrame if the entry is malformed.
         """
         if entry is not self._entry or self._view is None:
             self._view = EntryView(parse_prefix(entry.body)[1], verify=False)

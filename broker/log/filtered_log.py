@@ -27,7 +27,9 @@ PROPERTY_BYTES_PER_STEP = 16
 COMPARISONS_PER_STEP = 1_600
 """How many character comparisons count as one filter step, for LIKE patterns with `_`."""
 ENTRY_COST_BYTES = 100
-"""The fixed cost of dispatching an entry, in addition to its bytes."""
+"""The fixed overhead of dispatching an entry, in bytes. It is added to the entry's size when the
+dispatch budget is charged.
+"""
 
 
 class FilterHost(Protocol):
@@ -78,7 +80,9 @@ class FilteredLog:
         return self._entry is None and self._reader.at_end
 
     def begin_turn(self) -> None:
-        """Allow another `TURN_STEPS` of filtering work, at the start of a dispatch turn."""
+        """Start a new round of dispatch, in which the filter may do up to `TURN_STEPS` steps of
+        work.
+        """
         self._steps = TURN_STEPS
 
     def next(self) -> StoredEntry | None:

@@ -1,9 +1,9 @@
 """Estimates the byte offsets of messages in a topic's ledgers, without I/O.
 
 For each ledger that this broker wrote or replayed, the offsets of up to `MAX_SAMPLES` evenly spaced
-entries are recorded. Between these samples, and in other ledgers, messages are assumed to be of
-equal size. So the error in a backlog's size is at most one entry for short ledgers, and a fraction
-of a percent of the ledger for long ones.
+entries are recorded. Between these samples, and in ledgers without samples, messages are assumed to
+be of equal size. The estimated size of a backlog is therefore off by at most one entry in a short
+ledger. In a long ledger, it is off by a fraction of a percent of the ledger's size.
 """
 
 from __future__ import annotations
@@ -17,16 +17,16 @@ from magnetar.ids import LedgerId
 from metadata.topics import LedgerInfo
 
 MAX_SAMPLES = 256
-"""The maximum number of samples per ledger. They take 4 KiB."""
+"""The maximum number of entry offsets that are sampled per ledger. This many samples take 4 KiB."""
 MAX_SAMPLED_LEDGERS = 64
 """The maximum number of ledgers whose entry offsets are sampled.
 
-For older ledgers, only the first ordinal and the size are known.
+For older ledgers, only the size and the first ordinal (message number) are known.
 """
 
 
 class _Samples:
-    """The first ordinal and the byte offset of each sampled entry of a ledger."""
+    """The first ordinal (message number) and the byte offset of each sampled entry of a ledger."""
 
     __slots__ = ("bytes_before", "end_bytes", "end_ordinal", "entries", "ordinals", "stride")
 
@@ -57,8 +57,9 @@ class LogIndex:
         self._samples: dict[LedgerId, _Samples] = {}
         self._first_ordinals: dict[LedgerId, int] = {}
         self._learned_from: object = None
-        """The topic's list of ledgers, as it was when the index last copied each ledger's first
-        ordinal from it.
+        """The last seen version of the topic's list of ledgers.
+
+        The index has already copied each ledger's first ordinal (message number) from this version.
         """
         self.end_ordinal = 0
 
@@ -70,9 +71,9 @@ class LogIndex:
         end_ordinal: int,
         size_bytes: int,
     ) -> None:
-        """Record the next entry of the log.
+        """Add a newly stored entry to the index.
 
-        An entry that was already recorded is not sampled again.
+        Adding the same entry twice does not sample its offset twice.
         """
         self.end_ordinal = end_ordinal
         samples = self._samples.get(ledger_id)
@@ -99,8 +100,9 @@ class LogIndex:
         end_ordinal: int,
         size_bytes: int,
     ) -> None:
-        """Record the entry count, ordinals and size of the part of the newest ledger that recovery
-        does not replay.
+        """Restore the totals for the start of the newest ledger, which recovery does not replay.
+
+        The totals are the entry count, the range of ordinals (message numbers) and the size.
         """
         self.set_first_ordinal(ledger_id, first_ordinal)
         samples = _Samples()
@@ -121,13 +123,17 @@ class LogIndex:
         return known
 
     def totals_of(self, ledger_id: LedgerId) -> tuple[int, int] | None:
-        """Return a ledger's first ordinal and recorded bytes, or None if it is not sampled."""
+        """Return a ledger's first ordinal (message number) and the total size of its indexed
+        entries.
+
+        Return None if the index has no entry offsets for the ledger.
+        """
         samples = self._samples.get(ledger_id)
         first = self._first_ordinals.get(ledger_id)
         return None if samples is None or first is None else (first, samples.end_bytes)
 
     def is_whole(self, info: LedgerInfo) -> bool:
-        """Return whether every entry of a closed ledger was recorded."""
+        """Return whether every entry of a closed ledger was added to the index."""
         samples = self._samples.get(info.ledger_id)
         return samples is not None and samples.entries == info.entries
 
@@ -140,16 +146,18 @@ class LogIndex:
             del self._samples[ledger_id]
 
     def unknown_first(self) -> LedgerId | None:
-        """Return the newest non-empty ledger whose first ordinal is unknown, or None."""
+        """Return the newest non-empty ledger whose first ordinal (message number) is unknown, or
+        None.
+        """
         for info in reversed(self._log.record.ledgers):
             if self.first_ordinal_of(info.ledger_id) is None and self._log.entries_of(info):
                 return info.ledger_id
         return None
 
     def bytes_from(self, ordinal: int) -> int:
-        """Estimate the bytes from `ordinal` to the end of the log.
+        """Estimate the bytes from the message with the number `ordinal` to the end of the log.
 
-        A ledger whose first ordinal is unknown counts in full.
+        If the number of a ledger's first message is unknown, the ledger's whole size is counted.
         """
         found = 0
         end = self.end_ordinal
@@ -165,7 +173,9 @@ class LogIndex:
         return found
 
     def ordinal_with_bytes(self, size_bytes: int) -> int:
-        """Estimate the lowest ordinal that is at most `size_bytes` from the end of the log."""
+        """Estimate the ordinal (message number) at which the last `size_bytes` bytes of the log
+        begin.
+        """
         left, end = size_bytes, self.end_ordinal
         for info in reversed(self._log.record.ledgers):
             if not self._log.entries_of(info):
@@ -178,7 +188,7 @@ class LogIndex:
         return end
 
     def bytes_consumed(self, info: LedgerInfo, ordinal: int) -> int:
-        """Estimate the bytes of the ledger that precede `ordinal`."""
+        """Estimate how many bytes of the ledger precede the message with the number `ordinal`."""
         first = self.first_ordinal_of(info.ledger_id)
         if first is None or ordinal <= first:
             return 0
@@ -207,7 +217,9 @@ class LogIndex:
         )
 
     def _ordinal_at(self, info: LedgerInfo, size_bytes: int, end: int) -> int:
-        """Return the first ordinal whose offset in the ledger is at least `size_bytes`."""
+        """Return the first ordinal (message number) whose byte offset in the ledger is at least
+        `size_bytes`.
+        """
         first = self.first_ordinal_of(info.ledger_id)
         assert first is not None
         ordinals, bytes_before = self._curve(info, first, end)
@@ -221,7 +233,11 @@ class LogIndex:
         return ordinals[at] - _share(missing, bytes_before[at] - bytes_before[at - 1], span)
 
     def _curve(self, info: LedgerInfo, first: int, end: int) -> tuple[Sequence[int], Sequence[int]]:
-        """Return ascending ordinals of the ledger, up to its end, and their byte offsets."""
+        """Return the points for interpolating byte offsets in a ledger.
+
+        The result is a list of ascending ordinals (message numbers) and a list of their byte
+        offsets. The last point is the end of the ledger.
+        """
         samples = self._samples.get(info.ledger_id)
         if samples is None or not samples.ordinals:
             return (first, end), (0, self._log.bytes_of(info))

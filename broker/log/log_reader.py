@@ -26,8 +26,9 @@ class LogReader:
     read of up to `read_ahead_bytes` runs at a time.
 
     The reader stops at lost entries, and calls `on_held_up` with the reason every `LOST_RETRY_S`.
-    It continues once an operator has skipped the lost messages. `given_up_below()` returns the
-    ordinal (message number) below which messages were skipped.
+    It continues once an operator has skipped the lost messages. It learns of the skip from the
+    callback `given_up_below`, which returns the ordinal (message number) of the first message after
+    the skipped range.
     """
 
     def __init__(
@@ -129,10 +130,11 @@ class LogReader:
             self._ledger_id, self._entry_id = after.ledger_id, after.entry_id
 
     async def _wait_for_skip(self, after: Position, error: MagnetarError) -> Position | None:
-        """Wait until an operator skips the lost entries, and return the position to continue after.
+        """Wait until an operator skips the lost entries, and return the position after which to
+        read on.
 
-        Return None if the caller should retry the read, because an intact copy may be available
-        again.
+        Return None if it is time to retry the failed read instead. A copy of the lost entries may
+        have become available again.
         """
         try:
             hole = await self._log.hole_after(after, error)

@@ -119,8 +119,8 @@ class MemorySchedule:
 class MemoryLog(LogPositions):
     """The in-memory log of one non-persistent topic.
 
-    It calls `on_segment` when a segment begins, and `added` with each change of its memory use, in
-    bytes.
+    The callback `on_segment` is called when a segment begins. The callback `added` receives each
+    change of the log's memory use, in bytes.
     """
 
     persistent: ClassVar[bool] = False
@@ -273,7 +273,7 @@ class MemoryLog(LogPositions):
         )
 
     async def close(self, _successor: object = None) -> None:
-        """Reject further appends. Entries stay readable until `abandon`."""
+        """Reject further appends. Entries stay readable until `abandon` is called."""
         self.error = self.error or LedgerClosed(f"{self._record.name} is closed")
 
     def abandon(self, reason: str) -> None:

@@ -9,7 +9,9 @@ from magnetar.ids import EntryId, LedgerId
 
 
 class StoredEntry:
-    """An entry's position, ordinals and bytes. All subscriptions share one instance."""
+    """An entry's position, bytes and ordinals (message numbers). All subscriptions share one
+    instance.
+    """
 
     __slots__ = ("append_time_ms", "body", "count", "entry_id", "first_ordinal", "ledger_id")
 

@@ -1,4 +1,6 @@
-"""Caches the newest entries of all topics, so that consumers that keep up need no reads."""
+"""Caches the newest entries of all topics, so that caught-up consumers need no reads from
+bookies.
+"""
 
 from __future__ import annotations
 

@@ -30,10 +30,11 @@ from magnetar.runtime.network import Buffer
 OnStored = Callable[[StoredEntry | MagnetarError], None]
 
 NEAR_END_ENTRIES = 4
-"""The binary search of a ledger first tries the entry that lies this many entries before the end.
+"""The distance from the end of a ledger, in entries, at which a binary search makes its first
+probe.
 
-Searches are often for a cursor's position after the topic moved to another broker. That position is
-near the end if the consumers keep up.
+Many searches look for a cursor's position after the topic has moved to another broker. The cursor
+is near the end if the consumers keep up.
 """
 
 
@@ -68,7 +69,8 @@ class TopicLog:
         self.fired = ScheduleMark(-1, -1)
         """The due time and sequence number of the last delayed message stored in the log.
 
-        Delayed messages are appended in that order, so all earlier ones are in the log too.
+        Delayed messages are appended in order of due time and sequence number. All delayed messages
+        that sort before this value are therefore in the log too.
         """
         self.pending_bytes = 0
         self.appended_bytes = 0
@@ -78,7 +80,9 @@ class TopicLog:
         self.on_entry: Callable[[StoredEntry], None] | None = None
         """Called with each confirmed entry, before the append's own callback."""
         self._hole: Hole | None = None
-        """The last range of lost entries found, cached because other readers will reach it too."""
+        """The most recently found range of lost entries. It is cached because other readers will
+        need it too.
+        """
 
     @property
     def last_position(self) -> Position:
@@ -120,8 +124,8 @@ class TopicLog:
     ) -> None:
         """Append one batch. The `on_stored` callbacks are called in the order of the appends.
 
-        For delayed messages that have become due, `mark` is the due time and sequence number of the
-        last one.
+        If the batch consists of delayed messages that have become due, `mark` is the due time and
+        sequence number of its last message.
 
         For a batch replicated from another cluster, `copied` identifies its origin.
         `origin_time_ms`, if known, becomes the batch's append time. A seek by time then selects the
@@ -217,16 +221,17 @@ class TopicLog:
     def was_trimmed(self, ledger_id: int) -> bool:
         """Return whether the ledger is older than the topic's oldest remaining ledger.
 
-        Such a ledger was either trimmed, or never belonged to the topic.
+        A result of True means that the ledger was trimmed, or that it never belonged to the topic.
         """
         record = self.managed.record
         oldest = record.ledgers[0].ledger_id if record.ledgers else record.last_ledger_id + 1
         return ledger_id < oldest
 
     async def before_ordinal(self, ordinal: int) -> Position:
-        """Return the position just before the entry that holds `ordinal`.
+        """Return the position just before the entry that holds the message with the number
+        `ordinal`.
 
-        If that entry no longer exists, use the next one that does.
+        If the message was deleted, return the position just before the next remaining entry.
         """
         if ordinal >= self.end_ordinal:
             return self.last_position
@@ -237,7 +242,7 @@ class TopicLog:
         return await self._before(lambda entry: entry.append_time_ms < time_ms)
 
     async def ordinal_after(self, position: Position) -> int:
-        """Return the first readable ordinal after `position`."""
+        """Return the ordinal (message number) of the first readable message after `position`."""
         following = await self.next_readable(position)
         return self.end_ordinal if following is None else following.first_ordinal
 
@@ -250,7 +255,10 @@ class TopicLog:
         return found[0] if found else None
 
     async def hole_after(self, position: Position, error: MagnetarError) -> Hole:
-        """Return the range of lost entries right after `position`, where reading raised `error`."""
+        """Return the range of lost entries that starts right after `position`.
+
+        `error` is the error that reading the first of these entries raised.
+        """
         first = self.managed.position_after(position)
         known = self._hole
         if known is None or known.first != first or known.following is None:
@@ -347,9 +355,9 @@ class TopicLog:
     ) -> tuple[Position, int]:
         """Find where to read for a start position or a seek.
 
-        Return the position to read after, and the ordinal of the first message to deliver. If the
-        requested message was trimmed, the oldest remaining one is used. Raises InvalidArgument for
-        a message of another topic.
+        Return the position after which to read, and the ordinal (message number) of the first
+        message to deliver. If the requested message was trimmed, the oldest remaining message is
+        used. Raises InvalidArgument for a message of another topic.
         """
         if position is not None and not self.was_trimmed(position.ledger_id):
             entry = await self.entry_at(position.ledger_id, position.entry_id)

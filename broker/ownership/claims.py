@@ -1,8 +1,8 @@
-"""Tracks the topics whose records may name this broker as the owner, and releases them.
+"""Tracks and releases the topics whose metadata records may name this broker as the owner.
 
 A topic's record still names this broker after the topic has failed here, for example while loading
 or closing. Lookups keep sending the topic's clients here. A draining broker must therefore release
-these topics as well as its loaded ones.
+these failed topics as well as its loaded topics.
 """
 
 from __future__ import annotations
@@ -20,9 +20,10 @@ from metadata.brokers import BrokerRegistration
 from metadata.topics import Owner, TopicRepository
 
 RELEASED: Final = ""
-"""The value that replaces the owner's incarnation id in a topic's record after a clean close.
+"""Marks a topic that its owner closed cleanly.
 
-It matches no live broker, so any broker may load the topic.
+The value replaces the owner's incarnation id in the topic's record. It matches no live broker, so
+any broker may load the topic.
 """
 ABANDONED: Final = "abandoned"
 """Marks a topic that its owner gave up without closing it cleanly.
@@ -48,8 +49,8 @@ class Claims:
         self.names: set[str] = set()
         """The topics whose records may name this broker as the owner.
 
-        This broker must run their background work, because other brokers skip topics with a live
-        owner.
+        This broker must run the background work of these topics, because other brokers skip every
+        topic that has a live owner.
         """
 
     async def unload(self, topic: Topic) -> None:
@@ -72,7 +73,8 @@ class Claims:
             await self._replace_owner(name, released)
 
     async def release_unloaded(self) -> None:
-        """Give up ownership of the topics that are recorded as this broker's but are not loaded.
+        """Give up ownership of each unloaded topic whose record still names this broker as the
+        owner.
 
         Raises MetadataError or NotServing.
         """
@@ -85,10 +87,11 @@ class Claims:
             await all_done(map(release, names[start : start + RELEASED_AT_ONCE]))
 
     async def release_before_load(self, name: str) -> bool:
-        """Give up ownership of a topic that is about to load again. Return whether it was done.
+        """Give up ownership of a topic before it is loaded again. Return whether ownership was
+        given up.
 
-        A draining broker needs this in addition to `release_unloaded`. That method skips topics
-        that are loading, and retrying clients can keep a topic loading indefinitely.
+        A draining broker cannot rely on `release_unloaded` alone. That method skips topics while
+        they are loading, and retrying clients can keep a topic loading indefinitely.
         """
         return name in self.names and await self._abandon(name, lambda _name: True)
 

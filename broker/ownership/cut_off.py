@@ -1,10 +1,11 @@
 """Detects that this broker cannot reach the metadata store although other brokers can (M8).
 
-A broker learns that its session has expired only when it reconnects. Without this check, it would
-keep its topics until then but deliver nothing, and its clients would not move to another broker.
+A broker learns that its session has expired only when it reconnects to the store. Without this
+check, a disconnected broker would keep its topics but deliver no messages, and its clients would
+not move to another broker.
 
-If no broker can reach the store, this broker keeps its topics, because no other could take them
-over.
+If no broker can reach the store, this broker keeps its topics, because no other broker could take
+them over.
 """
 
 from __future__ import annotations
@@ -26,10 +27,10 @@ _log = logging.getLogger(__name__)
 
 
 class CutOffWatch:
-    """Calls `give_up` when this broker has lost the metadata store but other brokers have not.
+    """Calls `give_up` when this broker cannot reach the metadata store but other brokers can.
 
-    That state must last for a whole session timeout. This broker's session has then certainly
-    expired, even if the store had an outage earlier and renewed all sessions afterwards.
+    Both conditions must hold for a whole session timeout. Only then has this broker's session
+    certainly expired, because the store renews all sessions after an outage of its own.
     """
 
     def __init__(

@@ -1,8 +1,8 @@
 """Registers this broker in the cluster, and makes sure that no other broker has its id.
 
-A second broker with the same id must not replace the first. A restarted broker, however, may
-replace its own old registration before the old session has expired. A registration counts as the
-broker's own if it has the same address and machine.
+A second broker with the same id must not replace the first broker's registration. A restarted
+broker, however, may replace its own old registration before the old session has expired. A
+registration counts as the broker's own if it has the same address and machine.
 """
 
 from __future__ import annotations
@@ -124,7 +124,9 @@ class Membership:
         self._unreachable_bookies = bookies
 
     def session_changed(self, state: SessionState) -> None:
-        """Drop the registration when the session is lost, and register again with the next one."""
+        """Drop the registration when the metadata session is lost, and register again in a new
+        session.
+        """
         if state is SessionState.LOST:
             self.registration = None
         elif state is SessionState.CONNECTED and self.registration is None:
@@ -168,7 +170,10 @@ class Membership:
                 )
 
     async def _wait_for_id(self, mine: BrokerRegistration) -> None:
-        """Wait until the id is free. A dead broker holds its id until its session ends."""
+        """Wait until no other broker holds this broker's id.
+
+        A dead broker holds its id until its metadata session ends.
+        """
         timeout_s = ID_WAIT_SESSIONS * self._store.session_timeout_s
         give_up_s = self._clock.monotonic_s() + timeout_s
         logged = False

@@ -1,9 +1,9 @@
 """Assigns non-persistent topics to live brokers by rendezvous hashing.
 
-Ownership is not stored: all brokers compute the same owner from the list of live brokers. A broker
-that does not respond is left out for a while, so that its topics move before its session expires.
-Two brokers may then briefly serve the same topic. That can lose messages, which non-persistent
-topics allow.
+Ownership is not stored: all brokers compute the same owner from the list of live brokers. An
+unresponsive broker is left out of the list for a while, so that its topics move before its session
+expires. Two brokers may then briefly serve the same topic. This can lose messages, which is
+acceptable for non-persistent topics.
 """
 
 from __future__ import annotations
@@ -29,10 +29,10 @@ class Brokers(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """The broker that serves a topic, where None means this broker.
+    """The broker that serves a topic. A broker of None means this broker.
 
-    `relay` is true if the client cannot reach that broker, so that this broker must relay its
-    streams.
+    `relay` is true if the client cannot reach the serving broker. This broker must then relay the
+    client's streams.
     """
 
     broker: BrokerRegistration | None
@@ -44,7 +44,10 @@ HERE = Place(None)
 
 @dataclass(slots=True)
 class _Probed:
-    """The result of the last check whether a broker responds. It is valid for one registration."""
+    """The result of the last check of whether a broker responds.
+
+    The result no longer applies once the broker registers again.
+    """
 
     alive: bool
     at_s: float
@@ -104,8 +107,9 @@ class MemoryOwnership:
     async def for_opening(self, topic: str) -> BrokerRegistration | None:
         """Return the owner of a non-persistent topic that a client is opening on this broker.
 
-        None means this broker. Another broker is returned only if it responds to a probe, because
-        the client may have been sent here after that broker failed.
+        None means this broker. Before another broker is returned, it must respond to a probe. The
+        probe is needed because the client may have come here after finding that the other broker is
+        down.
         """
         await self._placement.refresh(topic)
         while (target := self.known(topic)) is not None:
@@ -114,9 +118,10 @@ class MemoryOwnership:
         return None
 
     async def still_mine(self, topic: str) -> bool:
-        """Return whether this broker still owns the topic.
+        """Return whether this broker still owns the non-persistent topic.
 
-        Ownership ends, for example, when the topic's usual owner responds again after a failure.
+        For example, this broker may have stood in for an unresponsive broker, and loses the topic
+        when that broker responds again.
         """
         await self._placement.refresh(topic)
         while (target := self.known(topic)) is not None:

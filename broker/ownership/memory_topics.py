@@ -44,7 +44,10 @@ MakeTopic = Callable[[str, TopicLog, TopicPolicies], Topic]
 
 
 class MemoryTopics:
-    """The non-persistent topics of one broker. `make` creates a `Topic` on a log."""
+    """The non-persistent topics of one broker.
+
+    The function `make` creates the `Topic` object for a log.
+    """
 
     def __init__(
         self,
@@ -112,10 +115,10 @@ class MemoryTopics:
     async def load(
         self, name: TopicName, log_policy: Callable[[TopicPolicies], LogPolicy]
     ) -> Topic:
-        """Create an empty topic.
+        """Create an empty non-persistent topic.
 
-        Raises TopicNotFound if automatic creation is off. A client's reply topic is always created,
-        because its name is not known in advance.
+        Raises TopicNotFound if automatic topic creation is off. Clients' reply topics are exempt:
+        their names are not known in advance, so nobody could create them beforehand.
         """
         me = self._me()
         created_ms = await self._resolver.namespace_created_ms(name.tenant, name.namespace)
@@ -164,10 +167,11 @@ class MemoryTopics:
                 topic.abandon()
 
     async def keep_or_drop(self, topic: Topic) -> bool:
-        """Drop a non-persistent topic if its namespace was deleted. Return False if dropped.
+        """Drop a non-persistent topic if its namespace was deleted, and return whether the topic
+        was kept.
 
-        The topic is dropped even if the namespace was then recreated. A persistent topic is always
-        kept.
+        The topic is dropped even if the namespace has since been created again. A persistent topic
+        is always kept.
         """
         if topic.memory is None:
             return True

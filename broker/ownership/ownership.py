@@ -1,10 +1,12 @@
-"""Decides which broker serves a topic: the owner in its record, while that owner stays registered.
+"""Decides which broker serves a topic.
 
-This only routes clients. Safety comes from ledger fencing and compare-and-set on the record.
+The owner named in the topic's record serves the topic as long as that broker stays registered. This
+decision only routes clients. Safety comes from ledger fencing and compare-and-set on the record.
 
-If a client cannot reach the owner, the broker that handles the lookup probes the owner, so that one
-client's bad network moves no topic. If the owner responds, this broker relays the client's streams
-to it. Otherwise this broker takes the topic over. Takeovers are rate-limited.
+A client may report in a lookup that it cannot reach the owner. This broker then probes the owner
+itself, so that one client's bad network cannot move a topic. If the owner responds, this broker
+relays the client's streams to the owner. Otherwise this broker takes the topic over. Takeovers are
+rate-limited.
 """
 
 from __future__ import annotations
@@ -40,7 +42,7 @@ class Probe(Protocol):
     async def probe(self, address: Address, timeout_s: float) -> ProbeResult: ...
 
     async def is_ready(self, address: Address, timeout_s: float) -> bool:
-        """Return whether the broker reports that it is serving and reaches the metadata store."""
+        """Return whether the broker reports that it is serving and can reach the metadata store."""
 
 
 class Verdict(Enum):
@@ -55,10 +57,10 @@ class Verdict(Enum):
 class Decision:
     """The outcome of deciding which broker serves a topic.
 
-    `former` is the previous owner, if this broker takes the topic from a broker that is still
-    registered. `hold_back` is true if that broker may still be dispatching, which is assumed unless
-    its port refused the connection. Exclusive dispatch then pauses until that broker is gone or a
-    session timeout has passed.
+    If this broker takes the topic from an owner that is still registered, `former` is that owner.
+    `hold_back` is true if the former owner may still be dispatching messages. This is assumed
+    unless its port refused the connection. If `hold_back` is true, exclusive dispatch pauses until
+    the former owner is gone or a session timeout has passed.
     """
 
     verdict: Verdict
@@ -159,7 +161,8 @@ class Ownership:
     async def for_opening(self, owner: Owner | None) -> Decision:
         """Decide which broker serves a topic that a client is opening on this broker.
 
-        This broker does, unless the topic's owner is another live broker.
+        If the topic's owner is another live broker, the owner serves the topic. Otherwise this
+        broker serves it.
         """
         if owner is None or self._is_me(owner):
             return HERE

@@ -1,7 +1,7 @@
 """Selects the brokers that may serve a namespace, given its isolation and anti-affinity policies.
 
-All brokers compute the same result from the same policies and registrations. Availability comes
-first: a restriction that leaves no broker is ignored.
+All brokers compute the same result from the same policies and registrations. If a policy would rule
+out every broker, the policy is ignored so that the namespace stays available.
 """
 
 from __future__ import annotations
@@ -32,7 +32,10 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """The placement policies of a namespace. `group` lists its whole anti-affinity group."""
+    """The placement policies of a namespace.
+
+    `group` lists all namespaces in the same anti-affinity group.
+    """
 
     primary: str = ""
     secondary: str = ""
@@ -40,7 +43,10 @@ class Rule:
 
 
 def eligible(namespace: str, rule: Rule, brokers: Brokers) -> Brokers:
-    """Return the brokers that may serve the namespace. The result is empty only if `brokers` is."""
+    """Return the brokers that may serve the namespace.
+
+    At least one broker is returned, unless `brokers` is empty.
+    """
     if common_level(brokers) < HAND_OFF:
         return brokers  # an older broker would disagree, and send clients back
     brokers = not_draining(brokers)
@@ -49,10 +55,10 @@ def eligible(namespace: str, rule: Rule, brokers: Brokers) -> Brokers:
 
 
 def _matching(patterns: str, brokers: Brokers) -> Brokers:
-    """Return the brokers whose ids match the patterns.
+    """Return the brokers whose ids match a list of glob patterns.
 
-    A pattern that begins with `!` excludes brokers. If all patterns exclude, every other broker
-    matches.
+    A pattern that begins with `!` excludes the brokers that it matches. If every pattern begins
+    with `!`, the result is all brokers except the excluded brokers.
     """
     parts = patterns.replace(",", " ").split()
     unwanted = [part[1:] for part in parts if part.startswith("!")]
@@ -107,7 +113,9 @@ class Placement:
         resolver.on_change(self._groups.clear)
 
     def narrow(self, topic: str, brokers: Brokers) -> Brokers:
-        """Return those `brokers` that the cached placement policies allow to serve the topic."""
+        """Return the subset of `brokers` that may serve the topic, using the cached placement
+        policies.
+        """
         namespace = _namespace_of(topic)
         return eligible(namespace, self._rules.get(namespace, Rule()), brokers)
 
@@ -116,8 +124,10 @@ class Placement:
         return self.narrow(topic, self._directory.all())
 
     async def allowed(self, topics: Iterable[str], leaving: str = "") -> dict[str, frozenset[str]]:
-        """Return the ids of the brokers that may serve each topic, ignoring the broker
-        `leaving`."""
+        """Return the ids of the brokers that may serve each topic.
+
+        If `leaving` is a broker id, the result is computed as if that broker had left the cluster.
+        """
         brokers = tuple(one for one in self._directory.all() if one.broker_id != leaving)
         by_namespace: dict[str, frozenset[str]] = {}
         found = {}

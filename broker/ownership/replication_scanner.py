@@ -27,8 +27,9 @@ _log = logging.getLogger(__name__)
 class ReplicationScanner:
     """Scans all namespaces for replicated topics to load.
 
-    `list_topics` returns the number of partitions of each topic in a namespace. `is_candidate`
-    returns whether this broker is responsible for a topic and has not loaded it.
+    The function `list_topics` returns the number of partitions of each topic in a namespace. The
+    function `is_candidate` returns True for a topic if this broker is responsible for it and has
+    not loaded it yet.
     """
 
     def __init__(

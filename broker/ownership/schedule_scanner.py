@@ -1,11 +1,12 @@
 """Loads topics that have delayed messages but no owner.
 
 Only a topic's owner delivers delayed messages. Without this scanner, a topic that has lost its
-owner would deliver none until a client opened it.
+owner would deliver no delayed messages until a client opened it.
 
-The metadata store lists the topics with delayed messages. Each broker checks the listed topics that
-hash to it, periodically and whenever a broker joins or leaves. Topics without a known live owner
-are checked first, the others at a limited rate.
+The metadata store lists the topics with delayed messages, and hashing assigns each topic to one
+broker. A broker checks its assigned topics periodically, and whenever a broker joins or leaves.
+Topics without a known live owner are checked first. The remaining topics are checked at a limited
+rate.
 """
 
 from __future__ import annotations
@@ -56,16 +57,19 @@ class ScheduleScanner:
         Every scan checks them until they have an owner again.
         """
         self._owners: dict[str, Owner] = {}
-        """The last known owner of each scanned topic that another broker has loaded."""
+        """The last known owners of the scanned topics, for topics that another broker has
+        loaded.
+        """
         self._soon = asyncio.Event()
         self.visits = 0
         """How many times this scanner has loaded a topic to deliver its delayed messages."""
 
     def released(self, name: str) -> None:
-        """Stop checking a topic in every scan, after this broker has given up ownership of it.
+        """Stop checking a topic in every scan, because this broker has given up ownership of the
+        topic.
 
-        This undoes `ScheduleScanner.left`. From now on, only the broker to which the topic hashes
-        checks it.
+        This undoes `ScheduleScanner.left`. From now on, the topic is checked only by the broker
+        that hashing assigns to it.
         """
         self._left.discard(name)
 
@@ -100,7 +104,8 @@ class ScheduleScanner:
     async def scan(self) -> None:
         """Load the unowned topics that have delayed messages. Raises MetadataError.
 
-        Topics with a known live owner are checked last, and `scan_soon` interrupts that part.
+        Topics with a known live owner are checked last. A call of `scan_soon` cuts these last
+        checks short.
         """
         orphaned: list[tuple[str, list[LedgerId]]] = []
         others: list[tuple[str, list[LedgerId]]] = []

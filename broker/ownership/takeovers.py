@@ -16,7 +16,7 @@ from metadata.topics import Owner, TopicRepository
 class TakeoverWatch:
     """Handles a topic changing owners while its former owner may still be running.
 
-    If another broker has taken a topic from this one, the topic is closed here at once. If this
+    If another broker has taken a topic from this broker, the topic is closed here at once. If this
     broker has taken a topic, exclusive dispatch is paused until the former owner is gone.
     """
 
@@ -35,10 +35,10 @@ class TakeoverWatch:
         self._former_owners: dict[str, Owner] = {}
 
     def watch(self, topic: Topic, mine: Owner) -> None:
-        """Close the topic at once when its record names an owner other than `mine`.
+        """Close the topic as soon as its metadata record names another owner.
 
-        Safety does not depend on this, because the new owner fences the log. The watch only sends
-        clients to the new owner sooner.
+        `mine` identifies this broker's ownership. Safety does not depend on this watch, because the
+        new owner fences the log. The watch only sends clients to the new owner sooner.
         """
         loop = asyncio.get_running_loop()
         reading: list[asyncio.Task[None]] = []
@@ -61,7 +61,9 @@ class TakeoverWatch:
         self._watches[topic.name] = self._topics.watch(topic.name, changed)
 
     def hold_back(self, topic: Topic, former: Owner) -> None:
-        """Pause exclusive dispatch until the former owner is gone, at most one session timeout."""
+        """Pause exclusive dispatch until the former owner is gone, but for at most one session
+        timeout.
+        """
         self._former_owners[topic.name] = former
         topic.hold_back_exclusive(self._store.session_timeout_s)
 

@@ -155,8 +155,8 @@ class TopicRegistry:
     async def unload_all(self) -> list[MagnetarError]:
         """Close all topics gracefully, and return the errors.
 
-        Closes and deletions that are already running get `drain_timeout_s` to finish. They are then
-        cancelled, and another broker completes their work.
+        If a topic is already being closed or deleted, that operation gets `drain_timeout_s` to
+        finish. After the timeout it is cancelled, and another broker completes the work.
         """
         for task in list(self._loading.values()):
             task.cancel()

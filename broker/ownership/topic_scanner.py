@@ -1,8 +1,9 @@
 """Loads unused topics that need maintenance.
 
 Retention and message expiry also apply to topics that no broker has loaded, and a topic's last
-owner may have left work unfinished. So each broker slowly scans the topics that hash to it, and
-loads those that have such work. Regular maintenance does the work and unloads them again.
+owner may have left work unfinished. Hashing therefore assigns each topic to one broker. The broker
+slowly scans its assigned topics, and loads a topic if it needs maintenance. Regular maintenance
+then does the work and unloads the topic again.
 """
 
 from __future__ import annotations
@@ -28,7 +29,9 @@ from tenants.policies import UNLIMITED, BacklogQuotaPolicy, TopicPolicies
 from tenants.resolver import PolicyResolver
 
 REVISIT_MS = 24 * 3_600_000
-"""The time between maintenance loads of a topic, if the last load freed no space."""
+"""How long to wait before loading a topic for maintenance again, if the last load freed no
+space.
+"""
 
 _log = logging.getLogger(__name__)
 
@@ -123,7 +126,11 @@ class TopicScanner:
             _log.info("the deletion of %s was postponed: %s", name, error)
 
     async def _mine(self) -> AsyncIterator[TopicName]:
-        """Yield the unloaded topics that hash to this broker or name it as their owner."""
+        """Yield the topics that this broker must check for maintenance.
+
+        A topic qualifies if hashing assigns it to this broker, or if its record may still name this
+        broker as the owner. Topics that are loaded here are skipped.
+        """
         gone = set(self._claims.names)
         for tenant in await self._tenants.list():
             for namespace in await self._namespaces.list(tenant):
@@ -178,10 +185,11 @@ class TopicScanner:
 
 
 def dues_ms_of(record: TopicRecord, policies: TopicPolicies) -> list[int]:
-    """Return the times, in ms, at which loading an unused topic may let maintenance free space.
+    """Return the times at which maintenance may be able to free space in an unloaded topic.
 
-    The times come from the retention, TTL and backlog quota policies. Data that was deletable for
-    any other reason was already deleted before the topic was unloaded.
+    The times are in ms since the epoch, and follow from the retention, TTL and backlog quota
+    policies. No other cause needs a time, because all other deletable data was deleted before the
+    topic was unloaded.
     """
     oldest = record.ledgers[0]
     since_ms = oldest.last_append_ms or oldest.closed_ms

@@ -1,9 +1,10 @@
 """Enforces a topic's backlog quota: blocks producers, rejects batches, or evicts old messages.
 
 The backlog extends from the slowest durable subscription or peer cluster to the end of the topic.
-If the topic has neither subscriptions nor retention, all its messages count. The size is computed
-occasionally, and in between estimated by adding the appended bytes, so a publish costs one
-comparison. The age is checked only periodically, because that needs a read.
+If the topic has neither subscriptions nor retention, all its messages count as backlog. The
+backlog's size is computed only occasionally. In between, it is estimated by adding the appended
+bytes, so checking a publish costs one comparison. The backlog's age is checked only periodically,
+because the check reads from the log.
 
 While the quota is exceeded, its policy decides what happens:
 
@@ -30,10 +31,12 @@ from tenants.policies import UNLIMITED, BacklogQuotaPolicy, TopicPolicies
 CHECK_PAUSE_FACTOR = 20
 """Limits the time spent computing the backlog size.
 
-After each computation, the next one waits at least this many times as long as the last one took.
+The pause after a computation is at least the computation's duration multiplied by this factor.
 """
 CHECK_DELAY_S = 0.05
-"""The delay between an acknowledgement or a policy change and the next check."""
+"""The delay before the backlog quota is checked again after an acknowledgement or a policy
+change.
+"""
 AGE_CHECK_INTERVAL_S = 0.5
 """The minimum time between two checks of the backlog's age while the age limit is exceeded.
 
@@ -103,8 +106,8 @@ class BacklogQuota:
         self.evicted_below = 0
         """The ordinal (message number) below which the quota has evicted all messages.
 
-        Eviction normally advances the subscriptions' cursors. This value replaces them in a topic
-        that has no subscriptions.
+        This value is used only if the topic has no subscriptions. Otherwise, eviction advances the
+        subscriptions' cursors instead.
         """
 
     # --- checks on publishing

@@ -17,7 +17,7 @@ from magnetar.runtime.clock import Clock
 class DispatchGate(Protocol):
     """Reports whether this broker can be sure that it still owns its topics.
 
-    Only shared subscriptions may dispatch without that certainty.
+    While the broker is unsure, only shared subscriptions may dispatch messages.
     """
 
     @property

@@ -1,7 +1,7 @@
 """Recognises a dead-letter topic by the dead letters that brokers have published to it.
 
-The topic's name is no indication, because any topic can be configured to receive dead letters. The
-check uses only data that earlier releases also stored, so it works for their topics too.
+The topic's name cannot be used, because any topic can be configured to receive dead letters. The
+check needs no new stored data, so it also works for topics that earlier releases wrote.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from magnetar.runtime.network import Buffer
 def is_dead_letter_batch(producer_name: str, batch: Buffer) -> bool:
     """Return whether a broker is publishing the batch as dead letters.
 
-    Messages that a redrive moves out of a dead-letter topic do not count.
+    Return False for redriven messages, which a broker moves back out of a dead-letter topic.
     """
     if not is_forwarding(producer_name):
         return False
@@ -31,11 +31,11 @@ def is_dead_letter_batch(producer_name: str, batch: Buffer) -> bool:
 async def has_dead_letters(state: TopicState, log: TopicLog) -> bool:
     """Return whether the topic has received dead letters.
 
-    Brokers publish dead letters and redriven messages through internal producers. This reads the
-    last batch of each such producer.
+    Brokers publish both dead letters and redriven messages through internal producers. To tell the
+    two apart, this function reads the last batch of each internal producer.
 
-    If a batch is unreadable, return True. The topic is then treated as a dead-letter topic, which
-    ignores inherited policies that would discard its messages.
+    If a batch is unreadable, the result is True. This is the safe answer, because a dead-letter
+    topic ignores inherited policies that would discard its messages.
     """
     for name in filter(is_forwarding, state.sources.names):
         source = state.sources.get(name)

@@ -1,8 +1,8 @@
 """Moves expired messages to the dead-letter topic on time, in subscriptions without consumers.
 
-In a subscription with consumers, the dispatcher does this. The timer runs only with the policy
-`dead_letter_expired`. Without that policy, expired messages are simply dropped, which can wait for
-periodic maintenance.
+In a subscription with consumers, the dispatcher moves the expired messages. The timer runs only if
+the policy `dead_letter_expired` is set. Otherwise expired messages are simply dropped. Dropping is
+not urgent, so it is left to periodic maintenance.
 """
 
 from __future__ import annotations
@@ -38,7 +38,9 @@ class ExpiringTopic(Protocol):
 
 
 class ExpiryTimer:
-    """Runs expiry for one topic when its next message expires, with at most one timer or task."""
+    """Expires a topic's messages as soon as their time to live ends. It uses at most one timer or
+    task.
+    """
 
     __slots__ = ("_clock", "_requested", "_task", "_timer", "_topic")
 

@@ -1,9 +1,9 @@
 """Keeps non-persistent topics within their memory limits by dropping the oldest messages.
 
-There is a limit per topic and one per broker. At the broker's limit, the least recently active
-topic loses messages first. A topic counts as active when it starts a new in-memory segment. Dropped
-messages that were not acknowledged by every subscription are logged, and counted per subscription,
-topic and broker.
+There is a limit per topic and a limit per broker. At the broker's limit, the least recently active
+topic loses messages first. A topic counts as active when it starts a new in-memory segment. If a
+dropped message was still unacknowledged, the loss is logged, and counted per subscription, topic
+and broker.
 """
 
 from __future__ import annotations
@@ -85,7 +85,7 @@ class MemoryKeeper:
     def keep(self, topic: KeptTopic, log: TopicLog, memory: MemoryLog) -> None:
         """Set the topic whose memory this object limits.
 
-        The constructor cannot do that, because the topic is created after this object.
+        The topic cannot be passed to the constructor, because it is created after this object.
         """
         self._topic, self._log, self._memory = topic, log, memory
 
@@ -139,9 +139,10 @@ class MemoryKeeper:
         return self._log.end_ordinal if first is None else first
 
     def _count(self, begins: int, ends: int, *, moved: bool = True) -> None:
-        """Count the messages from ordinal `begins` up to but excluding `ends` as dropped.
+        """Count a range of messages as dropped.
 
-        If `moved` is true, also advance the cursors past them.
+        `begins` and `ends` are ordinals (message numbers), and `ends` is exclusive. If `moved` is
+        true, also advance the subscriptions' cursors past the range.
         """
         assert self._topic is not None
         acknowledged = begins

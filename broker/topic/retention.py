@@ -1,7 +1,7 @@
 """Deletes ledgers that are consumed by all durable subscriptions and are past their retention.
 
-A topic without subscriptions keeps messages as its retention policy allows. Without such a policy,
-its backlog quota is the limit.
+A topic without subscriptions keeps messages as its retention policy allows. If it has no retention
+policy either, only its backlog quota limits its size.
 
 Entries after the last durable checkpoint are never deleted, because recovery needs them to rebuild
 the deduplication state and the message numbering. Ledgers are first removed from the topic's record
@@ -29,9 +29,9 @@ from tenants.policies import UNLIMITED, TopicPolicies
 
 SMALL_LEDGER_BYTES = 1 << 20
 SMALL_LEDGER_IDLE_FACTOR = 15
-"""How many times longer than usual a small ledger must be idle before it is closed.
+"""The factor by which the idle time before closing a ledger is extended if the ledger is small.
 
-Otherwise a quiet topic would need a ledger for each message.
+Without the extension, a quiet topic would need a new ledger for each message.
 """
 
 
@@ -77,15 +77,19 @@ class Retention:
             self._log.forget_ledgers()
 
     def _still_consumed(self, ordinal: int) -> bool:
-        """Return whether all messages below `ordinal` are still consumed. A seek can undo that."""
+        """Return whether all messages below `ordinal` are still consumed.
+
+        A seek may have rewound a subscription in the meantime.
+        """
         consumed = self.consumed_ordinal()
         return consumed is not None and consumed >= ordinal
 
     async def _skip_deleted_messages(self) -> None:
-        """Advance any cursor that points at deleted messages, which can never be acknowledged.
+        """Advance any cursor that points at deleted messages, because they can never be
+        acknowledged.
 
-        A cursor can get there if a subscription is created or seeks while ledgers are being
-        deleted.
+        A cursor can point at deleted messages if its subscription was created or rewound while
+        ledgers were being deleted.
         """
         if not self._state.subscriptions:
             return
@@ -100,7 +104,7 @@ class Retention:
                 subscription.drop_below(first)
 
     def consumed_ordinal(self) -> int | None:
-        """Return the ordinal below which all messages are consumed and replicated.
+        """Return the ordinal (message number) below which all messages are consumed and replicated.
 
         Return None if no message may be deleted.
         """
@@ -153,7 +157,11 @@ class Retention:
         return now_ms - self._current_since_ms >= self._host.policies.max_ledger_age_ms
 
     def _exceeds(self, age_ms: int, consumed: int) -> bool:
-        """Return whether consumed messages of this age exceed the retention time or size."""
+        """Return whether consumed messages exceed the retention time or the retention size.
+
+        `age_ms` is the age of the messages. `consumed` is the ordinal (message number) of the first
+        unconsumed message.
+        """
         policies = self._host.policies
         if age_ms >= policies.retention_ms:
             return True
@@ -169,7 +177,7 @@ class Retention:
     async def deletable(self, consumed: int) -> list[LedgerInfo]:
         """Return the fully consumed closed ledgers at the start of the log, oldest first.
 
-        All messages with an ordinal below `consumed` are consumed.
+        `consumed` is the ordinal (message number) of the first unconsumed message.
         """
         found: list[LedgerInfo] = []
         ledgers = self._log.managed.record.ledgers
@@ -206,7 +214,10 @@ class Retention:
 
 
 def retained_until_ms(info: LedgerInfo, policies: TopicPolicies) -> float:
-    """Return when the retention time of a ledger's newest message ends, which may be infinity."""
+    """Return the time at which retention ends for a ledger's newest message.
+
+    The result is infinity if the retention time is unlimited.
+    """
     return (info.last_append_ms or info.closed_ms) + policies.retention_ms
 
 

@@ -50,8 +50,9 @@ class Hold(Enum):
 class Holder:
     """One reason why a ledger is kept.
 
-    For UNCONSUMED, `subscription` and its first unconsumed `ordinal` are set. For RETENTION_TIME,
-    `until_ms` is the wall-clock time at which retention ends.
+    If the reason is UNCONSUMED, `subscription` names the subscription, and `ordinal` is the number
+    of its first unconsumed message. If the reason is RETENTION_TIME, `until_ms` is the wall-clock
+    time at which retention ends.
     """
 
     hold: Hold
@@ -86,7 +87,9 @@ class SpaceReport:
 
     @property
     def size_bytes(self) -> int:
-        """The total size of one copy of each ledger whose size is known."""
+        """The total size of the ledgers, without counting replicas. Ledgers of unknown size count
+        as 0.
+        """
         return sum(one.size_bytes for one in self.ledgers)
 
 
@@ -142,7 +145,9 @@ async def _messages(topic: Topic) -> list[LedgerSpace]:
 
 
 def _subscriptions(topic: Topic, end: int) -> list[Holder]:
-    """Return the subscriptions that have unconsumed messages below `end`, slowest first."""
+    """Return the subscriptions that have not consumed up to the ordinal (message number) `end`,
+    slowest first.
+    """
     durable = [*topic.durable_subscriptions()]
     if not durable:
         if topic.policies.expires_unsubscribed or topic.quota.evicted_below >= end:

@@ -1,8 +1,8 @@
 """A topic on the broker that owns it. It connects the log, the producers and the subscriptions.
 
-When the log or the state ledger fails, the topic closes. Every session ends with an error that says
-that the outcome of its pending requests is unknown. The next owner, which may be this broker,
-rebuilds the topic from durable storage.
+When the log or the state ledger fails, the topic closes. Every producer and consumer then gets an
+error, which says that the outcome of its pending requests is unknown. The next owner, which may be
+this broker, rebuilds the topic from durable storage.
 """
 
 from __future__ import annotations
@@ -84,7 +84,7 @@ _log = logging.getLogger(__name__)
 
 
 class Topic:
-    """One loaded topic. Every public method may raise NotOwner once it is closing."""
+    """One loaded topic. Every public method may raise NotOwner once the topic is closing."""
 
     def __init__(
         self,
@@ -102,9 +102,10 @@ class Topic:
         self.policies = policies
         self._has_dead_letters = False
         self.standby = ""
-        """Why this cluster is on standby for the topic and refuses producers, or "" if it is not.
+        """The reason why this cluster is a standby for the topic, or "" if it is not a standby.
 
-        A topic enters standby only while it loads, before any producer can connect.
+        A standby refuses producers. A topic enters standby only while it loads, before any producer
+        can connect.
         """
         self._limits = limits
         self._clock = clock
@@ -135,9 +136,8 @@ class Topic:
         self.dead_letters = TopicDeadLetters(self, self.forward_queues)
         self.pulls = PullSessions(self, clock, limits.pull)
         self.memory: MemoryKeeper | None = None
-        """The enforcer of the memory limits of a non-persistent topic.
-
-        None for a persistent one.
+        """Enforces the memory limits of a non-persistent topic. It is None for a persistent
+        topic.
         """
         self._temporary: list[Subscription] = []
         self._served: dict[Subscription, None] = {}
@@ -215,7 +215,8 @@ class Topic:
     def subscription_named(self, name: str, member: str = "") -> Subscription | None:
         """Return the subscription called `name`, or None if there is none.
 
-        If `name` is a broadcast group, return the subscription of its `member`.
+        A broadcast group has one subscription per member. If `name` is a broadcast group, `member`
+        selects the subscription.
         """
         found = self.state.subscriptions.get(name)
         if found is None and member:
@@ -232,14 +233,16 @@ class Topic:
         return broadcast_groups.shown_names(self.state.subscriptions)
 
     def queue_hosts(self) -> Mapping[str, Subscription]:
-        """Return the subscriptions by name, for the queues that publish their dead letters.
+        """Return the subscriptions by name, without readers.
 
-        Readers are left out.
+        The queues that publish dead letters use this mapping to find their subscriptions.
         """
         return self.state.subscriptions
 
     def traffic_counters(self) -> list[TrafficCounter]:
-        """Return the counters of incoming traffic, and of traffic to subscriptions and peers."""
+        """Return the traffic counters for publishing, for each subscription, and for
+        replication.
+        """
         return [
             self.publishing.traffic,
             *(one.dispatcher.traffic for one in self.subscriptions()),
@@ -262,7 +265,8 @@ class Topic:
         self.last_used_s = self._clock.monotonic_s()
 
     def storing(self, producer_name: str, batch: Buffer) -> None:
-        """Check whether a batch that is about to be appended makes this a dead-letter topic.
+        """Mark this topic as a dead-letter topic if the batch about to be appended holds dead
+        letters.
 
         A dead-letter topic ignores inherited policies that would discard its messages, such as a
         TTL.
@@ -388,12 +392,13 @@ class Topic:
         return found
 
     def _refuse_if_deleted(self, request: OpenConsumer) -> None:
-        """Raise if the consumer expects a subscription that has been deleted.
+        """Raise an error if the consumer expects a subscription that has been deleted.
 
         A reconnecting consumer may still create the subscription in two cases:
 
-        - It subscribes by pattern, so the topic may have been deleted and created again.
-        - It has never connected to this partition, which can happen with brokers of release 0.2.
+        - The consumer subscribes by pattern, so the topic may have been deleted and created again.
+        - The consumer has never connected to this partition, which can happen with brokers of
+          release 0.2.
         """
         if request.joining is Joining.AGREED:
             raise ConnectionFailed(
@@ -529,7 +534,9 @@ class Topic:
         subscription.forgotten()
 
     def subscription_idle(self, subscription: Subscription) -> None:
-        """Handle a subscription that has lost its last consumer. Remove it if not durable."""
+        """Handle a subscription that has lost its last consumer. A non-durable subscription is
+        removed.
+        """
         self.touch()
         self._expiry_timer.check_soon()
         self._served.pop(subscription, None)
@@ -551,7 +558,10 @@ class Topic:
         self.replication.acknowledged(subscription)
 
     def seeking(self, subscription: Subscription, floor: int) -> None:
-        """Notify replication that a seek is about to move a cursor to the ordinal `floor`."""
+        """Notify replication that a seek is about to move a subscription's cursor.
+
+        `floor` is the ordinal (message number) to which the cursor moves.
+        """
         self.replication.subscriptions.seeking(subscription.name, floor)
         self.replication.acknowledged(subscription)
 
@@ -680,7 +690,9 @@ class Topic:
     # --- ending
 
     async def terminate(self) -> MessagePosition | None:
-        """Permanently reject new messages, and return the position of the last one, if any."""
+        """Make the topic reject new messages permanently, and return its last message's position,
+        if any.
+        """
         self.refuse_if_closing()
         last = await self.publish_gate.terminate(
             self.publishing.drained,
@@ -692,14 +704,17 @@ class Topic:
     def refusal_for_delayed_messages(self, otherwise: str) -> ResourceInUse | None:
         """Return the error to raise if delayed messages prevent terminating or deleting the topic.
 
-        Return None if there are no delayed messages. `otherwise` is the remedy that the error
-        suggests.
+        Return None if there are no delayed messages. The argument `otherwise` is the advice to
+        include in the error message.
         """
         waiting = self.schedule.count
         return delayed_messages_error(self._name, waiting, otherwise) if waiting else None
 
     async def truncate(self, last_ledger: int | None = None) -> int:
-        """Delete all messages, or only those up to `last_ledger`, and return their number."""
+        """Delete the topic's messages, and return how many were deleted.
+
+        If `last_ledger` is given, messages in later ledgers are kept.
+        """
         self.refuse_if_closing()
         if last_ledger is None:
             last_ledger = await close_ledgers(self.log)

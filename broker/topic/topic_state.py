@@ -128,10 +128,11 @@ class TopicState:
         self._log.restore_ledger_sizes()
 
     def _skip_lost_end(self, hole: Hole) -> None:
-        """Skip every ordinal (message number) that the lost entries could have used.
+        """Skip every ordinal (message number) that the lost entries at the end of the log could
+        have used.
 
-        The last entries of the log are unreadable, so their message count is unknown. A copy of
-        those entries may become readable again, and new messages must not have the same ordinals.
+        The lost entries are unreadable, so their message count is unknown. They may become readable
+        again later, so new messages must not reuse their ordinals.
         """
         acknowledged = [one.cursor.highest for one in self.subscriptions.values()]
         known = max([self._log.end_ordinal, *acknowledged])
@@ -189,11 +190,11 @@ class TopicState:
     def write(self, record: StateRecord, on_done: OnDone) -> None:
         """Append a record to the state ledger.
 
-        A write error is passed to `on_done`, and closes the topic. The exception is LedgerClosed,
+        A write error is passed to `on_done`. It also closes the topic, unless it is LedgerClosed,
         which means that the topic is already closing.
 
-        During a rolling upgrade, records that older brokers cannot read are skipped, so that those
-        brokers can still load the topic.
+        During a rolling upgrade, a record is not written if older brokers cannot read it. The older
+        brokers must still be able to load the topic.
         """
         if not self._is_readable_by_all(record):
             asyncio.get_running_loop().call_soon(on_done, None)
@@ -227,7 +228,9 @@ class TopicState:
         return not isinstance(record, Suspected) or self._level() >= SUSPECTS
 
     def entry_stored(self, size_bytes: int) -> None:
-        """Count a stored entry, and write a checkpoint once enough have accumulated."""
+        """Count a stored entry, and write a checkpoint if enough data was stored since the last
+        checkpoint.
+        """
         self._since_entries += 1
         self._since_bytes += size_bytes
         if (
@@ -238,7 +241,9 @@ class TopicState:
 
     @property
     def checkpoint_is_due(self) -> bool:
-        """Whether this or an earlier owner has stored entries since the last checkpoint."""
+        """Whether any entries were stored since the last checkpoint, by this broker or an earlier
+        owner.
+        """
         return self._since_entries > 0 or self.schedule.position > self.schedule.durable_position
 
     def checkpoint(self, on_done: OnDone) -> None:
@@ -311,9 +316,10 @@ class TopicState:
         return self.outgrew(self._limits.state_compaction_bytes)
 
     def outgrew(self, size_bytes: int) -> bool:
-        """Return whether there are too many state ledgers, or the state log is too large.
+        """Return whether there are too many state ledgers, or their total size is too large.
 
-        It is too large if it exceeds both `size_bytes` and four times the last snapshot.
+        The size is too large if it exceeds both `size_bytes` and four times the size of the last
+        snapshot.
         """
         log = self._log.managed
         if len(log.record.state_ledgers) > self._limits.state_ledgers:

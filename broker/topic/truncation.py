@@ -29,9 +29,10 @@ async def truncate(
 ) -> int:
     """Delete the ledgers up to `last_ledger`, and return the number of their messages.
 
-    Every subscription is first moved past these ledgers, and `give_up_below` does the same for the
-    replication cursors. `checkpointed` must wait for a durable checkpoint, so that recovery no
-    longer needs the deleted entries. Raises LedgerFenced or NotOwner.
+    Every subscription is first moved past these ledgers. The callback `give_up_below` must move the
+    replication cursors past them too. The callback `checkpointed` must wait for a durable
+    checkpoint, so that recovery no longer needs the deleted entries. Raises LedgerFenced or
+    NotOwner.
     """
     ledgers = log.managed.record.ledgers
     place = next((at for at, info in enumerate(ledgers) if info.ledger_id == last_ledger), None)
@@ -54,8 +55,9 @@ async def truncate(
 
 
 async def _ordinal_after(log: TopicLog, ledgers: int) -> int:
-    """Return the ordinal (message number) of the first message after the oldest `ledgers`
-    ledgers.
+    """Return the ordinal (message number) of the first message after the oldest ledgers.
+
+    `ledgers` is the number of ledgers to skip.
     """
     following = log.managed.record.ledgers[ledgers:]
     first = await log.first_ordinal_of(following[0].ledger_id) if following else None

@@ -96,11 +96,11 @@ def encode_batch(
     columns: Columns = _NO_COLUMNS,
     derived: bool = False,
 ) -> bytes:
-    """Encode messages as one batch, which is the client part of an entry.
+    """Encode messages as one batch, which is an entry without the broker's prefix.
 
-    `derived` marks a batch that was built from the messages of other batches. Raises
-    InvalidArgument or MessageTooLarge if the messages exceed a limit of the format, and
-    NotSupported if the codec's library is missing.
+    Set `derived` if the messages were taken from other batches. Raises InvalidArgument or
+    MessageTooLarge if the messages exceed a limit of the format, and NotSupported if the codec's
+    library is missing.
     """
     count = len(payloads)
     if not 1 <= count <= MAX_MESSAGES_A_BATCH:

@@ -174,7 +174,7 @@ def check(buffer: Buffer, header: EntryHeader | None = None) -> EntryHeader:
 
 
 def check_columns(view: memoryview, header: EntryHeader) -> dict[int, int]:
-    """Validate the columns, and return the offset of each by its flag.
+    """Validate the columns of a batch, and return a map from each column's flag to its byte offset.
 
     Raises InvalidFrame if a column is malformed.
     """

@@ -78,7 +78,9 @@ class Flag:
     EXPIRES: Final = 1024
     """The column of times to live, in milliseconds. 0 means that the topic's policy applies."""
     PROVENANCE: Final = 2048
-    """The column that names the original producer of each message that a broker has copied."""
+    """The column with each message's original producer. It is used when a broker copies
+    messages.
+    """
 
 
 U32: Final = "I"
@@ -114,13 +116,13 @@ COLUMNS: Final = (
 )
 """All columns that follow the payload lengths, in stored order.
 
-Code that encodes, parses or copies messages iterates over this table. A new column in the table is
-therefore copied with its messages by default.
+All code that encodes, parses or copies messages iterates over this table. When a column is added to
+the table, copies of a message therefore keep its value by default.
 """
 
 
 def columns_except(*flags: int) -> tuple[Column, ...]:
-    """Return all columns but those with the given flags, in stored order."""
+    """Return all columns in stored order, leaving out the columns with the given flags."""
     return tuple(column for column in COLUMNS if column.flag not in flags)
 
 

@@ -67,7 +67,8 @@ class Prefix:
     mark: ScheduleMark | None = None
     """The sort key (due time and sequence number) of the last delayed message in this entry.
 
-    It is set only if the broker wrote the entry to deliver delayed messages that became due.
+    The broker writes due delayed messages to the log as new entries. Only these entries have the
+    field set.
     """
 
 

@@ -4,9 +4,9 @@ The provenance column has one string per message:
 
     KIND ":" sequence id ":" publish time in ms ":" place ":" producer name
 
-KIND is `S` for a delayed message, whose place is its position in the schedule as
-`LEDGER.ENTRY.INDEX`. It is `M` for any other copy, whose place is empty. Unknown kinds are read
-like `M`, so that older readers accept kinds that are added later.
+KIND is `S` for a delayed message. The place field then says where the message was stored while it
+waited, as `LEDGER.ENTRY.INDEX`. KIND is `M` for any other copy, and the place field is then empty.
+Unknown kinds are read like `M`, so that older readers accept kinds that are added later.
 """
 
 from __future__ import annotations

@@ -14,8 +14,8 @@ from magnetar.entry.layout import CRC_BYTES, Flag, column_bytes
 def with_delivery_times(buffer: Buffer, times_ms: Sequence[int]) -> bytes:
     """Return a copy of a batch with new delivery times and an updated checksum.
 
-    The batch must have delivery times, and `times_ms` one value per message. Raises InvalidFrame if
-    the batch is malformed.
+    The batch must already have delivery times. `times_ms` must have one value per message. Raises
+    InvalidFrame if the batch is malformed.
     """
     view = memoryview(buffer)
     start = check_columns(view, parse_header(view))[Flag.DELIVER_AT]

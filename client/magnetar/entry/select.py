@@ -1,4 +1,4 @@
-"""Builds a batch from some messages of another, keeping their payloads and checksums."""
+"""Builds a batch from some messages of another batch, keeping their payloads and checksums."""
 
 from __future__ import annotations
 
@@ -25,8 +25,9 @@ def select(
 ) -> bytes:
     """Encode a batch that contains only the messages at `indexes`.
 
-    The indexes must be ascending and not empty. A producer that rebuilds its own batch passes
-    `derived=False`, and may also replace the producer name and shift the sequence ids.
+    The indexes must be ascending and not empty. By default, the new batch is flagged as derived,
+    which means that its batch checksum is not the producer's. A producer that rebuilds its own
+    batch passes `derived=False`. It may also replace the producer name and shift the sequence ids.
     """
     if not indexes:
         raise InvalidArgument("a batch must contain at least one message")

@@ -31,10 +31,10 @@ _PRODUCER_TEXTS = tuple(flag for flag in TEXT_COLUMNS if flag != Flag.PROVENANCE
 class EntryView:
     """Access to the messages of one batch by index.
 
-    The constructor verifies the batch's checksum and column sizes. The checksum of each payload is
-    also verified if the batch is compressed or was rebuilt from other batches. In those cases, the
-    batch's checksum does not cover the producer's original payload bytes. Every method raises
-    InvalidFrame for malformed data.
+    The constructor verifies the batch's checksum and column sizes. If the batch is compressed or
+    was rebuilt from other batches, its checksum does not cover the producer's original payload
+    bytes. Each payload's own checksum is then verified too. Every method raises InvalidFrame for
+    malformed data.
     """
 
     picked = False
@@ -87,8 +87,9 @@ class EntryView:
         return size
 
     def _place(self, index: int) -> int:
-        """Convert a batch index to an index into the columns. They differ only in a filtered
-        batch.
+        """Convert a message's index in the original batch to its index in the columns.
+
+        The two indexes differ only if a filter has removed messages from the batch.
         """
         return index
 
@@ -159,16 +160,16 @@ class EntryView:
         return self._text(Flag.TAGS, index)
 
     def provenance(self, index: int) -> str | None:
-        """Return the encoded record of a copied message's original producer, or None if it has
-        none.
+        """Return a message's original producer in encoded form, or None if the message is not a
+        copy.
         """
         return self._text(Flag.PROVENANCE, index)
 
     def origin(self, index: int) -> Provenance:
         """Return a message's original producer, sequence id and publish time.
 
-        They come from the provenance column if a broker copied the message, and otherwise from the
-        header.
+        If a broker copied the message from another batch, the values come from the provenance
+        column. Otherwise they come from this batch's header.
         """
         text = self._text(Flag.PROVENANCE, index)
         if text is not None:
@@ -257,7 +258,7 @@ class EntryView:
         return (self.texts(flag) if kind == TEXT else self.numbers(flag))[self._place(index)]
 
     def values(self, column: Column, indexes: Sequence[int]) -> list[Any]:
-        """Return several messages' values in a column that the batch has."""
+        """Return the values of several messages in one column. The batch must have the column."""
         _, flag, kind, _ = column
         if kind == PAIRS:
             return [self.properties(index) for index in indexes]

@@ -41,10 +41,11 @@ class Attempts:
         return max_s if left_s is None else max(min(max_s, left_s), 0.001)
 
     async def failed(self, failure: MagnetarError, *, again_at_once: bool = False) -> None:
-        """Record a failed attempt, and wait before the next one.
+        """Record a failed attempt, and wait before the next attempt.
 
-        Raises `failure` if no time is left or a retry cannot help. If the deadline cut this attempt
-        short, raises the previous attempt's error instead, which is more informative.
+        Raises `failure` if no time is left or a retry cannot help. If the attempt only timed out
+        because the deadline was reached, the previous attempt's error is more informative and is
+        raised instead.
         """
         if isinstance(failure, NotSupported):
             raise failure

@@ -12,7 +12,7 @@ MAX_BACKOFF_MS: Final = 3_600_000
 class Backoff:
     """Exponential backoff from `first_s` to `max_s`.
 
-    Each delay is a random 50% to 100% of the current step.
+    For jitter, each delay is multiplied by a random factor between 0.5 and 1.
     """
 
     def __init__(self, random: Random, first_s: float = 0.05, max_s: float = 1.0) -> None:

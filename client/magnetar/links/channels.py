@@ -1,7 +1,8 @@
 """gRPC channels to brokers, each with its own TCP connection.
 
 Proxies limit the concurrent calls on one connection: nginx and AWS to 128, HAProxy to 100. A call
-above the limit could wait forever. The pool therefore opens another connection when one is full.
+above the limit could wait forever. The pool therefore opens another connection when the existing
+connections are full.
 """
 
 from __future__ import annotations
@@ -107,10 +108,10 @@ class Channels:
             return channel
 
     def _read_credentials(self) -> grpc.ChannelCredentials:
-        """Read the TLS files. If they are invalid, return the credentials that were read last.
+        """Read the TLS files. If they are invalid, return the last valid credentials.
 
-        The files may be invalid for a moment while they are being renewed, and a reconnect must not
-        fail because of that.
+        The files may be invalid for a moment while they are being renewed, which must not make a
+        reconnect fail.
         """
         try:
             self._credentials = grpc.ssl_channel_credentials(
@@ -137,7 +138,7 @@ class Channels:
         """Close the channels to an address after a failed call.
 
         The next call then opens a new channel instead of waiting for gRPC's own backoff. If the
-        address has several channels, the connected ones are kept.
+        address has several channels, only the disconnected channels are closed.
         """
         channels = self._by_address.pop(address, [])
         connected = (

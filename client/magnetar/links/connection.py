@@ -65,7 +65,8 @@ _log = logging.getLogger(__name__)
 _HUNG_UP = re.compile("Socket closed|reset by peer|Broken pipe|End of TCP stream|_ALERT_")
 """Matches gRPC's errors for a connection that the server dropped.
 
-Such an error may be the only sign that the client's and the server's TLS settings do not match.
+A dropped connection may be the only sign that the client's and the server's TLS settings do not
+match.
 """
 _NO_TLS = "if the broker requires TLS, begin its URL with magnetar+tls://"
 _NO_CERTIFICATE = (
@@ -91,7 +92,7 @@ class ConnectionSettings:
     only_listed: bool = False
     """Whether to connect only to the brokers in the service URL.
 
-    Those brokers then relay requests to any other broker.
+    If true, requests for an unlisted broker are relayed through a listed broker.
     """
     listener_name: str = ""
     site_switch_s: float = 10.0
@@ -179,7 +180,7 @@ def _cancelled(error: asyncio.CancelledError, address: str) -> BaseException:
 class Stream:
     """A bidirectional stream of frames.
 
-    `read` and `write` raise ConnectionFailed once it has ended.
+    `read` and `write` raise ConnectionFailed once the stream has ended.
     """
 
     def __init__(self, call: Any, address: str, channel: grpc.aio.Channel) -> None:
@@ -246,21 +247,22 @@ Open = Callable[[bool], bytes]
 Its argument says whether the receiving broker should relay the stream to the topic's owner.
 """
 Opened = Callable[[bytes], bool]
-"""A function that handles a stream's first reply, and raises any error in it.
+"""A function that handles a stream's first reply. If the reply is an error, the function raises it.
 
-It returns False if the broker asks the client to wait for another reply.
+The function returns False if the broker asks the client to wait for another reply.
 """
 
 
 def _owner(via: str, reply: pb.LookupReply) -> Owner:
-    """Choose the address to connect to, given the lookup reply from the broker at `via`.
+    """Choose the address to connect to, given a lookup reply.
 
-    If that broker owns the topic, the client keeps using `via`. The broker's advertised address may
-    be unreachable, for example with port forwarding.
+    `via` is the address to which the lookup was sent. If the broker there owns the topic, the
+    client keeps using this address. The broker's advertised address may be unreachable, for example
+    with port forwarding.
 
-    A `via` that differs from the advertised address may be a load balancer, so the next connection
-    may reach another broker. In that case the client asks for its stream to be relayed to the
-    owner.
+    If `via` differs from the advertised address, it may belong to a load balancer. The next
+    connection could then reach another broker, so the client asks for its stream to be relayed to
+    the owner.
     """
     if reply.here or reply.relay:
         return Owner(via, via, relay=reply.relay or via != reply.owner_address)
@@ -309,20 +311,23 @@ class Connections:
 
     @property
     def used(self) -> bool:
-        """Whether the connections have been used, which binds them to an event loop."""
+        """Whether the connections have been used. The first use binds them to an event loop."""
         return self._loop is not None
 
     @property
     def loop_is_gone(self) -> bool:
-        """Whether the connections' event loop is closed or belongs to the parent process."""
+        """Whether the connections' event loop is closed, or was inherited from a parent process by
+        a fork.
+        """
         return self._loop is not None and (self._loop.is_closed() or self._process != os.getpid())
 
     def enter(self) -> None:
         """Raise WrongEventLoop unless the caller runs in the event loop that first used the client.
 
-        `send` calls this for every message, and `_get_running_loop` costs a system call. The fast
-        path therefore checks the loop that was last seen running in this thread. A thread runs only
-        one loop at a time, so if that loop is still running, it is the caller's loop.
+        The check must be fast, because `send` runs it for every message. Asking asyncio for the
+        running loop costs a system call, so the loop last seen in this thread is remembered. A
+        thread runs only one loop at a time. If the remembered loop is still running, it is
+        therefore the caller's loop.
         """
         known = self._loop
         if known is not None and _thread_state.loop is known and known.is_running():
@@ -352,15 +357,15 @@ class Connections:
         retry: tuple[type[MagnetarError], ...] = RETRYABLE,
         moved_to: str = "",
     ) -> Stream:
-        """Find the topic's owner and open a stream to it, retrying until that succeeds.
+        """Find the topic's owner and open a stream to it, retrying on failure.
 
         `deadline_s` is on the monotonic clock, and None means no deadline. The deadline no longer
-        applies once the broker tells the client to wait, as it does for a producer that waits for
-        exclusive access. With `must_exist`, a missing topic is not created. With `moved_to`, the
-        first attempt goes to that address without a lookup.
+        applies once the broker tells the client to wait, for example for exclusive producer access.
+        If `must_exist` is true, a missing topic is not created. If `moved_to` is given, the first
+        attempt goes to that address without a lookup.
 
-        Raises the first error that is not in `retry`, and ConnectionFailed or OperationTimeout at
-        the deadline.
+        Only the error types in `retry` are retried; any other error is raised at once. At the
+        deadline, raises ConnectionFailed or OperationTimeout.
         """
         return await self.with_valid_credentials(
             partial(
@@ -384,8 +389,8 @@ class Connections:
         """Run the operation, and retry it for a while if the credentials are expired or
         unavailable.
 
-        The retries give the application time to renew the credentials. There are no retries if no
-        broker has ever accepted this client's credentials.
+        The retries give the application time to renew the credentials. They happen only if a broker
+        has accepted this client's credentials before.
         """
         retries, backoff = self.credential_retries(), self.backoff()
         while True:
@@ -452,7 +457,12 @@ class Connections:
             )
 
     async def owner_of(self, topic: str, unreachable: str = "") -> Owner:
-        """Look up the topic's owner once. Raises OperationTimeout and the errors of a lookup."""
+        """Look up the topic's owner, without retrying.
+
+        Raises OperationTimeout if the lookup takes too long, ConnectionFailed if no broker is
+        reachable, and InvalidArgument if the topic is partitioned. An error from the broker is
+        raised too.
+        """
         try:
             async with asyncio.timeout(self.settings.attempt_timeout_s):
                 via, reply = await self._find_owner(topic, unreachable)
@@ -491,8 +501,8 @@ class Connections:
     async def open_watch(self, namespace: str, frame: bytes) -> Stream:
         """Send a WatchTopics request and return the stream of responses.
 
-        Each call uses the next broker in the service URL. If that broker is unreachable, this call
-        or the first `read` raises.
+        Each call uses the next broker in the service URL. If the broker is unreachable, the error
+        is raised either here or by the stream's first `read`.
         """
         addresses = self.sites.addresses_for(namespace)
         address = addresses[self._next_watched % len(addresses)]
@@ -536,7 +546,10 @@ class Connections:
         return Attempts(self.clock, self.random, deadline_s, self.backoff())
 
     def attempts_for(self, seconds: float | None = None) -> Attempts:
-        """Return a retry state that expires after `seconds`, by default the operation timeout."""
+        """Return the retry state for a new operation.
+
+        `seconds` is the time until the operation's deadline, and defaults to the operation timeout.
+        """
         if seconds is None:
             seconds = self.settings.operation_timeout_s
         return self._attempts(self.clock.monotonic_s() + seconds)
@@ -549,7 +562,8 @@ class Connections:
     ) -> tuple[str, pb.LookupReply]:
         """Look up the topic's owner.
 
-        If this client cannot reach the owner directly, ask another broker to relay to it.
+        If this client cannot reach the owner directly, ask another broker to relay requests to the
+        owner.
         """
         via, reply = await self._look_up(topic, unreachable, must_exist)
         if self._is_unlisted(reply.owner_address):
@@ -616,7 +630,11 @@ class Connections:
         )
 
     def _lookup_timeout_s(self) -> float:
-        """Return a lookup timeout that leaves time in the attempt to try another broker."""
+        """Return the timeout for a lookup at one broker.
+
+        It is shorter than the timeout of the whole attempt, to leave time for asking another
+        broker.
+        """
         attempt_s = self.settings.attempt_timeout_s
         return 0.9 * max(attempt_s / len(self._url.addresses), min(attempt_s, MIN_LOOKUP_TIMEOUT_S))
 
@@ -653,7 +671,11 @@ class Connections:
         timeout_s: float,
         header: str | None = None,
     ) -> bytes:
-        """Make one unary call. After LinkLost or OperationTimeout, its outcome is unknown."""
+        """Make one unary call.
+
+        If this raises LinkLost or OperationTimeout, the broker may or may not have executed the
+        call.
+        """
         _check_size(request)
         try:
             call: Any = channel.unary_unary(method)

@@ -14,8 +14,8 @@ from magnetar.links.connection import LinkLost, Stream
 from magnetar.runtime.clock import Clock
 
 SILENT_INTERVALS: Final = 3
-"""The number of keep-alive intervals without a frame, after which the client checks whether the
-broker still responds.
+"""After this many keep-alive intervals without a frame, the client checks whether the broker still
+responds.
 """
 RESPONSE_INTERVALS: Final = 1.5
 """How long the broker has to respond to a liveness check, in keep-alive intervals.
@@ -24,15 +24,15 @@ The timeout is generous because a slow broker may only be busy, and a reconnect 
 load.
 """
 MAX_SILENT_INTERVALS: Final = 8
-"""The number of keep-alive intervals without a frame, after which a stream is replaced even if its
+"""After this many keep-alive intervals without a frame, the client replaces a stream even if the
 broker responds to other calls.
 """
 LATE_SHARE: Final = 0.25
 LATE_S: Final = 0.1
 """The fixed part of the tolerance for a late keep-alive timer.
 
-The full tolerance is `LATE_S + LATE_SHARE * interval`. If the timer is later than that, the client
-itself was stalled, so the broker's silence is not counted.
+The full tolerance is `LATE_S + LATE_SHARE * interval`. If the timer fires even later, the client
+itself was stalled. The missing frames are then not blamed on the broker.
 """
 
 Watchdog = Coroutine[Any, Any, NoReturn]
@@ -85,9 +85,9 @@ async def _until_silent(
 ) -> NoReturn:
     """Call `tick` after each keep-alive interval, and raise LinkLost if the broker hangs.
 
-    The broker's silence is not counted if the timer fires late. A late timer means that this
-    program's event loop is blocked or overloaded, so frames may have arrived without being read.
-    Reconnecting would only add to the load.
+    If the timer fires late, missing frames are not blamed on the broker. A late timer means that
+    this program's event loop is blocked or overloaded, so frames may have arrived without being
+    read. Reconnecting would only add to the load.
     """
     interval_s = interval_ms / 1000
     frames_read, silent = stream.frames_read, 0

@@ -14,7 +14,9 @@ from magnetar.links.keep_alive import KeepAlive
 
 
 class KeptLink(ABC):
-    """Keeps a stream to a topic's owner open until `_stop` or a permanent error."""
+    """Keeps a stream to a topic's owner open, until `_stop` is called or a permanent error
+    occurs.
+    """
 
     _kind: ClassVar[str]
     """The noun for this object in error messages, such as "producer"."""
@@ -26,8 +28,10 @@ class KeptLink(ABC):
     def __init__(self, connections: Connections) -> None:
         self._connections = connections
         self._cluster: int | None = None
-        """The number of cluster failovers (`Sites.cluster_of`) when the latest stream was
+        """The number of times that the topic had changed clusters when the latest stream was
         opened.
+
+        The value comes from `Sites.cluster_of`.
         """
         self._stream: Stream | None = None
         self._task: asyncio.Task[None] | None = None
@@ -59,18 +63,19 @@ class KeptLink(ABC):
 
     @abstractmethod
     def _drop_link(self) -> None:
-        """Close the stream, and remember what must be resent on the next one."""
+        """Close the stream, and remember what must be resent on the next stream."""
 
     @abstractmethod
     def _was_last_stream(self, error: MagnetarError) -> bool:
-        """Return whether the stream ended in an orderly close, so that no new one is needed."""
+        """Return whether the stream ended in an orderly close, so that no new stream is needed."""
 
     @property
     @abstractmethod
     def _progress(self) -> object:
         """A value that changes whenever the stream makes progress with messages.
 
-        If a lost stream had made progress, the next stream is opened without a backoff.
+        If the value changed while a stream was open, that stream is replaced without a backoff when
+        it is lost.
         """
 
     @abstractmethod
@@ -92,7 +97,8 @@ class KeptLink(ABC):
     def _new_owner(self, topic: str) -> str:
         """Return the address of the topic's new owner, as reported by its previous owner.
 
-        Returns "" if none was reported, or if the client has since failed over to another cluster.
+        Returns "" if no new owner was reported, or if the client has since failed over to another
+        cluster.
         """
         return self._moved_to if self._cluster == self._connections.sites.cluster_of(topic) else ""
 
@@ -161,7 +167,10 @@ class KeptLink(ABC):
         self._finish(AlreadyClosed(f"the {self._kind} is closed"))
 
     def _finish(self, error: MagnetarError) -> None:
-        """Close the link permanently. Later calls raise the first error given here."""
+        """Close the link permanently. Later operations on the link raise `error`.
+
+        If the link is already closed, its earlier error is kept.
+        """
         if self._end is None:
             self._end = error
         if self._stream is not None:

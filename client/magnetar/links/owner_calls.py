@@ -33,10 +33,11 @@ class OwnerCalls:
         call_timeout_s: float,
         retry_timeout_s: float,
     ) -> Reply:
-        """Send a request with retries, and return the result of `read` on the response.
+        """Send a request with retries, and return the response as parsed by the function `read`.
 
-        `call_timeout_s` limits each attempt. Raises the first error that is not retryable. After
-        `retry_timeout_s`, raises the last retryable error, and the outcome is unknown.
+        `call_timeout_s` limits each attempt. An error that is not retryable is raised at once. When
+        `retry_timeout_s` has passed, the last retryable error is raised, and the request may or may
+        not have taken effect.
         """
 
         async def with_retries() -> Reply:

@@ -17,7 +17,9 @@ from magnetar.wire.renewal import MAX_STREAMS_PER_RENEWAL, STREAM_ID_HEADER, VAL
 MIN_PAUSE_S: Final = 0.1
 MAX_PAUSE_S: Final = 30.0
 PAUSE_SHARE: Final = 1 / 3
-"""The fraction of the credentials' remaining lifetime to wait before checking for new ones."""
+"""The wait before checking for renewed credentials, as a fraction of the remaining lifetime of the
+current credentials.
+"""
 
 Presented = tuple[str, bytes]
 """An `authorization` header and a client certificate."""
@@ -42,8 +44,8 @@ class _Address:
 class Renewals:
     """Renews the credentials of a client's open streams.
 
-    `current` returns the client's current credentials, and `call` sends a renewal request with
-    them.
+    The function `current` returns the client's current credentials. The function `call` sends a
+    renewal request to a broker.
     """
 
     def __init__(
@@ -114,7 +116,8 @@ class Renewals:
         at.problem = problem
 
     async def _renew(self, address: str, streams: dict[str, _Stream]) -> str:
-        """Send the current credentials for all streams that still use older ones.
+        """Send the current credentials to the broker, for each stream that still uses older
+        credentials.
 
         Returns the broker's reason if it refuses a renewal, and otherwise "".
         """
@@ -141,9 +144,9 @@ class Renewals:
     def _due_s(self, stream: _Stream) -> float:
         """Return the monotonic time at which to check for new credentials for the stream.
 
-        Checks become more frequent as the credentials near their expiry, and less frequent again
-        after they expire. A stream stays open with expired credentials if the broker is configured
-        to log failed checks without enforcing them.
+        Checks become more frequent as the credentials near their expiry. A stream can outlive its
+        credentials if the broker only logs access violations. After the expiry, checks therefore
+        continue, but become less frequent again.
         """
         now_s = self._clock.monotonic_s()
         return now_s + min(max(abs(stream.ends_s - now_s) * PAUSE_SHARE, MIN_PAUSE_S), MAX_PAUSE_S)

@@ -46,7 +46,9 @@ class ServiceUrl:
 
     @classmethod
     def default(cls) -> ServiceUrl:
-        """Return the URL in MAGNETAR_SERVICE_URL, or else that of a broker on localhost."""
+        """Return the URL in MAGNETAR_SERVICE_URL, or the URL of a broker on localhost if it is not
+        set.
+        """
         return cls.parse(os.environ.get(ENVIRONMENT_VARIABLE) or DEFAULT_URL)
 
 

@@ -1,9 +1,9 @@
 """Sends each namespace's lookups to one site, and closes the namespace's streams to other sites.
 
 Message ids, producer names and sequence ids are valid only in the cluster that issued them. The
-client therefore counts how often each namespace has changed its cluster. If the count has risen
-when a producer or consumer reconnects, its old ids are no longer valid. A change is detected by the
-cluster id, so the count also rises if a host name now points to another cluster.
+client therefore counts how often each namespace has changed its cluster. A reconnecting producer or
+consumer checks this count. If the count has risen, its old ids are no longer valid. Clusters are
+compared by cluster id, so the count also rises if a host name now points to another cluster.
 """
 
 from __future__ import annotations
@@ -94,9 +94,10 @@ class Sites:
     async def look_up(
         self, topic: str, look_up_at: Callable[[tuple[str, ...]], Awaitable[LookupResult]]
     ) -> LookupResult:
-        """Call `look_up_at` with the addresses of the chosen site, and record the outcome.
+        """Run a lookup at the site that is chosen for the topic, and record whether it succeeded.
 
-        Raises the errors of `look_up_at`, and NotOwner if another site must be tried.
+        The function `look_up_at` sends the lookup to the site's addresses, and its errors are
+        passed on. Raises NotOwner if another site must be tried.
         """
         namespace, now_s = self._of_topic(topic), self._clock.monotonic_s
         choice = namespace.choice
@@ -146,8 +147,8 @@ class Sites:
     def _follow(self, provider: SiteProvider, namespace: _Namespace) -> None:
         """Switch to the site that the provider returns.
 
-        If the provider fails, the current site is kept. Raises InvalidArgument if there is no
-        current site yet.
+        If the provider fails, the current site is kept. If it fails before any site was chosen,
+        InvalidArgument is raised.
         """
         choice = namespace.choice
         try:

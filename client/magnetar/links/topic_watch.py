@@ -25,7 +25,7 @@ from magnetar.wire.errors import RETRYABLE, to_exception
 COLLECT_S: Final = 0.05
 """The delay before a watch stream is reopened to include a new topic.
 
-Topics that are added during the delay need no further reopening.
+The delay lets one reopening cover several topics that are added in quick succession.
 """
 
 _log = logging.getLogger(__name__)
@@ -177,7 +177,7 @@ class TopicWatches:
         return cancel
 
     def _forget(self, key: tuple[str, str]) -> None:
-        """Forget a stream that failed permanently, so that the next caller opens a new one."""
+        """Forget a stream that failed permanently, so that the next caller opens a new stream."""
         self._named.pop(key, None)
 
     async def close(self) -> None:
@@ -207,7 +207,7 @@ class _NamedTopics:
             self.stream.reopen_stream()
 
     def remove(self, name: str, on_change: Callable[[int | None], None]) -> bool:
-        """Remove a callback. Return True if it was the last, which also stops the stream."""
+        """Remove a callback. If no callbacks remain, stop the stream and return True."""
         callbacks = self._callbacks.get(name, [])
         with suppress(ValueError):
             callbacks.remove(on_change)
@@ -238,7 +238,7 @@ class _NamedTopics:
 
 
 def _parsed(frame: bytes) -> pb.WatchTopicsReply:
-    """Parse a WatchTopics reply, and raise the error in it, if any."""
+    """Parse a WatchTopics reply. If the reply contains an error, raise the error."""
     try:
         reply = pb.WatchTopicsReply.FromString(frame)
     except Exception as error:

@@ -25,7 +25,9 @@ _HASHED_NAME: Final = re.compile(r"[0-9a-f]{8}\.\d+")
 
 @dataclass(frozen=True, slots=True)
 class ClientTls:
-    """The `tls_` arguments of a client. The files are read for each new connection."""
+    """The arguments of a client that start with `tls_`. The files are read for each new
+    connection.
+    """
 
     trust_certs: str | None = None
     certificate: str | None = None
@@ -52,8 +54,9 @@ class ClientTls:
 def trusted_roots(path: str | None) -> bytes | None:
     """Return the trusted certificate authorities as PEM, or None to let gRPC choose.
 
-    They come from `path`, else from the file in MAGNETAR_TLS_TRUST_CERTS, else from the system and
-    gRPC's bundle. Raises InvalidArgument if the file is invalid.
+    They are read from the file at `path`, which defaults to MAGNETAR_TLS_TRUST_CERTS. If neither is
+    set, the system's authorities and gRPC's built-in authorities are used. Raises InvalidArgument
+    if the file is invalid.
     """
     path = path or os.environ.get(TRUST_VARIABLE)
     if path:
@@ -66,9 +69,9 @@ def trusted_roots(path: str | None) -> bytes | None:
 
 @lru_cache(maxsize=1)
 def _system_roots(file: str | None, folder: str | None) -> bytes | None:
-    """Return the system's certificate authorities plus gRPC's bundle, as PEM.
+    """Return the system's certificate authorities plus gRPC's built-in authorities, as PEM.
 
-    By default, gRPC uses only its bundle.
+    By default, gRPC would ignore the system's authorities.
     """
     contents = [pkgutil.get_data("grpc._cython", "_credentials/roots.pem") or b""]
     files = [Path(file)] if file else []

@@ -1,7 +1,7 @@
 """The `Disk` interface, with only the file operations that an append-only log needs.
 
-`append_and_sync` raises `DiskFull` if the append was rolled back, or `DiskFailure`, which is fatal.
-File names are relative to the disk's root folder.
+A failed `append_and_sync` raises one of two errors. `DiskFull` means that the append was rolled
+back. `DiskFailure` is fatal. File names are relative to the disk's root folder.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class AppendFile(Protocol):
         """Append all parts and make them durable. Raises DiskFull or DiskFailure."""
 
     def read_at(self, offset: int, length: int) -> bytes:
-        """Read up to `length` bytes at `offset`, fewer at the end. Raises StorageError."""
+        """Read `length` bytes at `offset`, or fewer if the file ends first. Raises StorageError."""
 
     async def truncate_and_sync(self, length: int) -> None: ...
 

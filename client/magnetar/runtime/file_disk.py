@@ -101,7 +101,9 @@ class _Descriptors:
         self._files: OrderedDict[FileAppendFile, None] = OrderedDict()
 
     def used(self, file: FileAppendFile) -> None:
-        """Mark an open file as most recently used, and close the oldest files above the limit."""
+        """Mark an open file as most recently used. If too many files are open, close the least
+        recently used.
+        """
         self._files[file] = None
         self._files.move_to_end(file)
         if len(self._files) > self._max_open:
@@ -147,7 +149,7 @@ class FileAppendFile:
             self._size_bytes = await self._thread.run(lambda: self._append(parts))
 
     def read_at(self, offset: int, length: int) -> bytes:
-        """Read up to `length` bytes at `offset`, fewer at the end of the file.
+        """Read `length` bytes at `offset`, or fewer if the file ends first.
 
         Raises CorruptRecord and OutOfResources.
         """
@@ -195,7 +197,9 @@ class FileAppendFile:
 
     @contextlib.contextmanager
     def _writing(self) -> Iterator[None]:
-        """Keep the descriptor open for the disk's thread during the block."""
+        """Keep the descriptor open during the `with` block, because the disk's thread is
+        using it.
+        """
         try:
             self._opened()
         except OSError as error:
@@ -254,10 +258,10 @@ class FileDisk:
     """A `Disk` backed by a folder. Names may have one level of subfolder (`folder/file`)."""
 
     def __init__(self, root: Path, *, open_files: int = OPEN_FILES) -> None:
-        """Lock the folder until `close` or the end of the process.
+        """Open the folder, and lock it until `close` is called or the process ends.
 
-        At most `open_files` idle files stay open. Raises DiskFailure if another process has locked
-        the folder.
+        `open_files` is the maximum number of idle files to keep open. Raises DiskFailure if another
+        process has locked the folder.
         """
         self._descriptors = _Descriptors(open_files)
         self._root = root

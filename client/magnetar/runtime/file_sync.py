@@ -60,7 +60,9 @@ else:
         return getattr(fcntl, "F_FULLFSYNC", None)
 
     def _sync_fully(descriptor: int) -> bool:
-        """Sync with F_FULLFSYNC, or return False if the system or file system lacks it."""
+        """Sync a file with F_FULLFSYNC. Return False if the operating system or file system does
+        not support it.
+        """
         if (command := _full_sync_command()) is None:
             return False
         try:

@@ -18,7 +18,10 @@ class LogThrottle(Recent):
         super().__init__(SystemClock(), QUIET_S, MAX_KNOWN)
 
     def should_log(self, host: str) -> bool:
-        """Return whether a message about this host may be logged now, and if so, record it."""
+        """Return whether a message about this host may be logged now.
+
+        A result of True uses up the host's allowance, so the caller should then log the message.
+        """
         if host in self:
             return False
         self.add(host)

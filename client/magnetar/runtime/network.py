@@ -28,7 +28,10 @@ class Address:
 
     @property
     def for_local_clients(self) -> Address:
-        """The address for connecting from this machine, with loopback in place of a wildcard."""
+        """The address at which clients on this machine can connect.
+
+        A wildcard host is replaced by a loopback address.
+        """
         every_interface = {"0.0.0.0": "127.0.0.1", "::": "::1"}
         return Address(every_interface.get(self.host, self.host), self.port)
 

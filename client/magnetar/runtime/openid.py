@@ -27,7 +27,7 @@ MAX_RETRY_AFTER_S: Final = 300
 
 
 class ClientRefused(Unauthorized):
-    """The provider does not accept the client's id and secret, or the way they were sent."""
+    """The provider rejected the client's id and secret, or the method by which they were sent."""
 
 
 class _Throttled(ConnectionFailed):
@@ -35,7 +35,9 @@ class _Throttled(ConnectionFailed):
 
 
 class Throttle:
-    """Obeys the `Retry-After` header of one provider, up to MAX_RETRY_AFTER_S."""
+    """Blocks requests to a provider for the time in its `Retry-After` header, at most
+    MAX_RETRY_AFTER_S.
+    """
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock

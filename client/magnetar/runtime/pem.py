@@ -73,7 +73,10 @@ def read_private_key(path: str) -> bytes:
 
 
 def load_pair(context: ssl.SSLContext, certificate_path: str, key_path: str) -> tuple[bytes, bytes]:
-    """Load a certificate and its key into the context, and return (key, chain) for gRPC."""
+    """Load a certificate and its private key into the context.
+
+    Return the key and the certificate chain as PEM, for use by gRPC.
+    """
     chain, key = read_certificates(certificate_path), read_private_key(key_path)
     try:
         if any(_NOT_FOR_OPENSSL.search(_read(path)) for path in (certificate_path, key_path)):

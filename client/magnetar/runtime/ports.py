@@ -52,9 +52,9 @@ def open_sockets(address: Address) -> list[socket.socket]:
 def cannot_listen(address: Address, option: str, error: OSError | None = None) -> OSError:
     """Return an OSError that explains why the address cannot be bound, and what to do.
 
-    `option` is the command-line flag that sets the port. `error` is the cause of the failure. Pass
-    None if the cause is unknown, as with gRPC; this function then tries to bind the address itself
-    to find the cause.
+    `option` is the command-line flag that sets the port. `error` is the cause of the failure, or
+    None if the cause is unknown (gRPC does not report it). For None, this function tries to bind
+    the address itself to find the cause.
     """
     found = _bind_error(address) if error is None else error
     if found.errno == errno.EADDRINUSE:

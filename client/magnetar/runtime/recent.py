@@ -6,7 +6,10 @@ from magnetar.runtime.clock import Clock
 
 
 class Recent:
-    """The names added in the last `lifetime_s` seconds. Above `capacity`, the oldest is evicted."""
+    """The names added in the last `lifetime_s` seconds.
+
+    If there are more names than `capacity` allows, the oldest name is evicted.
+    """
 
     def __init__(self, clock: Clock, lifetime_s: float, capacity: int) -> None:
         self._clock = clock

@@ -22,12 +22,18 @@ Content = TypeVar("Content")
 
 
 def mark_of(head: bytes) -> tuple[bytes, str]:
-    """Return the byte-order mark that `head` starts with and its encoding, or empty values."""
+    """Return the byte-order mark at the start of `head`, and the encoding that the mark indicates.
+
+    Both values are empty if there is no byte-order mark.
+    """
     return next(((mark, name) for mark, name in MARKS if head.startswith(mark)), (b"", ""))
 
 
 def decoded(content: bytes) -> str:
-    """Decode by the byte-order mark, or as UTF-8 without one. Raises UnicodeDecodeError."""
+    """Decode text in the encoding that its byte-order mark indicates, by default UTF-8.
+
+    Raises UnicodeDecodeError.
+    """
     mark, encoding = mark_of(content)
     return content[len(mark) :].decode(encoding or "utf-8")
 

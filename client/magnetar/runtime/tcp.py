@@ -119,7 +119,9 @@ class TcpLink(asyncio.Protocol):
             self._loop.call_soon(self._flush_tick)
 
     async def drain(self) -> None:
-        """Flush, then wait while the transport's buffer is too full and the link is open."""
+        """Write out the buffered frames, then wait until the transport's buffer has room or the
+        link closes.
+        """
         self._flush()
         while self._paused and not self._closed:
             waiter: asyncio.Future[None] = self._loop.create_future()

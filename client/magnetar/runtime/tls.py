@@ -56,7 +56,7 @@ class TlsSettings:
 
 @dataclass(frozen=True, slots=True)
 class Loaded:
-    """One loaded version of the TLS files, as contexts for asyncio and as PEM for gRPC."""
+    """A snapshot of the TLS files, both as SSL contexts for asyncio and as PEM bytes for gRPC."""
 
     client: ssl.SSLContext
     server: ssl.SSLContext
@@ -78,9 +78,9 @@ class Tls:
     check fails:
 
     - If `host` is given, the certificate must be valid for that name.
-    - Set `calls_peers` if the process connects to other servers. Its client certificate must then
-      be one that the process itself would accept from a client.
-    - With `uses_grpc`, the keys must be of a type that gRPC supports.
+    - `calls_peers` says that the process connects to other servers. If it is true, the process's
+      client certificate must pass the process's own checks for clients.
+    - If `uses_grpc` is true, the keys must be of a type that gRPC supports.
     """
 
     def __init__(

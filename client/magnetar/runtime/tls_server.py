@@ -22,7 +22,8 @@ HANDSHAKE_TIMEOUT_S: Final = 10.0
 MAX_HANDSHAKES: Final = 1_024
 """The maximum number of pending TLS handshakes.
 
-Above it, the oldest is dropped, so that idle connections cannot block new clients.
+Above this limit, the oldest handshake is dropped, so that idle connections cannot block new
+clients.
 """
 
 _ACCEPT_RETRY_S: Final = 0.5
@@ -32,10 +33,10 @@ _log = logging.getLogger(__name__)
 
 
 class TlsServer:
-    """A TLS server that listens until `close`.
+    """A TLS server that listens until it is closed.
 
-    `admit_plain(host)` decides whether to accept a connection without TLS. Raises OSError if the
-    port cannot be opened.
+    The callback `admit_plain` receives a client's host, and decides whether to accept its
+    connection without TLS. The constructor raises OSError if the port cannot be opened.
     """
 
     def __init__(
