@@ -21,8 +21,8 @@ _log = logging.getLogger(__name__)
 class PeerDirectory:
     """A cached view of the registered peers.
 
-    Call `refresh` once, and then `run`. While the metadata store is unavailable, the last record
-    stays in use.
+    Call `refresh` once, and then `run`. While the metadata store is unavailable, the cached list of
+    peers stays in use.
     """
 
     def __init__(self, store: MetadataStore, clock: Clock) -> None:

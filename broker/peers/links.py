@@ -30,7 +30,10 @@ It is well below the timeout of the admin request that causes the call.
 
 
 class PeerLinks:
-    """Keeps the connections to each peer. `tls` applies to peers without their own TLS files."""
+    """Keeps the connections to each peer cluster.
+
+    The `tls` settings are used for peers that have no TLS files of their own.
+    """
 
     def __init__(
         self, directory: PeerDirectory, clock: Clock, random: Random, tls: TlsSettings
@@ -63,7 +66,9 @@ class PeerLinks:
         return Admin(self.transport(name))
 
     def transport(self, name: str) -> AnyBroker:
-        """Return a transport to any broker of a peer. Raises ResourceNotFound if it is unknown."""
+        """Return a transport to any broker of a peer. Raises ResourceNotFound for an unknown
+        peer.
+        """
         return AnyBroker(self.connections(name))
 
     async def close(self) -> None:

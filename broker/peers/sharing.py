@@ -1,7 +1,8 @@
 """Synchronizes the tenants, namespaces and policies of replicated topics between clusters.
 
-One broker of a cluster periodically sends them to each peer and merges the responses. An exchange
-works in both directions and is idempotent, so it does no harm if two brokers run it for a while.
+One broker of a cluster periodically sends these settings to each peer and merges the responses. An
+exchange works in both directions and is idempotent, so it does no harm if two brokers run exchanges
+for a while.
 """
 
 from __future__ import annotations
@@ -68,7 +69,8 @@ class Sharing:
     async def run(self, is_responsible: Callable[[], bool]) -> None:
         """Exchange settings periodically while `is_responsible` returns True, until cancelled.
 
-        Each peer has its own task, so that an unresponsive peer does not delay the others.
+        Each peer has its own task, so that an unresponsive peer does not delay exchanges with other
+        peers.
         """
         running: dict[str, asyncio.Task[None]] = {}
         async with asyncio.TaskGroup() as tasks:
@@ -108,11 +110,12 @@ class Sharing:
         reply.settings.extend(_written(merged))
 
     async def _refuse_unrelated_tenant(self, tenant: str, peer: str) -> None:
-        """Raise InvalidArgument if a peer's tenant may only share its name with a local tenant.
+        """Raise InvalidArgument if a peer's tenant might be unrelated to the local tenant of that
+        name.
 
         Merging unrelated tenants would give the peer's tenant administrators access to the local
-        tenant's namespaces. So the first merge requires that the local tenant's allowed clusters
-        permit the peer.
+        tenant's namespaces. The first merge therefore requires that the local tenant allows the
+        peer cluster.
         """
         check_name(tenant, "tenant")
         with suppress(NotFound):
@@ -141,9 +144,8 @@ class Sharing:
     async def _sync_with(self, peer: str) -> None:
         """Exchange all replicated settings with one peer cluster, and then pause.
 
-        A local change is timestamped when an exchange first reads it, not when it is made. All
-        settings are therefore read before the peer is called. Otherwise an unreachable peer would
-        delay the timestamps.
+        All local settings are read before the peer is called. A changed setting gets its timestamp
+        when it is first read here, so calling an unreachable peer first would delay the timestamps.
         """
         began_s, reading_s, problem = self._clock.monotonic_s(), 0.0, ""
         try:
@@ -164,8 +166,8 @@ class Sharing:
     async def _offers(self, peer: str, tenant: str, namespace: str) -> Offers:
         """Return the settings to send to a peer for one namespace.
 
-        They cover the tenant, the namespace and its topics. If the namespace is not replicated to
-        the peer as a whole, only the topics that are replicated there are included.
+        The result covers the tenant, the namespace and its topics. If only some topics of the
+        namespace are replicated to the peer, the remaining topics are left out.
         """
         record, _ = await self._namespaces.get(tenant, namespace)
         topics = await self._policies.topics(tenant, namespace)
@@ -188,8 +190,9 @@ class Sharing:
     async def _exchange(self, peer: str, offers: Offers) -> None:
         """Send each tenant's, namespace's and topic's settings to the peer, and merge its replies.
 
-        If the peer refuses a tenant, that tenant's namespaces and topics are skipped. Other
-        refusals skip nothing. The last refusal is raised at the end.
+        If the peer refuses a tenant, that tenant's namespaces and topics are skipped. If the peer
+        refuses a namespace or a topic, the exchange continues with the next item. The last refusal
+        is raised at the end.
         """
         own_name = self._directory.own_name
         refused: dict[str, MagnetarError] = {}

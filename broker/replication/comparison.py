@@ -23,11 +23,11 @@ _log = logging.getLogger(__name__)
 
 
 class Comparison:
-    """Compares the local topic with the summary of stored messages that a peer sends on a new link.
+    """Compares the local topic with a peer's summary of its stored messages.
 
-    Create this object before opening the link. It notes where the topic ends, so that messages
-    stored later are not mistaken for ones that the peer lost. `senders` are the clusters that
-    currently replicate to this topic.
+    The peer sends the summary when a link opens. Create this object before opening the link. The
+    constructor notes where the topic ends, so that messages stored later do not look as if the peer
+    had lost them. `senders` are the clusters that currently replicate to this topic.
     """
 
     def __init__(self, replica: Replica, route: Route, senders: Collection[str]) -> None:
@@ -102,14 +102,15 @@ class Comparison:
         return self._replica.topic.policies.replication_start is ReplicationStart.EARLIEST
 
     def _must_relay(self, origin: str, ended_ms: int) -> bool:
-        """Return whether messages from `origin` must be sent to the peer as an exception to the
-        normal routes.
+        """Return whether to send the peer messages from `origin` although the normal route omits
+        them.
 
-        They must if the peer cannot get them from the topic where they were published, for example
-        because that topic's cluster no longer replicates.
+        `origin` names the topic where the messages were first published. The result is true if the
+        peer cannot get the messages from there, for example because that topic's cluster no longer
+        replicates.
 
-        `ended_ms` is the creation time of the newest topic that the peer deleted on purpose.
-        Messages published to that topic or an older one are not sent back to the peer.
+        If the peer deleted its own topic on purpose, that topic's messages are not sent back.
+        `ended_ms` is the creation time of the newest topic deleted in this way.
         """
         cluster, replica = cluster_of(origin), self._replica
         if self._route.carries(origin):
@@ -204,10 +205,11 @@ class Comparison:
         )
 
     def _once_held(self, run: Run, check: PeerCheck) -> int:
-        """Return how many of these messages the peer is known to have had.
+        """Return how many messages in the range `run` the peer is known to have stored at some
+        time.
 
-        These are the messages that were published in the peer cluster, or whose receipt the peer
-        confirmed.
+        A message counts if it was published in the peer cluster, or if the peer confirmed receiving
+        it.
         """
         if run.length <= 0:
             return 0

@@ -23,8 +23,7 @@ from magnetar.admin.topic_values import SubscriptionLag
 from magnetar.wire import broker_pb2 as pb
 
 MAX_SAMPLES: Final = 256
-"""The maximum number of timestamps kept to measure how long acknowledgements have waited for the
-peer's confirmation.
+"""The maximum number of timestamps kept for measuring the replication lag of acknowledgements.
 
 At this limit, new acknowledgements share the newest timestamp.
 """
@@ -54,8 +53,9 @@ class _PeerView:
     def age_s(self, size: int, now_s: float) -> float:
         """Return the age of the oldest acknowledgement that the peer has not confirmed.
 
-        `size` is the current number of acknowledged messages. Acknowledgements are timestamped by
-        the first call that sees them, so frequent calls give a more precise result.
+        `size` is the current number of acknowledged messages. An acknowledgement's age counts from
+        the first call of this method after the acknowledgement. Frequent calls therefore give a
+        more precise result.
         """
         if len(self.samples) == MAX_SAMPLES:
             self.samples[-1] = size, self.samples[-1][1]
@@ -129,8 +129,8 @@ class CursorChanges:
     def lags(self) -> tuple[SubscriptionLag, ...]:
         """Return the replication lag of each subscription.
 
-        The lag is at least one acknowledgement until the peer has confirmed the subscription's
-        creation or latest seek.
+        If the peer has not yet confirmed a subscription's creation or latest seek, the lag is
+        reported as at least one acknowledgement.
         """
         return tuple(self._lag(one, view) for _, one, view in self._all() if one is not None)
 
@@ -147,7 +147,10 @@ class CursorChanges:
         )
 
     def take(self, below: int) -> Iterator[tuple[pb.SubscriptionUpdate, OnConfirmed]]:
-        """Yield the unsent changes for ordinals less than `below`, marking each as sent."""
+        """Yield the subscription updates that the peer still needs, and mark each as sent.
+
+        Only messages at offsets less than `below` are covered.
+        """
         if self.ignored:
             return
         for shared, subscription, view in self._all():
@@ -190,9 +193,9 @@ class CursorChanges:
     ) -> None:
         """Add acknowledgements for the message range `run` to an update for the peer.
 
-        `mask` selects the acknowledged messages, and 0 selects all. Messages that precede the
-        subscription's start go into `update.before_start`. Messages that this cluster dropped from
-        the backlog are left out (G6).
+        `mask` is a bitmask of the acknowledged messages in the range, where 0 means the whole
+        range. Messages before the subscription's start position go into `update.before_start`.
+        Messages that this cluster dropped from the backlog are left out (G6).
         """
         count = skipped.passed(run.ledger, run.number, run.length)
         if count:
@@ -213,8 +216,8 @@ class CursorChanges:
     def _failures(self, subscription: Subscription, view: _PeerView, below: int) -> list[pb.Failed]:
         """Return the redelivery counts that changed since they were last sent.
 
-        Counts are capped at `max_deliveries - 1`. With the full count, both clusters would
-        dead-letter the same message.
+        Counts are capped at `max_deliveries - 1`. Otherwise the peer would also reach the delivery
+        limit, and both clusters would dead-letter the same message.
         """
         counts, limit = subscription.counts, subscription.max_deliveries
         if counts.version == view.failures_version:

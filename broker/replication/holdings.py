@@ -14,7 +14,7 @@ from broker.state.replication_state import Watermarks
 from magnetar.wire import broker_pb2 as pb
 
 MAX_LEDGERS: Final = 10_000
-"""The maximum number of ledgers that a summary lists, for the log and the schedule each.
+"""The maximum number of log ledgers, and separately of schedule ledgers, that a summary lists.
 
 For older ledgers, the summary only gives the highest message id from each origin.
 """
@@ -23,8 +23,8 @@ For older ledgers, the summary only gives the highest message id from each origi
 def describe(replica: Replica, deleted_created_ms: int) -> pb.Holdings:
     """Summarize which messages the topic has or once had.
 
-    Messages from one origin ledger are replicated in order, so the summary only needs to say where
-    each ledger's messages end.
+    Messages are grouped by the ledger where they were first published. Each group is replicated in
+    order, so the summary only needs to say where each group ends.
     """
     state = replica.state
     forgotten, ends = Watermarks(state.forgotten), dict[OriginLedger, int]()
@@ -51,9 +51,9 @@ class Holdings:
         )
 
     def lacking(self, run: Run) -> Run:
-        """Return the part of a range of messages that the peer lacks.
+        """Return the messages in the range `run` that the peer lacks.
 
-        The result's length is zero or negative if the peer has them all.
+        If the peer lacks no message, the returned range has a length of zero or less.
         """
         held = max(
             self._ends.get(run.ledger, 0) - run.number,
@@ -65,11 +65,11 @@ class Holdings:
         return self.lacking(Run(0, 1, ledger, end - 1)).length <= 0
 
     def is_ahead_of(self, own: Collection[OriginLedger]) -> bool:
-        """Return whether the peer has seen ledger ids that the sender has not reached.
+        """Return whether the sender's ledger ids have fallen behind the ids that the peer has seen.
 
-        `own` are the sender's ledgers. The check takes the newest ledger that the peer has received
-        from the sender. The result is true if that ledger is not in `own` and has a higher id than
-        some ledger in `own`. The log and the schedule are checked separately.
+        `own` lists the sender's ledgers. Let L be the newest ledger that the peer has received from
+        the sender. The result is true if `own` lacks L and contains a ledger with a lower id than
+        L. The log and the schedule are checked separately.
         """
         return any(
             ledger not in own
@@ -85,11 +85,11 @@ class Holdings:
         return Watermarks([*self._ends.items(), *self._forgotten])
 
     def newest(self, like: OriginLedger) -> list[tuple[OriginLedger, int]]:
-        """Return the peer's newest ledger with the same origin topic and kind (log or schedule) as
-        the ledger `like`.
+        """Return the peer's newest ledger from one origin topic.
 
-        The result is a list with one (ledger, number after its last message) pair, or an empty
-        list.
+        The argument `like` gives the origin topic and the kind of ledger (log or schedule). The
+        result is a list with one pair: the ledger, and the number after its last message. The list
+        is empty if the peer has no matching ledger.
         """
         return [
             (ledger, end)

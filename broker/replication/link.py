@@ -36,20 +36,26 @@ class Dialer(Protocol):
     """Connects to peer clusters. Every call has a timeout, and raises MagnetarError on failure."""
 
     async def create_topic(self, peer: str, shape: TopicShape) -> None:
-        """Make sure that the peer has the topic, with at least as many partitions."""
+        """Make sure that the peer has the topic, with at least the partition count given in
+        `shape`.
+        """
 
     async def open(self, opening: pb.OpenReplication) -> tuple[OutboundLink, pb.ReplicateReply]:
-        """Open a link to the topic's owner at the peer, and return it with the first reply.
+        """Open a link to the topic's owner in the peer cluster. Return the link and the first
+        reply.
 
         The topic is not created if it is missing.
         """
 
     async def has_deleted(self, peer: str, topic: str, created_ms: int) -> bool:
-        """Return whether the peer deleted (rather than lost) the topic created at this time."""
+        """Return whether the peer deleted the topic on purpose, as opposed to losing it.
+
+        `created_ms` is the topic's creation time. It distinguishes topics that had the same name.
+        """
 
 
 class NoDialer:
-    """The default for a broker without a network. Every method raises NotSupported."""
+    """The default `Dialer`, for a broker without a network. Every method raises NotSupported."""
 
     async def create_topic(self, peer: str, shape: TopicShape) -> None:
         raise NotSupported("this broker cannot connect to other clusters")

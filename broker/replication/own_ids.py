@@ -1,9 +1,9 @@
 """Keeps the cross-cluster ids of locally published messages unique after a restore (G8).
 
 These *origin ids* consist of a ledger id and a message number. A cluster that was restored from a
-backup reuses both, and cannot detect the reuse until it reaches a peer. To be safe, the broker
-derives a large number from its clock whenever it loads a topic. It adds this *offset* to the ledger
-id in each new origin id.
+backup reuses ledger ids and message numbers, and cannot detect the reuse until it reaches a peer.
+To be safe, the broker derives a large number from its clock whenever it loads a topic. The broker
+adds this *offset* to the ledger id in each new origin id.
 """
 
 from __future__ import annotations
@@ -50,10 +50,10 @@ async def begin_offset(replica: Replica) -> None:
 
 
 async def _remove_lost_runs(replica: Replica) -> None:
-    """Remove the origin ids of messages whose ledgers were lost in a restore of the metadata.
+    """Forget the cross-cluster ids of messages that were lost when the metadata was restored.
 
-    The state ledger may still list these messages, but they must not be reported to peers as
-    stored.
+    The topic's state ledger may still list these messages, but they must not be reported to peers
+    as stored.
     """
     log, state, record = replica.log, replica.state, replica.log.managed.record
     was_restored = replica.ledger.checkpoint_position.ledger_id > record.last_ledger_id
@@ -67,9 +67,10 @@ async def _remove_lost_runs(replica: Replica) -> None:
 
 
 def enable_verification(replica: Replica) -> None:
-    """Switch a topic's replication state to the format that allows comparing it with peers.
+    """Upgrade a topic's replication state so that the topic can be compared with its peers' copies.
 
-    Nothing happens if it already has that format, or if some broker cannot read the format yet.
+    Nothing happens if the state is already upgraded, or if some broker cannot read the new format
+    yet.
     """
     if replica.state.verifies or replica.site.level() < VERIFIED_REPLICATION:
         return

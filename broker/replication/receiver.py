@@ -1,8 +1,9 @@
 """Stores the frames that peers send to a topic, and confirms each once it is durable (G1, G3).
 
 Replicated messages bypass producer admission, rate limits and the backlog quota, because their
-origin cluster has already accepted them. Blocking them could also deadlock: the acknowledgements
-that would shrink the backlog arrive behind them on the same link.
+origin cluster has already accepted them. Blocking these messages could also cause a deadlock. Only
+acknowledgements can shrink the backlog, and they would be stuck behind the blocked messages on the
+same link.
 """
 
 from __future__ import annotations
@@ -35,7 +36,10 @@ from tenants.clusters import peer_of
 from tenants.policies import UNLIMITED
 
 UNCONFIRMED_FRAMES: Final = 1_024
-"""The maximum number of frames being stored. At this limit the link is no longer read."""
+"""The maximum number of received frames that may be waiting to become durable.
+
+At this limit, the receiver stops reading from the link.
+"""
 MAX_NUMBER: Final = 1 << 62
 MAX_ORIGIN_BYTES: Final = 255
 
@@ -43,8 +47,8 @@ MAX_ORIGIN_BYTES: Final = 255
 class _ReceivedFrame(NamedTuple):
     """A received frame that has not been confirmed to the sender yet.
 
-    `entries` and `records` are the values that the receiver's counts of completed log appends and
-    schedule appends must reach. The frame's messages are then durable.
+    The receiver counts its completed appends. The frame's messages are durable once the count for
+    the log reaches `entries` and the count for the schedule reaches `records`.
     """
 
     frame: pb.ReplicateRequest
@@ -55,9 +59,9 @@ class _ReceivedFrame(NamedTuple):
 class _Appended(NamedTuple):
     """Tracks the messages from one origin ledger that were submitted for writing.
 
-    `end` is the number after the last such message. `entries` and `records` are the values that the
-    receiver's counts of completed log appends and schedule appends must reach. Only then does
-    duplicate detection know these messages.
+    `end` is the number after the last submitted message. Duplicate detection sees the messages only
+    once they are written. They are written when the receiver's count of completed appends reaches
+    `entries` for the log and `records` for the schedule.
     """
 
     end: int
@@ -186,7 +190,7 @@ class Receiver:
         `skipped` is the number of leading messages to leave out.
 
         The origin may be this cluster itself, because peers send back messages that this cluster
-        has lost. Such a batch is invalid if it is `delayed`.
+        has lost. A batch that is sent back is invalid if `delayed` is true.
         """
         cluster, replica = cluster_of(copy.origin), self._replica
         is_refill = cluster == replica.site.peers.own_name or copy.entry_id == DUE
@@ -264,7 +268,7 @@ class Receiver:
     async def _places(self, spans: Iterable[pb.Span]) -> list[SchedulePlace]:
         """Translate the cross-cluster ids of delayed messages to their ids in the local schedule.
 
-        Batches that are still being written to the schedule are waited for first.
+        This method first waits for the schedule writes in progress.
         """
         await self._until_stored(0, self._records)
         replica = self._replica

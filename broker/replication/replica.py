@@ -1,4 +1,4 @@
-"""One cluster's copy of a topic, which all parts of replication share."""
+"""One cluster's copy of a topic. All replication components share this object."""
 
 from __future__ import annotations
 
@@ -121,7 +121,7 @@ class Replica:
     def origin(self) -> str:
         """The name by which peers identify this topic as the origin of a message.
 
-        Local state uses the constant `HERE` instead.
+        Locally stored state uses the constant `HERE` in place of this name.
         """
         return f"{self.site.peers.own_name}/{self.log.managed.record.created_ms}"
 
@@ -134,7 +134,7 @@ class Replica:
     def lists(self, cluster: str) -> bool:
         """Return whether the `replication_clusters` policy names a cluster.
 
-        Only listed clusters may change the subscriptions of their peers.
+        A cluster's subscription updates are accepted only if the policy names that cluster.
         """
         return cluster in self.topic.policies.clusters
 
@@ -143,7 +143,7 @@ class Replica:
         return self.lists(self.site.peers.own_name)
 
     async def first_ordinal(self) -> int:
-        """Return the ordinal of the oldest retained message."""
+        """Return the offset of the oldest retained message."""
         for info in self.log.managed.record.ledgers:
             if self.log.managed.entries_of(info):
                 return await self.log.first_ordinal_of(info.ledger_id) or 0
@@ -159,7 +159,10 @@ class Replica:
         await done(partial(self.record, record))
 
     def span_of(self, run: Run, mask: int = 0) -> pb.Span:
-        """Convert a range of messages to protobuf. A nonzero `mask` selects only some of them."""
+        """Convert a range of messages to protobuf.
+
+        `mask` is a bitmask that selects messages within the range, where 0 means the whole range.
+        """
         origin, ledger_id, scheduled = run.ledger
         return pb.Span(
             origin=origin or self.origin,
@@ -176,9 +179,9 @@ class Replica:
 
 
 async def until_first_ends(*work: Coroutine[object, object, None]) -> None:
-    """Run coroutines concurrently until one ends, then cancel the others.
+    """Run coroutines concurrently until one of them ends, then cancel those still running.
 
-    If the first one to end raised an exception, it propagates.
+    If the first coroutine to end raised an exception, the exception propagates.
     """
     tasks = [asyncio.ensure_future(one) for one in work]
     try:

@@ -58,10 +58,10 @@ class Replicator:
         """A lower bound for the append times in the backlog, or 0 if unknown."""
         self._dated: Progress | None = None
         self._scanned: ScheduleMark | None = NOTHING
-        """The sort key up to which `check_missed` has found that the peer has every delayed
-        message.
+        """How far `check_missed` has scanned the schedule, as a delayed message's sort key.
 
-        It is None once the whole schedule has been checked.
+        The peer has every delayed message up to this key. The value is None once the whole schedule
+        has been scanned.
         """
         self._has_missed = False
         self._task = asyncio.get_running_loop().create_task(
@@ -183,7 +183,7 @@ class Replicator:
         self._replica.topic.peer_advanced()
 
     def give_up_below(self, ordinal: int) -> None:
-        """Discard the backlog below `ordinal`, so that it is never sent to the peer."""
+        """Discard the peer's backlog before the message offset `ordinal`. It will never be sent."""
         dropped = sum(end - first for first, end in self._backlog(ordinal))
         self._advance(Progress(ordinal))
         if dropped:
@@ -204,7 +204,10 @@ class Replicator:
     # --- the backlog
 
     def _backlog(self, end: int) -> Iterator[tuple[int, int]]:
-        """Yield the ranges of unconfirmed ordinals below `end` that may have to go to this peer."""
+        """Yield the ranges of message offsets that this peer may still need.
+
+        The ranges start at the first unconfirmed message and stop before the offset `end`.
+        """
         first, origins = self.cursor.confirmed.ordinal, self._replica.state.log
         if first < min(origins.first, end):
             yield first, min(origins.first, end)
@@ -218,8 +221,8 @@ class Replicator:
     def _delayed_messages(self) -> int:
         """Return the number of delayed messages that the peer has not confirmed.
 
-        The result is 1 if only cancellations are unconfirmed, so that the backlog does not look
-        empty.
+        If the only unconfirmed changes to the schedule are cancellations, the result is 1, so that
+        the backlog does not look empty.
         """
         confirmed, end = self.cursor.confirmed, self._replica.end
         return max(end.sequence - confirmed.sequence, 1) if confirmed.record < end.record else 0

@@ -20,10 +20,10 @@ class Route(NamedTuple):
 
 
 def routes_of(policies: TopicPolicies, own_name: str) -> list[Route]:
-    """Return this cluster's routes under a topic's policies.
+    """Return the routes on which this cluster sends a topic's messages to peers.
 
-    A cluster that is not in `replication_clusters` sends to all listed clusters, and receives
-    nothing.
+    If this cluster is not in the `replication_clusters` policy, it sends to every listed cluster
+    but receives nothing.
     """
     names = policies.clusters
     is_ring = policies.replication_topology is ReplicationTopology.RING and len(names) > 2

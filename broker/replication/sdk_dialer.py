@@ -1,4 +1,4 @@
-"""Reaches peers over gRPC, with the SDK's lookup."""
+"""Connects to peer clusters over gRPC, using the SDK to look up each topic's owner."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
 """Turns log entries and schedule records into the batches to replicate to one peer.
 
-A batch is sent whole unless some of its messages are not for the peer. In that case each range of
-consecutive wanted messages is sent as a separate batch, because a replicated batch carries only the
-id of its first message.
+A batch is sent whole unless some of its messages are not for the peer. In that case the batch is
+split into ranges of consecutive messages, and each range is sent as a separate batch. The split is
+needed because a replicated batch carries only its first message's id, and so cannot have gaps.
 """
 
 from __future__ import annotations
@@ -58,13 +58,15 @@ class Selection:
         self.peer_verifies = False
         """Whether the peer supports comparing topics to detect lost messages (G9).
 
-        Such a peer also accepts a delayed message that is replicated only after it became due. The
-        peer recognises the message by its id in the schedule.
+        If true, the peer also accepts delayed messages that became due before they were replicated.
         """
         self.ids_went_back = False
 
     def take_sent(self) -> tuple[tuple[OriginLedger, int], ...]:
-        """Return the id after the last message added from each origin, and reset the tracking."""
+        """Return how far messages were added to frames since the last call.
+
+        For each origin, the result has the id that follows the last added message.
+        """
         sent, self._sent = self._sent, Watermarks()
         return tuple(sent)
 
@@ -162,11 +164,11 @@ class Selection:
         return 0
 
     def _current_batch(self, at: Position, record: BatchScheduled) -> tuple[Buffer, int]:
-        """Return a delayed batch with its current delivery times, and a mask of the messages to
+        """Return a delayed batch with its current delivery times, and a bitmask of the messages to
         send.
 
-        The result reflects all cancellations and reschedulings so far. If they were only sent
-        afterwards, a peer that is catching up could deliver a message at its old time.
+        All cancellations and reschedulings so far are already applied to the result. Otherwise a
+        peer that is catching up could deliver a message at its old time, before the change arrives.
         """
         history, batch = self._replica.topic.schedule.core.history, record.batch
         times_ms = list(EntryView(batch, verify=False).delivery_times_ms())
@@ -227,9 +229,9 @@ class Selection:
 
 
 def _withheld(batch: Buffer, header: EntryHeader, peer: str) -> int:
-    """Return a mask of the messages in a batch that must not be sent to `peer`.
+    """Return a bitmask of the messages in a batch that must not be sent to `peer`.
 
-    These are dead letters, and messages that are restricted to other clusters.
+    Dead letters are withheld, and so are messages that are restricted to other clusters.
     """
     if not header.properties_bytes:
         return 0
@@ -247,7 +249,11 @@ def _withheld(batch: Buffer, header: EntryHeader, peer: str) -> int:
 
 
 def cut(batch: Buffer, mask: int) -> Iterator[tuple[int, bytes]]:
-    """Yield (first index, batch) for each range of consecutive messages in `mask`."""
+    """Split a batch into smaller batches of consecutive messages, keeping only selected messages.
+
+    `mask` is a bitmask of the messages to keep. Each yielded pair has the original index of a new
+    batch's first message, and the new batch.
+    """
     view = EntryView(batch, verify=False)
     for ones in re.finditer("1+", f"{mask:b}"[::-1]):
         yield ones.start(), select(view, range(*ones.span()))

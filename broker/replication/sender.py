@@ -1,4 +1,4 @@
-"""Sends a topic over one link, with many frames in flight, until the link fails."""
+"""Sends a topic's messages over one link, with many frames in flight, until the link fails."""
 
 from __future__ import annotations
 
@@ -39,9 +39,10 @@ SLOW_S: Final = 3.0
 
 
 def until_tick_s(now_s: float, step_s: float) -> float:
-    """Return how long to sleep, about `step_s`, to wake at a multiple of `step_s`.
+    """Return the time to sleep so as to wake when the clock is at a multiple of `step_s`.
 
-    All topics then wake together, so their bookie commits and socket writes can be batched.
+    The result is between 0.5 and 1.5 times `step_s`. All topics then wake together, so their bookie
+    commits and socket writes can be batched.
     """
     return 1.5 * step_s - (now_s + step_s / 2) % step_s
 
@@ -49,8 +50,8 @@ def until_tick_s(now_s: float, step_s: float) -> float:
 class _Claim(NamedTuple):
     """A notice that tells the peer up to what time it has received all messages.
 
-    `complete_until_ms` has that time for each origin cluster. The notice is sent only after
-    everything up to `end` has been sent.
+    `complete_until_ms` gives that time for each origin cluster. The notice is held back until the
+    log and the schedule have been sent up to the position `end`.
     """
 
     end: Progress
@@ -68,11 +69,14 @@ class PendingFrame:
     size_bytes: int = 0
     on_confirmed: list[OnConfirmed] = field(default_factory=list)
     sent: tuple[tuple[OriginLedger, int], ...] = ()
-    """For each origin, the id after its last message in the frame."""
+    """For each origin, the id that follows the frame's last message from that origin."""
 
 
 class Sender:
-    """Sends frames over one link, and calls `confirmed` for each stored frame, in order."""
+    """Sends frames over one link.
+
+    The `confirmed` callback is called, in order, for each frame that the peer has stored.
+    """
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""Tracks which subscriptions are replicated, and applies the updates that peers send for them."""
+"""Tracks which subscriptions are replicated, and applies the subscription updates from peers."""
 
 from __future__ import annotations
 
@@ -30,9 +30,7 @@ class SharedSubscriptions:
         self._subscriptions = replica.ledger.subscriptions
         self._applying = asyncio.Lock()
         self.arriving: set[tuple[str, int]] = set()
-        """The origin ledgers of the replicated batches that are being written, as (origin, ledger
-        id) pairs.
-        """
+        """The (origin, ledger id) pairs of the replicated batches that are being written."""
 
     def __contains__(self, name: str) -> bool:
         return name in self._state.shared and not self._state.shared[name].deleted
@@ -63,11 +61,13 @@ class SharedSubscriptions:
             )
 
     def _own_scope(self) -> tuple[tuple[OriginLedger, int], ...]:
-        """Return the message ids that limit the effect of a seek made now, one for each origin.
+        """Return the boundary of a seek made now, as one message id for each origin.
 
-        Each id follows the newest message from that origin, even if the message has been deleted.
-        The seek applies only to messages before these ids. An empty result means "all messages", so
-        an empty log yields a placeholder id.
+        The seek applies only to messages before these ids. Each id follows the newest message from
+        its origin, even if that message has been deleted.
+
+        An empty result means that the seek applies to all messages. To avoid that meaning, a
+        placeholder id is returned when the log is empty.
         """
         if not self._state.verifies:
             return ()
@@ -82,10 +82,10 @@ class SharedSubscriptions:
             self._replica.record(BacklogDropped(name, below))
 
     def rewound(self, name: str, floor: int) -> None:
-        """Record that a subscription was rewound to the ordinal (message number) `floor`.
+        """Record that a subscription was rewound to the message offset `floor`.
 
-        Messages from there on no longer count as dropped from the subscription's backlog. Call this
-        once the cursor reset is durable.
+        Messages from that offset on no longer count as dropped from the subscription's backlog.
+        Call this once the cursor reset is durable.
         """
         if floor < self._state.dropped_below.get(name, 0):
             self._replica.record(BacklogDropped(name, floor))
@@ -93,8 +93,7 @@ class SharedSubscriptions:
     def deleting(self, name: str) -> None:
         """Record that a subscription is being deleted.
 
-        If this cluster is not in `replication_clusters`, the record gets `generation` 0, which
-        means that the deletion is not sent to peers.
+        The deletion is sent to peers only if this cluster is in `replication_clusters`.
         """
         if name in self and self._replica.is_listed:
             self._replica.record(replace(self._next_generation(name), deleted=True))
@@ -155,9 +154,9 @@ class SharedSubscriptions:
     def _skipped(self, update: pb.SubscriptionUpdate) -> Sequence[pb.Span]:
         """Record and return the messages that precede the start of the peer's subscription.
 
-        The caller acknowledges these messages. Only a subscription that was created by replication
-        starts where the peer's does. For a subscription that a local client created, the result is
-        empty (G6).
+        The caller acknowledges these messages, so that the local subscription starts at the same
+        position as the peer's. This applies only if replication created the local subscription. If
+        a local client created it, the result is empty (G6).
         """
         shared = self._state.shared[update.name]
         if not shared.adopted:
@@ -179,20 +178,21 @@ class SharedSubscriptions:
         return update.before_start
 
     def _is_outdated(self, update: pb.SubscriptionUpdate) -> bool:
-        """Return whether a peer's update predates the latest seek or deletion known here.
+        """Return whether a peer's update predates the subscription's latest known seek or deletion.
 
-        The result is always false if this cluster sends to no peer. Peers never learn of such a
-        cluster's seeks, so after one seek all their updates would look outdated.
+        A cluster that only receives never treats an update as outdated. Its peers do not learn of
+        its seeks. Without this exception, it would reject every update after its first seek.
         """
         shared = self._state.shared.get(update.name)
         sends = any(cursor.active for cursor in self._state.cursors.values())
         return sends and shared is not None and update.generation < shared.generation
 
     def _acknowledge_beyond_seek(self, update: pb.SubscriptionUpdate) -> None:
-        """Apply part of a peer's update that predates the subscription's last seek.
+        """Apply the acknowledgements that are still valid in an outdated update from a peer.
 
-        A seek affects only the messages that the seeking cluster had at the time (G6).
-        Acknowledgements of all other messages are still valid, and are applied.
+        The update is outdated because it predates the subscription's last seek. However, a seek
+        affects only the messages that the seeking cluster had at the time (G6). Acknowledgements of
+        messages that arrived there later are still valid.
         """
         shared, subscription = self._state.shared[update.name], self._subscriptions.get(update.name)
         if subscription is None or not shared.seek_scope:
@@ -222,7 +222,8 @@ class SharedSubscriptions:
             await self._replica.topic.delete_subscription(name)
 
     def _is_successor(self, subscription: Subscription, deletion: pb.SubscriptionUpdate) -> bool:
-        """Return whether a local client created the subscription after the peer deleted its own.
+        """Return whether a local client created the subscription after the peer's `deletion`
+        happened.
 
         `deletion.generation` is the time of the deletion in milliseconds.
         """
@@ -268,12 +269,12 @@ class SharedSubscriptions:
     def _consumed_beyond(
         self, subscription: Subscription, scope: Watermarks
     ) -> Iterator[tuple[int, int, int]]:
-        """Yield the acknowledged messages that a seek does not affect, as (first ordinal, end
-        ordinal, mask).
+        """Yield the consumed messages that a seek does not affect, as (first offset, end offset,
+        bitmask).
 
         The seek affects only the messages before the ids in `scope`. The caller acknowledges the
-        yielded messages again, which tells peers that they were consumed. Messages that were
-        skipped or dropped were not consumed, so they are left out.
+        yielded messages again, so that peers learn that the messages were consumed. Skipped and
+        dropped messages do not count as consumed.
         """
         shared, cursor = self._state.shared[subscription.name], subscription.cursor
         skipped = Watermarks(shared.skipped)
@@ -295,9 +296,9 @@ class SharedSubscriptions:
                     yield at, run.end, bits
 
     def _find(self, spans: Iterable[pb.Span]) -> Iterator[tuple[Run, int]]:
-        """Find the messages of `spans` in the local log, and yield them as (range, mask) pairs.
+        """Find the messages of `spans` in the local log, and yield them as (range, bitmask) pairs.
 
-        The mask selects messages within the range, and -1 selects all.
+        The bitmask selects messages within the range, where -1 means the whole range.
         """
         for span in spans:
             ledger, mask = self._replica.ledger_of(span), int.from_bytes(span.mask, "little")
@@ -338,9 +339,10 @@ class SharedSubscriptions:
                 self._replica.record(record)
 
     def _may_arrive(self, ledger: OriginLedger, number: int, length: int) -> bool:
-        """Return whether any of these messages may still be appended to the log.
+        """Return whether any message in a range may still be appended to the local log.
 
-        They may be waiting in the schedule, or may not have been replicated here yet.
+        The range has `length` messages of `ledger`, starting at message `number`. A message may
+        still arrive if it is waiting in the schedule or has not been replicated here yet.
         """
         if any(self._state.schedule.find(ledger, number, length)):
             return True
@@ -350,9 +352,9 @@ class SharedSubscriptions:
         return not is_own and self._state.watermarks.passed(ledger, number, length) < length
 
     def release_held(self, first: int, end: int) -> None:
-        """Apply peers' acknowledgements that arrived before their messages did.
+        """Apply the acknowledgements that peers sent early for messages that have now been stored.
 
-        The messages are the newly stored ordinals `first` to `end - 1`.
+        The newly stored messages have the offsets `first` to `end - 1`.
         """
         held = self._state.held
         for name in dict.fromkeys(name for name, _ in held):
@@ -384,9 +386,10 @@ class SharedSubscriptions:
     # --- delivery counts
 
     async def complete(self, update: pb.SubscriptionUpdate) -> None:
-        """Finish an update: apply its redelivery counts, and wait until all of it is durable.
+        """Apply the redelivery counts in a peer's update, and wait until the whole update is
+        durable.
 
-        Call this after `apply`, once the messages that the update refers to are stored.
+        Call `apply` first, and wait until the messages mentioned in the update are stored.
         """
         subscription = self._subscriptions.get(update.name)
         if subscription is None or update.name not in self:
@@ -411,9 +414,9 @@ class SharedSubscriptions:
         await subscription.flushed()
 
     async def _entries_from(self, ordinal: int, read: list[StoredEntry]) -> list[StoredEntry]:
-        """Return log entries, starting with the one that contains `ordinal`.
+        """Return log entries, starting with the entry that contains the message offset `ordinal`.
 
-        `read` is the previous result, which is reused if it contains that entry.
+        `read` is the result of the previous call. It is reused if it contains that entry.
         """
         if read and read[0].first_ordinal <= ordinal < read[-1].end_ordinal:
             return [entry for entry in read if entry.end_ordinal > ordinal]

@@ -27,9 +27,9 @@ from metadata.levels import REPLICATION, VERIFIED_REPLICATION
 from tenants.policies import ReplicationStart
 
 TRIMMED_RUNS: Final = 1_000
-"""The number of id ranges that are remembered after their messages were deleted from the log.
+"""The number of cross-cluster id ranges to remember for messages already deleted from the log.
 
-The cross-cluster ids of deleted messages remain useful while a peer still has the messages.
+A peer may still have these messages and refer to them by id.
 """
 
 _log = logging.getLogger(__name__)
@@ -57,7 +57,9 @@ class TopicReplication:
 
     @property
     def active(self) -> bool:
-        """Whether the topic replicates to or from a peer. Such a topic stays loaded."""
+        """Whether the topic replicates to or from a peer. While this is true, the topic stays
+        loaded.
+        """
         return bool(self.routes or self.receiver.links)
 
     def traffic_counters(self) -> list[TrafficCounter]:
@@ -216,7 +218,9 @@ class TopicReplication:
     # --- space
 
     def floors(self) -> dict[str, int]:
-        """Return, for each peer, the first ordinal that must be retained for it (G3)."""
+        """Return, for each peer, the first message offset that must be retained for that peer
+        (G3).
+        """
         started = {route: one.cursor.confirmed.ordinal for route, one in self._replicators.items()}
         return {route.peer: started.get(route, 0) for route in self.routes}
 

@@ -44,7 +44,7 @@ _log = logging.getLogger(__name__)
 class Frozen:
     """The input of a flush: a frozen memtable, and the recent cancellations and reschedulings.
 
-    `covered` identifies the last schedule record that this input includes.
+    `covered` is the position of the last schedule record included in this input.
     """
 
     table: Memtable
@@ -55,9 +55,10 @@ class Frozen:
 class Compactor:
     """Compacts one topic's schedule.
 
-    `freeze` freezes the memtable and returns the last schedule record reflected in it. `fired`
-    returns the sort key up to which due messages are durable in the topic's log. `oldest_ledger`
-    returns the id of the schedule's oldest ledger.
+    The constructor takes callbacks. `freeze` freezes the memtable and returns the position of the
+    last schedule record included in the memtable. `fired` returns the sort key up to which due
+    messages are durable in the topic's log. `oldest_ledger` returns the id of the schedule's oldest
+    ledger.
     """
 
     def __init__(
@@ -93,9 +94,9 @@ class Compactor:
     # --- choosing work
 
     def flush(self) -> asyncio.Task[None]:
-        """Start flushing the memtable, unless a flush is running.
+        """Start flushing the memtable, unless a flush is already running.
 
-        The task retries until it succeeds.
+        The returned task retries the flush until it succeeds.
         """
         if self._flushing is None:
             self._flushing = asyncio.get_running_loop().create_task(
@@ -130,8 +131,9 @@ class Compactor:
     def _obsolete(self, passed: ScheduleMark) -> list[LedgerId]:
         """Return the ledger ids of the sorted runs that have nothing after the sort key `passed`.
 
-        Two kinds of run are still needed, and are left out: a run that is being merged, and a run
-        whose record of a cancellation or rescheduling overrides older data stored elsewhere.
+        A run is left out if it is being merged. A run is also left out if it records a cancellation
+        or rescheduling, and the message's old state is still stored elsewhere. Deleting that run
+        would bring the old state back.
         """
         oldest_ledger = self._oldest_ledger()
         obsolete: list[Run] = []
@@ -230,9 +232,10 @@ class Compactor:
             raise
 
     def _names(self, frozen: Frozen) -> Iterator[Name]:
-        """Return the entries of the message id index that a flush writes, sorted by id.
+        """Return the entries that a flush writes to the message id index, sorted by id.
 
-        They list the pending messages, and those cancelled or rescheduled since the last flush.
+        There is an entry for each pending message, and for each message cancelled or rescheduled
+        since the last flush.
         """
         changed = {
             place: Name(place, batch.lowest, Status.MOVED)
@@ -260,9 +263,9 @@ class Compactor:
     async def _until_written(self, write: Callable[[], Awaitable[Run]]) -> Run:
         """Call `write` until it succeeds, and return the sorted run that it wrote.
 
-        LedgerFenced is retried too. It may only mean that a bookie lost its disk and fenced its
-        ledgers. If it means that the topic has a new owner, this broker closes the topic, and the
-        retries end.
+        Even LedgerFenced is retried, because a bookie also fences its ledgers after losing its
+        disk. If the real cause is that the topic has a new owner, this broker closes the topic, and
+        closing ends the retries.
         """
         while True:
             try:
@@ -283,7 +286,8 @@ class Compactor:
     def _busy(self) -> bool:
         """Whether both a flush and a merge are in progress.
 
-        If so, unfinished sorted runs must not be deleted, because they may still be being written.
+        While this is true, unfinished sorted runs must not be deleted, because the flush or the
+        merge may still be writing them.
         """
         return self._flushing is not None and self._merging is not None
 
@@ -298,7 +302,8 @@ class Compactor:
     def _fail_topic(self, task_name: str, error: Exception) -> None:
         """Close the topic after a failed flush or merge.
 
-        A memtable may still be frozen, and only reloading the topic recovers from that.
+        The failure may have left a memtable frozen, and only reloading the topic can repair that
+        state.
         """
         if isinstance(error, SessionExpired | NotOwner):
             _log.info("schedule %s stopped because the topic closed: %s", task_name, error)
@@ -350,8 +355,8 @@ class Compactor:
         """Yield the entries of the message id index that a merge must keep.
 
         The entry of a pending message is always kept. The entry of a cancelled or rescheduled
-        message is kept while another sorted run or a schedule ledger may still have the message's
-        old state.
+        message overrides the message's old state. It is therefore kept as long as another sorted
+        run or a schedule ledger may hold the old state.
         """
         merged = {run.ledger_id for run in runs}
         others = [

@@ -4,10 +4,10 @@ Each request (schedule a batch, cancel, or move to another time) becomes a recor
 the record and then calls `stored`, which applies it.
 
 Messages are ordered by their *mark*, a sort key of due time and sequence number. `take` returns due
-messages in that order, each at most once. It stops before any message that a record still being
-written could affect or precede. The driver appends the messages to the topic's log together with
-the last mark. After a crash, that mark is read back from the log, and `replay` rebuilds the state
-from the records.
+messages in that order, each at most once. While a record is being written, `take` stops at the
+earliest message added or changed by that record. The driver appends the messages to the topic's log
+together with the last mark. After a crash, that mark is read back from the log, and `replay`
+rebuilds the state from the records.
 
 Storage works like an LSM tree. New messages wait in a memtable. A large memtable is frozen and
 flushed to a sorted run on the bookies, while a second memtable takes new messages. Cancelling or
@@ -48,14 +48,13 @@ from magnetar.runtime.network import Buffer
 NOTHING: Final = ScheduleMark(-1, -1)
 """A sort key that is lower than that of any message."""
 CATCH_UP_MS: Final = 1_000
-"""Limit on raising the minimum due time for new messages, relative to the first pending message's
-due time.
+"""The most backlog, in milliseconds, that a new overdue message can be queued behind.
 
-The minimum is raised while delivery waits for a write. With this limit, a new message that is
-already overdue queues behind at most this many milliseconds of backlog.
+While delivery waits for a write, the schedule raises the minimum due time for new messages. The
+minimum is raised to at most this long after the first pending message's due time.
 """
 SWEEP_AT: Final = 1_024
-"""The number of spare items tolerated in the heap of batches and sorted runs.
+"""The number of finished items that the heap of batches and sorted runs always tolerates.
 
 Finished items are removed once the heap's size exceeds `SWEEP_AT + 2 * live items`.
 """
@@ -64,7 +63,7 @@ Finished items are removed once the heap's size exceeds `SWEEP_AT + 2 * live ite
 class State(Enum):
     WAITING = "waiting"
     CHANGING = "changing"
-    """The message is pending, and a record that cancels or reschedules it is being written."""
+    """The message is pending, but its cancellation or rescheduling is being written."""
     TAKEN = "taken"
     CANCELLED = "cancelled"
 
@@ -86,7 +85,7 @@ class Source(Protocol):
     def head(self) -> tuple[int, int] | None:
         """The next message's sort key (due time and sequence number), or None at the end.
 
-        It is only a lower bound while `ready` is false.
+        While `ready` is false, the value is only a lower bound for that key.
         """
 
     @property
@@ -102,7 +101,10 @@ class Source(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Taken:
-    """The due messages for one log entry, and the sort key that delivery has reached with them."""
+    """The due messages for one log entry.
+
+    `mark` is the sort key (due time and sequence number) up to which delivery has now advanced.
+    """
 
     messages: list[Due]
     mark: ScheduleMark
@@ -139,15 +141,15 @@ class ScheduleCore:
         if it was cancelled or rescheduled.
         """
         self.logged = NOTHING
-        """The sort key of the latest result of `take`.
+        """The sort key that `take` returned with its latest group of due messages.
 
-        The messages of that result may not be durable in the topic's log yet.
+        Those messages may not be durable in the topic's log yet.
         """
         self.next_sequence = 0
         self.stored_sequence = 0
-        """The first sequence number not stored yet.
+        """The first sequence number that is not stored yet.
 
-        Messages with lower numbers are stored or never will be.
+        Each message with a lower number is either stored or will never be stored.
         """
         self.covered_sequence = 0
         """The first sequence number that has not been flushed to a sorted run.
@@ -176,12 +178,12 @@ class ScheduleCore:
     def floor_ms(self) -> int:
         """The minimum due time for new messages. Earlier delivery times are raised to this value.
 
-        The minimum is at least the due time of the last message taken, so new messages sort after
-        that message.
+        The minimum is at least the due time of the last delivered message, so that new messages
+        sort after that message.
 
-        Delivery waits for any write that adds an earlier message, so a steady stream of overdue
-        messages could block delivery forever. To prevent that, the minimum also rises during such a
-        wait.
+        Delivery pauses while an earlier message is still being written. A steady stream of overdue
+        messages could therefore block delivery forever. To prevent this, the minimum also rises
+        during each pause.
         """
         return max(self.taken_up_to.due_ms, self._held_back_ms, 0)
 
@@ -226,8 +228,8 @@ class ScheduleCore:
     def look_up(self, place: SchedulePlace, in_runs: ScheduleMark | None = None) -> Known | None:
         """Return a delayed message's state and sort key, or None if the message is unknown.
 
-        `in_runs` is the sort key that the caller found in the sorted runs on the bookies, if any.
-        It is used only if memory has nothing about the message.
+        If the caller found the message in the sorted runs on the bookies, it passes the message's
+        sort key as `in_runs`. The state in memory takes precedence over that key.
         """
         if self.history.was_cancelled(place):
             return Known(State.CANCELLED, NOTHING)
@@ -246,7 +248,7 @@ class ScheduleCore:
         return Known(State.CHANGING if self.is_changing(place) else State.WAITING, mark)
 
     def is_changing(self, place: SchedulePlace) -> bool:
-        """Return whether a record that cancels or reschedules the message is being written."""
+        """Return whether the message's cancellation or rescheduling is being written."""
         return place in self._changing
 
     def _find(self, place: SchedulePlace) -> tuple[PendingBatch, int] | None:
@@ -372,15 +374,15 @@ class ScheduleCore:
     def next_due_ms(self) -> int | None:
         """The due time of the first pending message, or None if the schedule is empty.
 
-        It is only a lower bound until that message has been loaded from the bookies.
+        Until that message has been loaded from the bookies, the value is only a lower bound.
         """
         head = self._head()
         return None if head is None else head[0]
 
     @property
     def is_ready(self) -> bool:
-        """Whether the first pending message is in memory, along with the tombstones needed to tell
-        if it was cancelled.
+        """Whether the first pending message and any tombstones that could cancel it are in
+        memory.
         """
         head = self._head()
         if head is None:
@@ -392,15 +394,15 @@ class ScheduleCore:
 
     @property
     def held_back(self) -> bool:
-        """Whether the first pending message must wait for a record that is being written.
+        """Whether the first pending message must wait for a schedule record that is being written.
 
-        That record may cancel the message, or add an earlier one.
+        The record may cancel this message, or add a message that is due earlier.
         """
         head, barrier = self._head(), self._in_flight.barrier
         return head is not None and barrier is not None and head >= barrier
 
     def fires_ms(self, now_ms: int) -> int | None:
-        """Return when the first pending message can be delivered, or None if there is none.
+        """Return when the first pending message can be delivered, or None if the schedule is empty.
 
         The result is `now_ms` if that message is already due.
         """
@@ -410,9 +412,9 @@ class ScheduleCore:
     def _is_due(self, head: tuple[int, int], now_ms: int) -> bool:
         """Return whether the first pending message, whose sort key is `head`, is due.
 
-        Normally the due time in `head` decides. After the clock jumps backwards, that due time may
-        have been raised to a `floor_ms` that lies in the future. The time that the producer
-        requested then decides instead.
+        Normally the message is due once the due time in `head` has come. However, after the clock
+        jumps backwards, the schedule may have assigned a due time later than the producer
+        requested. In that case the message is due at the requested time.
         """
         if head[0] <= now_ms:
             return True
@@ -423,11 +425,11 @@ class ScheduleCore:
         return not now_ms < due.view.deliver_at_ms(due.batch_index) < head[0]
 
     def blocking(self, now_ms: int) -> Late | None:
-        """Return the first pending message if it is not due yet and due messages may be stuck
-        behind it.
+        """Return the first pending message if it is not due yet and may be blocking due messages.
 
-        This happens only after the clock jumps backwards. New messages then all get the due time
-        `floor_ms` and are ordered by arrival, regardless of their requested times.
+        This happens only after the clock jumps backwards. New messages then all get the same due
+        time, `floor_ms`. They are therefore ordered by arrival, regardless of their requested
+        times.
         """
         head = self._head()
         if head is None or not now_ms < head[0] <= self.floor_ms:
@@ -527,7 +529,7 @@ class ScheduleCore:
         """Freeze the memtable for a flush.
 
         All messages returned by `take` must already be durable in the topic's log. The flush omits
-        these messages, so after a crash the log has their only copy.
+        these messages, so a crash could otherwise lose them.
         """
         assert self._frozen is None, "a memtable is already frozen"
         self._frozen, self._active = self._active, Memtable()
@@ -563,8 +565,8 @@ class ScheduleCore:
     def has_tombstone_after(self, fired: ScheduleMark) -> bool:
         """Return whether a memtable has a tombstone with a sort key after `fired`.
 
-        Recovery expects to find the message that such a tombstone cancels. The sorted run that has
-        the message must therefore be kept.
+        If so, the sorted run with the tombstone's message must be kept, because recovery expects to
+        find that message.
         """
         return any(mark > fired for table in self._tables for mark in table.tombstones)
 
@@ -593,7 +595,7 @@ class ScheduleCore:
         self._tombstones.follow(self.runs.values())
 
     def wanted(self, until_ms: int) -> Iterator[tuple[Run, bool, int]]:
-        """Yield the blocks to load in order to deliver the messages due by `until_ms`.
+        """Yield the blocks that must be loaded to deliver the messages due by `until_ms`.
 
         Each item is (sorted run, whether the block holds tombstones, block number).
         """
@@ -606,9 +608,10 @@ class ScheduleCore:
     # --- recovery
 
     def resume(self, taken_up_to: ScheduleMark, next_sequence: int, covered_sequence: int) -> None:
-        """Restore the delivery progress and the sequence numbers. No value ever decreases.
+        """Restore the delivery progress and the sequence numbers.
 
-        Call this first during recovery.
+        Call this first during recovery. An argument is ignored if it is lower than the current
+        value.
         """
         self.taken_up_to = self.logged = max(self.taken_up_to, taken_up_to)
         self.covered_sequence = max(self.covered_sequence, covered_sequence)
@@ -619,7 +622,7 @@ class ScheduleCore:
     def resume_run(self, run: Run) -> None:
         """Add an existing sorted run during recovery.
 
-        Its cursors must be `ready`. Call this before `replay`.
+        The run's cursors must have loaded their current blocks. Call this before `replay`.
         """
         self.count += run.messages.left - run.tombstones.left
         self.replace_runs((), run)
@@ -629,8 +632,8 @@ class ScheduleCore:
     ) -> None:
         """Apply, during recovery, a schedule record that was not flushed to a sorted run.
 
-        Records must be replayed in order. `deliver_at_ms` are the delivery times in the record's
-        batch, if it has one.
+        Records must be replayed in order. If the record contains a batch, `deliver_at_ms` has the
+        delivery times of the batch's messages.
         """
         place = ledger_id, entry_id
         match record:

@@ -17,18 +17,20 @@ Record = tuple[int, int]
 
 
 class History:
-    """Maps each rescheduled message to its latest sort key, and each cancelled one to None.
+    """Maps each rescheduled message to its latest sort key, and each cancelled message to None.
 
-    A change that is not flushed to a sorted run yet is called *fresh*, and includes the position of
-    its record. A fresh change is kept as long as the message's old state is still stored somewhere.
+    A change is called *fresh* until it is flushed to a sorted run. A fresh change includes the
+    position of its schedule record, and is kept as long as the message's old state is still stored
+    somewhere.
     """
 
     def __init__(self) -> None:
         self._changes: dict[SchedulePlace, ScheduleMark | None] = {}
         self._fresh: dict[SchedulePlace, Record] = {}
         self._requested_ms: dict[SchedulePlace, int] = {}
-        """The requested delivery times of rescheduled messages, where the actual due time is later
-        than requested.
+        """The requested delivery times of rescheduled messages.
+
+        A message is listed only if the schedule gave it a later due time than requested.
         """
 
     def __len__(self) -> int:
@@ -65,10 +67,10 @@ class History:
         return self._changes.get(place)
 
     def moved_to_ms(self, place: SchedulePlace) -> int | None:
-        """Return the delivery time to which a message was last rescheduled, or None.
+        """Return the delivery time requested in a message's latest rescheduling, or None.
 
-        This is the time that was requested. The local due time may be later, but other clusters
-        need the requested one.
+        The local schedule may have assigned a later due time, but replication must send the
+        requested time to other clusters.
         """
         mark = self.moved_to(place)
         return None if mark is None else self._requested_ms.get(place, mark.due_ms)
@@ -79,7 +81,9 @@ class History:
         return FRESH_BYTES * len(self._fresh)
 
     def oldest(self, is_needed: Callable[[SchedulePlace], bool]) -> Record | None:
-        """Return the record position of the oldest unflushed change that is still needed."""
+        """Return the position of the oldest schedule record whose change is unflushed and still
+        needed.
+        """
         for place, record in self._fresh.items():
             if is_needed(place):
                 return record

@@ -1,4 +1,4 @@
-"""Tracks the schedule records that are being written, and the earliest message they affect."""
+"""Tracks the schedule records that are being written, and the earliest message that they affect."""
 
 from __future__ import annotations
 
@@ -11,21 +11,21 @@ Item = TypeVar("Item")
 
 
 class InFlight(Generic[Item]):
-    """A FIFO queue of the schedule records being written. Tracks the lowest sort key that they
-    affect.
+    """A FIFO queue of the schedule records that are being written.
 
-    Delivery must stop before that sort key. Recovery assumes that every message before the last
-    delivered one was delivered too. If delivery went ahead, recovery would skip the earlier message
-    that such a record adds.
+    The queue tracks the lowest sort key of any message affected by these records. Delivery must
+    stop before that key. Otherwise a record could add a message behind the delivery position.
+    Recovery would skip that message, because it treats all messages behind the position as
+    delivered.
     """
 
     def __init__(self) -> None:
         self._items: deque[tuple[int, Item]] = deque()
         self._lowest: deque[tuple[int, ScheduleMark]] = deque()
-        """The (record number, sort key) pairs that may become the minimum as older records are
-        removed.
+        """The candidates for the lowest sort key, as (record number, sort key) pairs.
 
-        The sort keys are in increasing order.
+        The keys are in increasing order. When the first pair's record is removed, the next pair has
+        the new minimum.
         """
         self._pushed = 0
 
@@ -34,7 +34,10 @@ class InFlight(Generic[Item]):
 
     @property
     def barrier(self) -> ScheduleMark | None:
-        """The lowest sort key that a record being written affects. Delivery must stop before it."""
+        """The lowest sort key affected by any record being written.
+
+        Delivery must stop before this key.
+        """
         return self._lowest[0][1] if self._lowest else None
 
     def push(self, item: Item, mark: ScheduleMark) -> None:

@@ -20,8 +20,8 @@ class ScheduleResult(Enum):
     UNKNOWN = "unknown"
     """The message never existed, or its ledger was deleted after delivery or cancellation.
 
-    A retry may give a different result. A broker that has lost the topic without noticing also
-    answers UNKNOWN, for messages that the new owner stored.
+    A retry may give a different result, because the answer may come from a broker that has lost the
+    topic without noticing. That broker does not know the new owner's messages.
     """
 
 
@@ -42,7 +42,7 @@ class ScheduledMessage:
 class SchedulePage:
     """One page of pending messages, in delivery order.
 
-    `cursor` requests the next page, and is empty on the last one.
+    Pass `cursor` in the next request to get the next page. On the last page, `cursor` is empty.
     """
 
     messages: tuple[ScheduledMessage, ...]

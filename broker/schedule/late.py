@@ -1,9 +1,9 @@
 """Delivers delayed messages on time after the clock has jumped backwards.
 
-The schedule delivers in order of due time. After the jump, the due time that delivery has reached
-lies in the future. A new message cannot be inserted before that point, so it gets a due time later
-than requested. When the requested time comes, this module reschedules the message to the front of
-the schedule, using an ordinary `Moved` record.
+The schedule delivers in order of due time. After the jump, delivery has already advanced to a time
+that now lies in the future. A new message cannot be inserted before that point, so it gets a due
+time later than requested. When the requested time comes, this module reschedules the message to the
+front of the schedule, using an ordinary `Moved` record.
 """
 
 from __future__ import annotations
@@ -21,7 +21,10 @@ if TYPE_CHECKING:
     from broker.schedule.requests import Requests
 
 LATE_MS: Final = 1_000
-"""How late a message must be to get rescheduled. Smaller clock corrections are ignored."""
+"""How far a due time must exceed the requested time for the message to be rescheduled.
+
+Smaller backward jumps of the clock are ignored.
+"""
 MAX_MOVES_PER_GROUP: Final = 256
 
 _log = logging.getLogger(__name__)
@@ -38,7 +41,7 @@ class Late(NamedTuple):
 class LateMessages:
     """A queue of messages whose due time is later than requested, ordered by requested time.
 
-    Some may have been rescheduled or cancelled since they were added.
+    A queued message may have been rescheduled or cancelled since it was added.
     """
 
     def __init__(self) -> None:
@@ -53,10 +56,10 @@ class LateMessages:
         heapq.heappush(self._heap, late)
 
     def take(self, now_ms: int, limit: int) -> list[Late]:
-        """Remove the messages whose requested time has come, and return up to `limit` of them.
+        """Remove and return at most `limit` messages whose requested delivery time has come.
 
-        A message is not returned if its later due time in the schedule has also come. It will be
-        delivered without rescheduling.
+        If the due time assigned by the schedule has also come, the message needs no rescheduling.
+        It is then removed but not returned.
         """
         found: list[Late] = []
         while self._heap and self._heap[0].requested_ms <= now_ms and len(found) < limit:
@@ -82,17 +85,17 @@ class LateMessageMover:
 
     @property
     def next_ms(self) -> int | None:
-        """When `move_due` should be called next.
+        """The time at which `move_due` should be called next.
 
-        It is None while messages are being rescheduled, or if none is queued.
+        The value is None if the queue is empty or messages are being rescheduled right now.
         """
         return None if self._task is not None else self._messages.next_ms
 
     def move_due(self, now_ms: int, blocking: Late | None = None) -> None:
         """Start rescheduling the queued messages whose requested time has come.
 
-        `blocking` is a message at the front of the schedule that is not due yet. If it is given,
-        only that message is rescheduled, so that due messages can pass it.
+        If `blocking` is given, only that message is rescheduled. It is at the front of the schedule
+        but not due yet, so it holds up the due messages behind it.
         """
         if self._task is not None:
             return

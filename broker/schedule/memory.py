@@ -1,4 +1,4 @@
-"""Limits the total memory of a broker's schedules, and chooses which one to flush."""
+"""Limits the total memory of a broker's schedules, and chooses which schedule to flush."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ class ScheduleMemory:
     def changed(self, user: MemoryUser) -> None:
         """Update a schedule's memory use, and start a flush if the limit is exceeded.
 
-        Call this when the use has changed or a flush has ended.
+        Call this when the schedule's memory use has changed or its flush has ended.
         """
         self._set(user, user.memory_bytes)
         if not user.is_reducing:

@@ -16,8 +16,8 @@ TOMBSTONE_BYTES: Final = 300
 class Memtable:
     """The pending batches and tombstones that are not flushed to a sorted run yet.
 
-    `batches` is keyed by record position, oldest first. `moved` has the batches of rescheduled
-    messages, keyed by message id.
+    `batches` is keyed by the position of each batch's schedule record, oldest first. `moved` has
+    the batches of rescheduled messages, keyed by message id.
     """
 
     def __init__(self) -> None:
@@ -26,7 +26,7 @@ class Memtable:
         self.tombstones: dict[ScheduleMark, tuple[int, int]] = {}
         """The sort keys of flushed messages that were later cancelled or rescheduled.
 
-        Each maps to the position of the record that made the change.
+        Each key maps to the position of the schedule record that made the change.
         """
         self.size_bytes = 0
 
@@ -56,7 +56,7 @@ class Memtable:
         return True
 
     def find(self, place: SchedulePlace) -> tuple[PendingBatch, int] | None:
-        """Return the batch in which the message was first scheduled and its index, or None."""
+        """Return a message's original batch and its index in that batch, or None if not found."""
         batch = self.batches.get((place.ledger_id, place.entry_id))
         if (
             batch is None
@@ -85,12 +85,14 @@ class Memtable:
             self.drop_tombstone(mark)
 
     def take_snapshot(self) -> None:
-        """Remember which messages are pending now, for `snapshot`."""
+        """Remember which messages are pending now, so that `snapshot` can return them later."""
         for batch in self.batches.values():
             batch.take_snapshot()
 
     def snapshot(self) -> Iterator[Waiting]:
-        """Return the messages that were pending at `take_snapshot`, in delivery order."""
+        """Return, in delivery order, the messages that were pending when `take_snapshot` was
+        called.
+        """
         streams = [batch.snapshot() for batch in self.batches.values()]
         return heapq.merge(*streams, key=lambda waiting: waiting[0])
 

@@ -21,19 +21,20 @@ Waiting = tuple[ScheduleMark, Due]
 
 
 def _resident_bytes(batch: Buffer) -> int:
-    """Return the size of a batch plus that of its decompressed payloads.
+    """Return the size of a batch plus the size of its decompressed payloads.
 
     The payloads are counted because they stay in memory from the first read until the batch is
-    released. A flush reads every batch of a memtable, so all may be decompressed at once.
+    released. A flush reads every batch of a memtable, so all batches may be decompressed at once.
     """
     header = parse_header(batch)
     return len(batch) + (header.uncompressed_bytes if header.codec is not Codec.NONE else 0)
 
 
 class PendingBatch:
-    """An encoded batch of delayed messages, with a cursor over them in delivery order.
+    """An encoded batch of delayed messages, with a cursor over the messages in delivery order.
 
-    A rescheduled message gets a batch of its own, and `original_place` is then its id.
+    A rescheduled message is put into a new batch by itself. That batch's `original_place` holds the
+    message's id.
     """
 
     __slots__ = (
@@ -72,10 +73,10 @@ class PendingBatch:
         """The cursor's position in the delivery order."""
         self.ledger_id = self.entry_id = -1
         self.requested_ms: Sequence[int] | None = None
-        """The delivery times that were requested for the batch's messages, or None.
+        """The requested delivery times of the batch's messages, or None.
 
-        They are set only if some message's due time is more than `LATE_MS` later than requested.
-        They are cleared once the batch is stored.
+        The times are kept only if the schedule made some message more than `LATE_MS` later than
+        requested. The value is reset to None once the batch is stored.
         """
         self.size_bytes = (
             _resident_bytes(batch) + BATCH_OVERHEAD_BYTES + MESSAGE_OVERHEAD_BYTES * self.count
@@ -89,8 +90,8 @@ class PendingBatch:
 
     @property
     def view(self) -> EntryView:
-        """The decoded batch, cached so that delivering its messages one by one decodes it only
-        once.
+        """The decoded batch. It is cached so that the batch is not decoded again for each
+        message.
         """
         if self._view is None:
             self._view = EntryView(self.batch, verify=False)
@@ -121,7 +122,7 @@ class PendingBatch:
         return bool(self._withdrawn >> index & 1)
 
     def withdraw(self, index: int) -> None:
-        """Exclude a cancelled or rescheduled message from delivery out of this batch."""
+        """Mark the message at `index` as cancelled or rescheduled, so that this batch skips it."""
         self._withdrawn |= 1 << index
         self.left -= 1
 
@@ -148,7 +149,7 @@ class PendingBatch:
         self.left -= 1
 
     def skip_up_to(self, mark: ScheduleMark) -> None:
-        """Skip the messages up to the sort key `mark`, which were already delivered."""
+        """Skip the already delivered messages, which have sort keys up to `mark`."""
         while self.at < self.count and self.mark_of(self.index(self.at)) <= mark:
             if not self.is_withdrawn(self.index(self.at)):
                 self.left -= 1
@@ -157,16 +158,20 @@ class PendingBatch:
     # --- queries
 
     def take_snapshot(self) -> None:
-        """Remember which messages are pending now, for `snapshot`."""
+        """Remember which messages are pending now, so that `snapshot` can return them later."""
         self._snapshot = (self.at, self._withdrawn)
 
     def snapshot(self) -> Iterator[Waiting]:
-        """Return the messages that were pending at `take_snapshot`, in delivery order."""
+        """Return, in delivery order, the messages that were pending when `take_snapshot` was
+        called.
+        """
         assert self._snapshot is not None, "take_snapshot was not called"
         return self._from(*self._snapshot, ScheduleMark(-1, -1))
 
     def was_withdrawn(self, index: int) -> bool:
-        """Return whether the message was cancelled or rescheduled before `take_snapshot`."""
+        """Return whether the message was cancelled or rescheduled before `take_snapshot` was
+        called.
+        """
         assert self._snapshot is not None, "take_snapshot was not called"
         return bool(self._snapshot[1] >> index & 1)
 
@@ -188,7 +193,7 @@ class PendingBatch:
                 yield self.mark_of(index), Due(view, index, self.place_of(index))
 
     def release(self) -> None:
-        """Free the batch's bytes now, since the heap may keep referring to this object."""
+        """Free the batch's bytes now, because the schedule's heap may keep this object alive."""
         self.left = 0
         self.batch = b""
         self._view = None

@@ -38,7 +38,7 @@ _COPIED: Final = struct.Struct("<Qqq")
 _VERSION: Final = 1
 _COPY_VERSION: Final = 2
 TARGETS_PER_RECORD: Final = 4_096
-"""Maximum number of messages that one record cancels, so that it fits into one entry."""
+"""Maximum number of messages that one record cancels, so that the record fits into one entry."""
 
 
 class _Kind(IntEnum):

@@ -8,7 +8,7 @@ from magnetar.errors import ResourceInUse
 def delayed_messages_error(topic: str, messages: int, alternative: str) -> ResourceInUse:
     """Return the error for a topic that still has delayed messages.
 
-    `alternative` says what the user can do instead of cancelling them.
+    `alternative` says what the user can do instead of cancelling the messages.
     """
     return ResourceInUse(
         f"topic {topic} still has delayed messages ({messages}); cancel them, or {alternative} (to"

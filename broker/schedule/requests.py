@@ -1,7 +1,8 @@
 """Cancels, reschedules and lists the pending messages of a schedule.
 
 A result is returned only once it is durable, so that it still holds after a failover. CANCELLED and
-MOVED wait for their record in the schedule, and DELIVERED waits for the entry in the log.
+MOVED are returned once the change is stored in the schedule. DELIVERED is returned once the message
+is stored in the topic's log.
 """
 
 from __future__ import annotations
@@ -85,10 +86,10 @@ class Requests:
         only_from: ScheduleMark | None = None,
         copied: Copied | None = None,
     ) -> ScheduleResult:
-        """Move a message to another delivery time.
+        """Reschedule a delayed message to another delivery time.
 
-        If `only_from` is given and the message no longer has that sort key, nothing changes and the
-        result is UNKNOWN.
+        `only_from` makes the change conditional: the message must still have that sort key.
+        Otherwise nothing changes, and the result is UNKNOWN.
         """
         if not 0 < deliver_at_ms <= TIME_MAX_MS:
             raise InvalidArgument(
@@ -119,10 +120,11 @@ class Requests:
             return ScheduleResult.MOVED
 
     async def _settled(self, place: SchedulePlace, known: Known | None) -> ScheduleResult | None:
-        """Return the result of a request for a message that is not in the WAITING state.
+        """Return the result of a cancel or move request for a message that is not in the WAITING
+        state.
 
-        None means that another change to the message was in progress, so the caller must look it up
-        again.
+        None means that another change to the message was in progress. The caller must then look the
+        message up again.
         """
         if known is None:
             return ScheduleResult.UNKNOWN
@@ -144,10 +146,11 @@ class Requests:
         return self._schedule.core.look_up(place, elsewhere)
 
     async def _mark_elsewhere(self, place: SchedulePlace) -> _Elsewhere:
-        """Look up a message on the bookies, unless it is in memory.
+        """Look up a delayed message on the bookies.
 
-        Return a `Known` if the stored data shows that it was cancelled or delivered, its sort key
-        if a sorted run lists it, and otherwise None.
+        If a sorted run lists the message, return its sort key, or the state CANCELLED if it was
+        cancelled. If no run lists the message but it was delivered, return the state TAKEN. Return
+        None if the message is unknown or is already in memory.
         """
         if self._schedule.core.look_up(place) is not None:
             return None
@@ -162,7 +165,8 @@ class Requests:
     async def _in_ledgers(self, place: SchedulePlace) -> Known | None:
         """Look up a message in the schedule's ledgers.
 
-        Return the state TAKEN if it was already passed to the topic's log, and otherwise None.
+        Return the state TAKEN if the message was already passed to the topic's log. Otherwise
+        return None.
         """
         core = self._schedule.core
         body = await self._schedule.entry_at(

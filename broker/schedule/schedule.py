@@ -1,7 +1,7 @@
 """The asyncio driver of `core`: writes schedule records, and appends due messages to the log.
 
-Appending due messages is called *firing*. It has no task of its own: it is triggered by each
-completed write, and by a timer at the next due time. Only a few such appends are in flight at once.
+Appending due messages is called *firing*. Firing has no task of its own: it is triggered by each
+completed write, and by a timer at the next due time. Only a few log appends are in flight at once.
 When nothing more is due, firing pauses briefly, so that the next entry holds more messages.
 """
 
@@ -53,12 +53,15 @@ from magnetar.runtime.network import Buffer
 REPLAY_ENTRIES = 256
 REPLAY_BYTES = 4 << 20
 AHEAD_MS = 1_000
-"""How long before its messages are due a block is prefetched from the bookies."""
+"""How far ahead of their due time messages are prefetched from the bookies."""
 LOOK_AHEAD_EVERY_MS = 50
 LIST_STEP_MESSAGES = 1_000
 """Number of messages that a listing reads from memory and from each sorted run in one step."""
 SLEEP_MAX_S = 30.0
-"""The longest wait for the next due time, since the wall clock may change in the meantime."""
+"""The longest sleep before the schedule checks for due messages again.
+
+The sleep is limited because the wall clock may jump in the meantime.
+"""
 
 OnRecorded = Callable[[Position], None]
 T = TypeVar("T")
@@ -127,7 +130,10 @@ class Schedule:
         self._requests = Requests(self)
         self._late_mover = LateMessageMover(self.core.late, self._requests, self.fire)
         self._pauses = 0
-        """Number of active `_firing_paused` blocks. No due messages are appended while above 0."""
+        """Number of active `_firing_paused` blocks.
+
+        While this number is above 0, no due messages are appended to the log.
+        """
         self._look_ahead_ms = 0
         """The wall-clock time of the next check for blocks to prefetch."""
         self._memory = memory
@@ -151,8 +157,8 @@ class Schedule:
     async def load(self) -> None:
         """Recover the schedule from its sorted runs and its ledgers of records.
 
-        Load the topic's state and log before calling this. Recovery needs both to know which
-        messages were already delivered. Read errors propagate.
+        Load the topic's state and log before calling this, because they show which messages were
+        already delivered. Read errors propagate.
         """
         core, runs = self.core, self._store.runs
         covered = runs.covered
@@ -171,10 +177,10 @@ class Schedule:
         self._positions.next_sequence = core.next_sequence
 
     def _replay(self, position: Position, record: ScheduleRecord, waits: bool) -> None:
-        """Apply one record during recovery.
+        """Apply one schedule record during recovery.
 
-        `waits` is true if the record was not flushed to a sorted run yet, and so must be loaded
-        into the memtable. Deduplication and replication state are updated either way.
+        The record always updates the deduplication and replication state. If `waits` is true, the
+        record was not flushed to a sorted run yet, so it is also loaded into the memtable.
         """
         times_ms: Sequence[int] = ()
         if isinstance(record, BatchScheduled) and record.header.copied is None:
@@ -219,7 +225,7 @@ class Schedule:
     def congested(self) -> bool:
         """Whether this topic's producers must wait for memory.
 
-        They must if the broker's memory for delayed messages is full and this topic uses some of
+        This is true if the broker's memory for delayed messages is full and this topic uses some of
         that memory.
         """
         return self._memory.full and self.core.memory_bytes > 0
@@ -257,10 +263,11 @@ class Schedule:
         on_stored: OnRecorded,
         copied: Copied | None = None,
     ) -> None:
-        """Schedule a batch.
+        """Add a batch of delayed messages to the schedule.
 
-        `on_stored` is called with the record's position, in the order of the calls. If the write
-        fails, the topic closes instead.
+        Once the batch is durable, `on_stored` is called with the position of its record. Callbacks
+        run in the order of the `append` calls. If the write fails, the topic closes and `on_stored`
+        is not called.
         """
         header = self._header(deliver_at_ms, copied)
         body = encode_schedule_record(BatchScheduled(header, batch))
@@ -294,7 +301,8 @@ class Schedule:
     ) -> asyncio.Future[None]:
         """Write a record that reschedules a pending message.
 
-        `batch` contains only that message. The future behaves like that of `record_cancelled`.
+        `batch` contains only that message. The future completes when the record is durable, or
+        raises NotOwner if the topic closes first. Cancelling the future does not stop the write.
         """
         header = self._header((deliver_at_ms,), copied)
         body = encode_schedule_record(Moved(header, target, batch))
@@ -476,7 +484,10 @@ class Schedule:
         return kept[0] if kept else self._positions.position.ledger_id + 1
 
     def _before(self, record: tuple[int, int] | None) -> Position:
-        """Return the position before `record`, or that of the last stored record if it is None."""
+        """Return the position just before the schedule record at `record`.
+
+        If `record` is None, return the position of the last stored record.
+        """
         if record is None:
             return self._positions.position
         return Position(LedgerId(record[0]), EntryId(record[1] - 1))
@@ -504,8 +515,9 @@ class Schedule:
     async def _firing_paused(self) -> AsyncIterator[None]:
         """Stop appending due messages to the log, and wait for the appends in flight.
 
-        Inside the `with` block, every message taken from the schedule is durable in the log, so its
-        schedule record is no longer needed. Do not await inside the block.
+        Inside the `with` block, every message taken from the schedule is durable in the log. The
+        schedule records of these messages are therefore no longer needed. Do not await inside the
+        block.
         """
         self._pauses += 1
         try:
@@ -529,7 +541,10 @@ class Schedule:
     # --- firing
 
     def fire(self) -> None:
-        """Append one entry of due messages to the log, if there are any, and set the timer."""
+        """Append one entry of due messages to the log, if any are due.
+
+        Then set the timer for the next due time.
+        """
         self._disarm()
         if self._stopped or self._host.closing:
             return

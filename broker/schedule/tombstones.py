@@ -18,7 +18,7 @@ class TombstoneStream:
         self._heap: list[tuple[int, int, int, Run]] = []
 
     def follow(self, runs: Iterable[Run]) -> None:
-        """Read tombstones from these sorted runs from now on, instead of the previous ones."""
+        """Replace the set of sorted runs from which tombstones are read."""
         self._heap = [
             (*head, run.ledger_id, run) for run in runs if (head := run.tombstones.head) is not None
         ]

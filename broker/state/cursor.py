@@ -1,8 +1,9 @@
-"""The exact set of messages that a subscription has acknowledged, of unlimited size.
+"""The exact set of messages that a subscription has acknowledged. Its size is not limited.
 
-All ordinals below `floor` are acknowledged. Above it, a bitmap (a *chunk*) of `CHUNK_ORDINALS` bits
-exists only where something is acknowledged. A million scattered gaps therefore cost a few hundred
-kilobytes, and a range without gaps costs almost nothing.
+Messages are identified by their offsets, called *ordinals*. All ordinals below the cursor's `floor`
+are acknowledged. Higher ordinals are tracked in bitmaps (*chunks*) of `CHUNK_ORDINALS` bits. A
+chunk exists only if one of its messages is acknowledged. A million scattered gaps therefore cost a
+few hundred kilobytes, and a range without gaps costs almost nothing.
 """
 
 from __future__ import annotations
@@ -16,12 +17,12 @@ FULL_CHUNK = (1 << CHUNK_ORDINALS) - 1
 
 
 def full_mask(count: int) -> int:
-    """Return a mask with the lowest `count` bits set."""
+    """Return a bitmask with the lowest `count` bits set."""
     return (1 << count) - 1
 
 
 def lowest_bits(mask: int, limit: int) -> int:
-    """Return `mask` with only its lowest `limit` set bits."""
+    """Keep the lowest set bits of `mask`, at most `limit` of them, and clear the rest."""
     if mask.bit_count() <= limit:
         return mask
     low, high = 0, mask.bit_length()
@@ -35,7 +36,10 @@ def lowest_bits(mask: int, limit: int) -> int:
 
 
 def _pieces(first: int, mask: int) -> Iterator[tuple[int, int]]:
-    """Split a mask into (chunk, bits) pairs. Its lowest bit stands for the ordinal `first`."""
+    """Split a bitmask of messages into (chunk number, bitmap) pairs.
+
+    Bit i of `mask` stands for the message at offset `first + i`.
+    """
     chunk = first >> CHUNK_BITS
     mask <<= first & CHUNK_MASK
     while mask:
@@ -47,7 +51,7 @@ def _pieces(first: int, mask: int) -> Iterator[tuple[int, int]]:
 
 
 def _range_pieces(first: int, end: int) -> Iterator[tuple[int, int]]:
-    """Yield the ordinals first..end-1 as (chunk, bits) pairs."""
+    """Yield the message offsets `first` to `end - 1` as (chunk number, bitmap) pairs."""
     while first < end:
         chunk = first >> CHUNK_BITS
         border = min(end, (chunk + 1) << CHUNK_BITS)
@@ -60,7 +64,10 @@ def _range_pieces(first: int, end: int) -> Iterator[tuple[int, int]]:
 
 
 class OrdinalBitmap:
-    """A sparse set of ordinals, such as those acknowledged since a cursor was last written."""
+    """A sparse set of message offsets (ordinals).
+
+    For example, it can hold the messages acknowledged since a cursor was last written.
+    """
 
     __slots__ = ("chunks",)
 
@@ -68,21 +75,21 @@ class OrdinalBitmap:
         self.chunks: dict[int, int] = {}
 
     def add_range(self, first: int, end: int) -> None:
-        """Add the ordinals first..end-1."""
+        """Add the message offsets `first` to `end - 1`."""
         chunks = self.chunks
         for chunk, bits in _range_pieces(first, end):
             chunks[chunk] = chunks.get(chunk, 0) | bits
 
     def add_mask(self, first: int, mask: int) -> None:
-        """Add `first + i` for every bit i of `mask`."""
+        """Add the message offset `first + i` for every set bit i of `mask`."""
         chunks = self.chunks
         for chunk, bits in _pieces(first, mask):
             chunks[chunk] = chunks.get(chunk, 0) | bits
 
     def take(self, first: int, count: int) -> int:
-        """Remove `count` ordinals starting at `first`.
+        """Remove the message offsets `first` to `first + count - 1` from the set.
 
-        Return the mask of those that were in the set.
+        Return a bitmask in which bit i is set if `first + i` was in the set.
         """
         found = 0
         for chunk, wanted in _range_pieces(first, first + count):
@@ -93,7 +100,9 @@ class OrdinalBitmap:
         return found >> (first & CHUNK_MASK)
 
     def above(self, floor: int) -> list[tuple[int, int]]:
-        """Return the ordinals at or above `floor`, as sorted (chunk number, bitmap) pairs."""
+        """Return the message offsets at or above `floor`, as sorted (chunk number, bitmap)
+        pairs.
+        """
         found = []
         for chunk in sorted(self.chunks):
             bits = self.chunks[chunk]
@@ -106,9 +115,9 @@ class OrdinalBitmap:
 
 
 class Cursor:
-    """The acknowledged ordinals (message numbers) of one subscription.
+    """The message offsets (ordinals) that one subscription has acknowledged.
 
-    `floor` is the first unacknowledged ordinal. Only `reset` can lower it.
+    `floor` is the first unacknowledged offset. Only `reset` can lower it.
     """
 
     __slots__ = ("_above", "_chunks", "_floor")
@@ -120,12 +129,12 @@ class Cursor:
 
     @property
     def floor(self) -> int:
-        """The first ordinal that is not acknowledged."""
+        """The offset of the first unacknowledged message."""
         return self._floor
 
     @property
     def highest(self) -> int:
-        """The ordinal after the highest acknowledged one."""
+        """The highest acknowledged message offset, plus one."""
         chunks = self.chunks()
         if not chunks:
             return self.floor
@@ -140,12 +149,13 @@ class Cursor:
     def chunk_count(self) -> int:
         """Number of bitmaps in memory.
 
-        Each costs about 600 bytes, except those with all bits set, which share one object.
+        Each bitmap costs about 600 bytes. Full bitmaps cost less, because they all share one
+        object.
         """
         return len(self._chunks)
 
     def add_range(self, first: int, end: int) -> None:
-        """Acknowledge the ordinals first..end-1."""
+        """Acknowledge the messages at offsets `first` to `end - 1`."""
         if first <= self._floor:
             self.advance(end)
             return
@@ -153,7 +163,7 @@ class Cursor:
             self._join(chunk, bits)
 
     def add_mask(self, first: int, mask: int) -> None:
-        """Acknowledge `first + i` for every bit i of `mask`."""
+        """Acknowledge the message at offset `first + i` for every set bit i of `mask`."""
         below = self._floor - first
         if below > 0:
             mask = mask >> below
@@ -163,12 +173,15 @@ class Cursor:
         self._settle()
 
     def add_chunks(self, chunks: Iterable[tuple[int, int]]) -> None:
-        """Acknowledge the ordinals in these (chunk, bits) pairs, as stored in a state record."""
+        """Acknowledge the messages given as (chunk number, bitmap) pairs.
+
+        State records store acknowledgements in this format.
+        """
         for chunk, bits in chunks:
             self.add_mask(chunk << CHUNK_BITS, bits)
 
     def advance(self, floor: int) -> None:
-        """Acknowledge all ordinals below `floor`, like a cumulative acknowledgement."""
+        """Acknowledge all messages before the offset `floor`, like a cumulative acknowledgement."""
         if floor <= self._floor:
             return
         last = floor >> CHUNK_BITS
@@ -185,7 +198,7 @@ class Cursor:
         self._settle()
 
     def reset(self, floor: int) -> None:
-        """Move the cursor to the ordinal `floor`, as in a seek.
+        """Move the cursor to the message offset `floor`, as in a seek.
 
         All earlier messages become acknowledged, and all messages from `floor` on become
         unacknowledged.
@@ -195,7 +208,9 @@ class Cursor:
         self._above = 0
 
     def mask(self, first: int, count: int) -> int:
-        """Return the mask of the acknowledged ordinals among the `count` starting at `first`."""
+        """Return a bitmask of the acknowledged messages at offsets `first` to `first + count
+        - 1`.
+        """
         below = self._floor - first
         if below >= count:
             return (1 << count) - 1
@@ -211,8 +226,9 @@ class Cursor:
         return found & ((1 << count) - 1)
 
     def chunks(self) -> list[tuple[int, int]]:
-        """Return the acknowledged ordinals above `floor`, as sorted (chunk number, bitmap)
-        pairs.
+        """Return the acknowledgements beyond the first unacknowledged message.
+
+        The result is a sorted list of (chunk number, bitmap) pairs.
         """
         return sorted(self._chunks.items())
 
@@ -232,7 +248,7 @@ class Cursor:
             self._chunks[chunk] = bits
 
     def _settle(self) -> None:
-        """Advance `floor` to the first unacknowledged ordinal."""
+        """Advance `floor` to the offset of the first unacknowledged message."""
         while True:
             chunk, offset = self._floor >> CHUNK_BITS, self._floor & CHUNK_MASK
             bits = self._chunks.get(chunk)

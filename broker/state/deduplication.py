@@ -1,12 +1,13 @@
 """Recognises batches that were already stored.
 
-A *source* is the state of one producer name. A producer's batches arrive in order, so its last
-sequence id tells new batches from old ones. Its latest batches are also remembered with their
-positions. A resent batch therefore gets its original message id, and can be told apart from a batch
-that only partly repeats stored messages.
+A *source* is the state of one producer name. A producer's batches arrive in order, so a batch is
+new if its sequence ids are above the last id seen. The producer's latest batches are also
+remembered with their positions. A resent batch therefore gets its original message id, and can be
+told apart from a batch that only partly repeats stored messages.
 
 A topic has one `Deduplication` for its log and one for its schedule of delayed messages, because
-the two are written independently. The one for the log also tracks producer epochs and idle times.
+the log and the schedule are written independently. The log's `Deduplication` also tracks producer
+epochs and idle times.
 
 Changes are written to the state ledger (`take_changes`). A new owner reads them back and replays
 the log's tail (`replay`) before anything is published.
@@ -22,16 +23,19 @@ from ledger.position import Position
 from magnetar.errors import InvalidArgument, ProducerFenced, SequenceOverlap
 
 CERTAIN_BATCHES = 1_024
-"""The number of restored batches from which a producer's history is assumed to be incomplete.
+"""If at least this many batches are restored for a producer, its history counts as incomplete.
 
-With this many, older batches may have been forgotten before the state was written.
+With so many batches, older batches may have been forgotten before the state was written.
 """
 AUTOMATIC_PREFIX = "~"
 """The prefix reserved for producer names that brokers generate."""
 
 
 class BatchInFlight:
-    """A batch that is being written. The callbacks in `waiting` get its position."""
+    """A batch that is being written.
+
+    Once the batch is stored, the callbacks in `waiting` are called with its position.
+    """
 
     __slots__ = ("count", "first", "last", "waiting")
 
@@ -70,7 +74,9 @@ class Source:
         self.changed: list[StoredBatch] = []
         self.idle_since_ms = 0
         self.history_truncated = False
-        """Whether batches older than those in `confirmed` were forgotten."""
+        """Whether older batches were forgotten, so that `confirmed` lists only the latest
+        batches.
+        """
         self.partitions = 0
         """The number of partitions that the topic had when this producer name was first used.
 
@@ -80,10 +86,11 @@ class Source:
     def check(
         self, first: int, last: int, ids: Iterable[int] | None = None
     ) -> BatchInFlight | StoredBatch | None:
-        """Return None if the batch is new, and otherwise the earlier batch that contains it.
+        """Return the earlier batch that this batch duplicates, or None if this batch is new.
 
-        The result's entry id is -1 if the earlier batch's position is no longer known. Pass `ids`
-        if the sequence ids have gaps.
+        `first` and `last` are the batch's first and last sequence ids. If the ids have gaps, also
+        pass all of them as `ids`. The result's entry id is -1 if the earlier batch's position is no
+        longer known.
 
         Raises SequenceOverlap if only the first part of the batch is stored. Raises InvalidArgument
         if the batch was rejected before and later batches have been stored since.
@@ -110,8 +117,8 @@ class Source:
     def _expect_all(self, ids: Iterable[int]) -> None:
         """Raise InvalidArgument if one of these sequence ids was skipped rather than stored.
 
-        Ids older than the remembered batches are not checked. Neither are ids above `last_pushed`,
-        the highest id submitted for writing.
+        An id is not checked if its batch may have been forgotten, or if it is higher than every id
+        submitted for writing.
         """
         ranges = sorted(
             [
@@ -142,7 +149,9 @@ class Source:
         return pending
 
     def overlapping(self, first: int, last: int) -> list[StoredBatch]:
-        """Return the remembered batches with ids in this range, oldest first."""
+        """Return the remembered batches with sequence ids between `first` and `last`, oldest
+        first.
+        """
         found = []
         for stored in reversed(self.confirmed):
             if stored.last_sequence_id < first:
@@ -188,8 +197,8 @@ class Deduplication:
         the name is reserved.
 
         A new epoch is at least `now_ms`, so that epochs are not reused after the topic is
-        re-created or restored. If two producers had the same name and epoch, the messages of one
-        would be mistaken for duplicates of the other's.
+        re-created or restored. With a reused name and epoch, a new producer's messages would be
+        mistaken for duplicates.
         """
         automatic = name.startswith(AUTOMATIC_PREFIX)
         if automatic and epoch == 0 and not new_name:
@@ -211,10 +220,10 @@ class Deduplication:
         return self._sources.get(name)
 
     def counterpart(self, of: Source) -> Source:
-        """Return the state for the same producer name as `of`, creating it if needed.
+        """Return this object's state for a producer name, creating the state if needed.
 
-        `of` belongs to the topic's other `Deduplication`: there is one for the log and one for the
-        schedule.
+        A topic has one `Deduplication` for its log and one for its schedule. The argument `of` is
+        the same producer's state in the other `Deduplication`.
         """
         source = self._sources.get(of.name)
         if source is None:
@@ -224,8 +233,8 @@ class Deduplication:
     def add_names(self, names: Iterable[str]) -> None:
         """Create empty deduplication state for each of these producer names that is unknown.
 
-        Only the log's `Deduplication` tracks idle times. Names that only the schedule knows must be
-        added to it, or they would never expire.
+        Call this on the log's `Deduplication` with the producer names from the schedule. Only the
+        log's `Deduplication` tracks idle times, so a name missing from it would never expire.
         """
         for name in names:
             if name not in self._sources:
@@ -236,13 +245,16 @@ class Deduplication:
         return [*self._sources]
 
     def closed(self, source: Source, now_ms: int) -> None:
-        """Record that a producer disconnected. A broker-generated name expires some time later."""
+        """Record that a producer disconnected, and start the idle time of its name.
+
+        Only broker-generated names expire after being idle.
+        """
         if self._sources.get(source.name) is source:
             source.idle_since_ms = max(now_ms, 1)
             self._dirty[source.name] = source
 
     def stored(self, source: Source, batch: BatchInFlight, ledger_id: int, entry_id: int) -> None:
-        """Record that the source's oldest batch in flight is stored."""
+        """Record that a producer's oldest batch in flight is now stored."""
         assert source.in_flight.popleft() is batch, "batches were stored out of order"
         source.store(batch.first, batch.last, ledger_id, entry_id, self._keep, batch.count)
         self._dirty[source.name] = source
@@ -280,7 +292,7 @@ class Deduplication:
         source.changed.clear()
 
     def mark_all_idle(self, now_ms: int) -> None:
-        """Start the expiry time of all broker-generated producer names.
+        """Start the idle time of all broker-generated producer names, so that unused names expire.
 
         Call this after loading the topic, when no producer is connected yet.
         """
@@ -294,10 +306,11 @@ class Deduplication:
             self._dirty.pop(name, None)
 
     def expire(self, now_ms: int, idle_ms: int) -> tuple[str, ...]:
-        """Forget and return the broker-generated producer names that were idle for `idle_ms`.
+        """Forget and return the broker-generated producer names that were idle for at least
+        `idle_ms`.
 
-        If there are more generated names than the limit allows, other idle ones are forgotten too,
-        longest idle first.
+        If the number of generated names still exceeds its limit, more idle names are forgotten,
+        starting with the longest idle.
         """
         idle = sorted(
             (source.idle_since_ms, source.name)

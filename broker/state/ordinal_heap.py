@@ -1,4 +1,4 @@
-"""A heap of ordinals, to drop the state of acknowledged entries without scanning all of it."""
+"""A heap of log entries by offset, used to find acknowledged entries without a full scan."""
 
 from __future__ import annotations
 
@@ -6,13 +6,17 @@ from collections.abc import Callable, Collection
 from heapq import heapify, heappop, heappush
 
 SPARE_ORDINALS = 64
-"""Number of stale items tolerated in the heap, beyond twice the number of live entries."""
+"""Number of stale items that the heap always tolerates.
+
+The heap is rebuilt once its size exceeds `SPARE_ORDINALS + 2 * live entries`.
+"""
 
 
 class OrdinalHeap:
-    """A min-heap of the first ordinals of the entries in `remembered`.
+    """A min-heap of log entries, each identified by the offset of its first message.
 
-    Entries that were removed from `remembered` are dropped lazily.
+    The caller owns `remembered`, the collection of entries that are still live. An entry removed
+    from that collection is dropped from the heap lazily.
     """
 
     __slots__ = ("_order", "_remembered")
@@ -22,7 +26,10 @@ class OrdinalHeap:
         self._order: list[int] = []
 
     def add(self, first_ordinal: int) -> None:
-        """Push an entry's first ordinal. Call this after adding the entry to `remembered`."""
+        """Push a log entry, given by the offset of its first message.
+
+        Call this after adding the entry to the `remembered` collection.
+        """
         heappush(self._order, first_ordinal)
         if len(self._order) > 2 * len(self._remembered) + SPARE_ORDINALS:
             self._order = list(self._remembered)
@@ -31,7 +38,7 @@ class OrdinalHeap:
     def forget_below(
         self, floor: int, length_of: Callable[[int], int], forget: Callable[[int], None]
     ) -> None:
-        """Call `forget` for each entry whose messages are all below `floor`.
+        """Call `forget` for each log entry whose messages are all before the offset `floor`.
 
         `length_of` returns an entry's number of messages.
         """

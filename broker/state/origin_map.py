@@ -1,8 +1,8 @@
 """Translates between a topic's local message numbers and the ids that all clusters share.
 
-The *origin id* of a message is the ledger that first stored it, and its number there. Neighbouring
-messages usually have consecutive ids, so the map stores ranges (`Run`). If only one cluster
-publishes, there is one range per ledger.
+A message's *origin id* consists of the ledger that first stored the message, and the message's
+number there. Neighbouring messages usually have consecutive ids, so the map stores ranges (`Run`).
+If only one cluster publishes, there is one range per ledger.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ class OriginLedger(NamedTuple):
     """The ledger that first stored a message, identified in the same way in all clusters.
 
     `origin` has the form `CLUSTER/TOPIC CREATION TIME`, so a re-created topic counts as a new
-    origin. `scheduled` is true for a ledger of delayed messages. Messages in such a ledger are
-    numbered by `schedule_number`, and all others by their ordinals.
+    origin. `scheduled` is true for a ledger of delayed messages. Delayed messages are numbered by
+    `schedule_number`. Messages in a log ledger are numbered by their offsets in the topic.
     """
 
     origin: str
@@ -53,9 +53,9 @@ class Run(NamedTuple):
         return self.first + self.length
 
     def within(self, first: int, end: int) -> Run:
-        """Return the part of this range with local numbers from `first` to `end - 1`.
+        """Return the part of this range with local message numbers from `first` to `end - 1`.
 
-        The result's length is zero or negative if there is no such part.
+        If no message is in that part, the returned range has a length of zero or less.
         """
         first, end = max(first, self.first), min(end, self.end)
         return Run(first, end - first, self.ledger, self.number + first - self.first)
@@ -96,8 +96,9 @@ def place_of(key: int) -> SchedulePlace:
 class OriginMap:
     """A map between local message numbers and origin ids, which are the same in all clusters.
 
-    The caller must add every message, in order. The map may merge two ranges across a gap in the
-    numbers. A message that was never added could lie in such a gap, and would get a wrong id.
+    The caller must add every message, in order. The map treats a gap in the added numbers as
+    unused, and may merge the ranges on both sides of the gap. An omitted message would therefore
+    get a wrong id.
     """
 
     def __init__(self) -> None:
@@ -145,7 +146,10 @@ class OriginMap:
         return next(self.between(number, number + 1), None)
 
     def find(self, ledger: OriginLedger, number: int, length: int) -> Iterator[Run]:
-        """Yield the ranges of local messages that have these ids in their origin ledger."""
+        """Yield the ranges of local messages that have the given origin ids.
+
+        The ids are `length` consecutive numbers in the origin `ledger`, starting at `number`.
+        """
         runs = self._by_ledger.get(ledger, [])
         start = max(bisect_right(runs, number, key=_NUMBER) - 1, 0)
         for at in range(start, bisect_left(runs, number + length, key=_NUMBER)):

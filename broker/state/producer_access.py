@@ -1,8 +1,9 @@
-"""Decides which producers may publish to a topic: any number of shared ones, or one exclusive one.
+"""Decides which producers may publish to a topic.
 
-Each exclusive producer gets a higher topic epoch. It may reconnect with that epoch, but is fenced
-if another producer was admitted meanwhile. This module does no I/O. The caller makes `record`
-durable before it responds to the producer.
+A topic has either any number of shared producers or one exclusive producer. Each exclusive producer
+gets a higher topic epoch. It may reconnect with that epoch, but is fenced if another producer was
+admitted meanwhile. This module does no I/O. The caller makes `ProducerAccess.record` durable before
+it responds to the producer.
 
 `DECISIONS` maps the state and the request to a decision, and `NEXT_STATE` maps the decision to the
 next state.
@@ -33,7 +34,7 @@ class AccessState(Enum):
     SHARED = "shared"
     """Shared producers are connected."""
     HELD = "held"
-    """A producer has exclusive access, though it may not have received the response yet."""
+    """A producer has been granted exclusive access. The response may still be on its way."""
     EXPECTED = "expected"
     """The topic moved to this broker, and its exclusive producer has a grace period to reconnect.
     """
@@ -131,7 +132,10 @@ class ProducerGrant:
     name: str
     mode: AccessMode
     topic_epoch: int = 0
-    """The epoch that the producer presented, and later the one granted. Shared access has 0."""
+    """The topic epoch: first the value in the producer's request, and later the value granted.
+
+    It is 0 for shared access.
+    """
     fenced: MagnetarError | None = None
     """The error with which the producer lost its access, or None."""
 
@@ -185,9 +189,11 @@ class ProducerAccess:
     def enter(self, grant: ProducerGrant, *, returning: bool = False) -> AccessResult:
         """Decide on a producer's request for access.
 
-        A shared producer is normally refused while others wait for exclusive access. Pass
-        `returning` to admit it anyway, if it is reconnecting and the topic has reserved a producer
-        slot for it. Raises ProducerBusy, ProducerFenced or InvalidArgument.
+        A shared producer is normally refused while other producers wait for exclusive access. If
+        `returning` is true, this rule is skipped. Set it for a reconnecting producer whose slot the
+        topic has reserved.
+
+        Raises ProducerBusy, ProducerFenced or InvalidArgument.
         """
         kind = self._classify(grant)
         decision = DECISIONS[self.state][kind]
@@ -216,10 +222,11 @@ class ProducerAccess:
         return AccessResult(decision)
 
     def leave(self, grant: ProducerGrant, *, permanently: bool) -> ProducerGrant | None:
-        """Remove a producer that closed (`permanently`) or lost its connection.
+        """Remove a producer from the topic.
 
-        Return the waiting producer that now gets exclusive access, if any. It is safe to call this
-        twice, or for a fenced producer.
+        `permanently` is true if the producer closed, and false if it lost its connection. Return
+        the waiting producer that now gets exclusive access, if any. It is safe to call this twice,
+        or for a fenced producer.
         """
         if grant in self._shared:
             self._shared.discard(grant)
@@ -269,7 +276,7 @@ class ProducerAccess:
         return tuple(out)
 
     def _regain(self, grant: ProducerGrant) -> tuple[ProducerGrant, ...]:
-        """Readmit the exclusive producer, and end its older stream if that is still open."""
+        """Readmit the exclusive producer, and end its older stream if that stream is still open."""
         before, self._holder = self._holder, grant
         self.state = NEXT_STATE[Decision.REGAINED]
         if before is None:

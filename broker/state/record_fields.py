@@ -36,7 +36,7 @@ class Writer:
     def bitmap(self, bits: int) -> None:
         """Write a bitmap in little-endian order, compressed if that saves space.
 
-        The lowest bit of the length prefix says whether it is compressed.
+        The lowest bit of the length prefix says whether the bitmap is compressed.
         """
         raw = bits.to_bytes((bits.bit_length() + 7) // 8, "little")
         if len(raw) >= COMPRESS_FROM_BYTES:

@@ -1,6 +1,7 @@
 """Tracks failed messages: how often and why they failed, and when they are due again.
 
-This state survives a change of owner. Messages that never failed cost nothing here.
+This state survives a move of the topic to another broker. Nothing is stored for messages that never
+failed.
 """
 
 from __future__ import annotations
@@ -17,13 +18,13 @@ from magnetar.dead_letter import MAX_REASON_BYTES
 REASONS_BYTES = 4 << 20
 """Limit on the total size of one subscription's distinct failure reasons.
 
-Beyond it, new reasons are truncated to `SHORT_REASON_BYTES`.
+Once the limit is reached, new reasons are truncated to `SHORT_REASON_BYTES`.
 """
 SHORT_REASON_BYTES = 64
 RECORD_BYTES = 256 * 1024
 """Approximate maximum size of a state record."""
 COUNT_BYTES = 24
-"""Approximate size of one count in a record, without its bitmap and reason."""
+"""Approximate size of one redelivery count in a state record, without its bitmap and reason."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,8 +40,8 @@ class History:
     def left_s(self, now_ms: int) -> float:
         """Return the remaining redelivery delay.
 
-        The result never exceeds the full delay, `delay_ms`. The due time may have been set by
-        another broker whose clock is ahead.
+        The result is capped at the full delay, `delay_ms`, because a broker whose clock was ahead
+        may have set the due time.
         """
         return max(0, min(self.due_ms - now_ms, self.delay_ms)) / 1000
 
@@ -49,9 +50,10 @@ NEVER_FAILED = History()
 
 
 class RedeliveryCounts:
-    """The failure histories of one subscription's messages, by the first ordinal of their entry.
+    """The failure histories of one subscription's messages, grouped by log entry.
 
-    An entry is forgotten once it is acknowledged.
+    An entry is identified by the offset of its first message, and is forgotten once it is
+    acknowledged.
     """
 
     __slots__ = ("_changes", "_histories", "_order", "_reasons", "_recorded", "suspects", "version")
@@ -92,10 +94,10 @@ class RedeliveryCounts:
         return self._reasons.shortened
 
     def set(self, first_ordinal: int, mask: int, history: History) -> None:
-        """Record a failure of the messages in `mask`.
+        """Record a failure of some messages of a log entry. `mask` is a bitmask of these messages.
 
-        If a message already blocks later messages with the same key (its `holds` flag), it
-        continues to block them.
+        A failed message can block later messages with the same key. Once its `holds` flag is set, a
+        new failure does not clear the flag.
         """
         for part, before in self.split(first_ordinal, mask):
             self._put(first_ordinal, part, replace(history, holds=history.holds or before.holds))
@@ -104,13 +106,16 @@ class RedeliveryCounts:
             self._changes[first_ordinal] = self._changes.get(first_ordinal, 0) | mask
 
     def raise_to(self, first_ordinal: int, mask: int, count: int) -> None:
-        """Raise the redelivery count of the messages in `mask` to at least `count`."""
+        """Raise the redelivery count of some messages of a log entry to at least `count`.
+
+        `mask` is a bitmask of these messages.
+        """
         for part, before in self.split(first_ordinal, mask):
             if part and before.count < count:
                 self.set(first_ordinal, part, replace(before, count=count))
 
     def restore(self, counted: RedeliveryCount) -> None:
-        """Apply a stored redelivery count, which replaces earlier ones for the same messages."""
+        """Apply a stored redelivery count, replacing any earlier count for the same messages."""
         self._put(
             counted.first_ordinal,
             counted.mask,
@@ -139,7 +144,11 @@ class RedeliveryCounts:
             self._reasons.drop(history.reason)
 
     def split(self, first_ordinal: int, mask: int) -> list[tuple[int, History]]:
-        """Split a non-empty mask into parts by failure history, sorted by their first message."""
+        """Group some messages of a log entry by their failure history.
+
+        `mask` is a nonzero bitmask of the messages. The result has (bitmask, history) pairs, sorted
+        by each group's first message.
+        """
         histories = self._histories.get(first_ordinal)
         if histories is None:
             return [(mask, NEVER_FAILED)]
@@ -153,9 +162,9 @@ class RedeliveryCounts:
         return sorted(parts, key=_first_message)
 
     def delivered_at_least(self, times: int) -> list[int]:
-        """Return the entries with a message that was delivered at least `times` times.
+        """Return the log entries in which some message has a redelivery count of `times` or more.
 
-        Each entry is given by its first ordinal, in ascending order.
+        Each entry is given by the offset of its first message, in ascending order.
         """
         return sorted(
             ordinal
@@ -164,7 +173,9 @@ class RedeliveryCounts:
         )
 
     def mask_delivered(self, first_ordinal: int, times: int) -> int:
-        """Return the mask of the entry's messages with a redelivery count of at least `times`."""
+        """Return a bitmask of the log entry's messages whose redelivery count is `times` or
+        more.
+        """
         mask = 0
         for history, messages in self._histories.get(first_ordinal, {}).items():
             if history.count >= times:
@@ -189,7 +200,9 @@ class RedeliveryCounts:
                 self._drop(first)
 
     def forget_below(self, floor: int) -> None:
-        """Forget the entries that end before `floor`, the first unacknowledged ordinal."""
+        """Forget the log entries that end before `floor`, the first unacknowledged message
+        offset.
+        """
         if self.suspects:
             self.suspects.forget_below(floor)
         self._order.forget_below(floor, self._length_of, self._drop)
@@ -206,7 +219,9 @@ class RedeliveryCounts:
         self._reasons.clear()
 
     def take_changes(self) -> list[RedeliveryCount]:
-        """Return the counts of unacknowledged entries that changed since the last call."""
+        """Return the redelivery counts that changed since the last call, omitting acknowledged
+        entries.
+        """
         changes, self._changes = self._changes, {}
         return [
             _record(ordinal, messages & mask, history)
@@ -238,7 +253,10 @@ class _Reasons:
         return self._bytes + MAX_REASON_BYTES > REASONS_BYTES
 
     def take(self, reason: str) -> str:
-        """Add a reference to a reason and return it, truncated if the size limit is reached."""
+        """Add a reference to a failure reason, and return the reason.
+
+        The reason is truncated if the size limit is reached.
+        """
         if reason not in self._uses:
             size = len(reason.encode())
             if self._bytes + size > REASONS_BYTES:

@@ -28,9 +28,9 @@ class RunsAdded:
 class Received:
     """A record of how far messages from other clusters have arrived.
 
-    `watermarks` has the id after the last message received from each origin topic, separately for
-    its log and its schedule. `complete_until_ms` has, for each cluster, the time up to which all
-    its messages have arrived.
+    `watermarks` has the id after the last message received from each origin topic. The origin's log
+    and schedule have separate ids. `complete_until_ms` gives a time for each cluster: all of that
+    cluster's messages up to this time have arrived.
     """
 
     watermarks: tuple[tuple[OriginLedger, int], ...]
@@ -40,8 +40,8 @@ class Received:
 class Progress(NamedTuple):
     """A position in a topic's log and schedule.
 
-    It consists of the log's next ordinal, the schedule's last record, and the sequence number of
-    the next delayed message.
+    It consists of the log's next message offset, the position of the schedule's last record, and
+    the sequence number of the next delayed message.
     """
 
     ordinal: int = 0
@@ -58,33 +58,36 @@ class Progress(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class PeerCheck:
-    """The state for comparing a topic with a peer's copy, and for resending what the peer lacks
-    (G9).
-    """
+    """The state for finding and resending the messages that a peer's copy of a topic lacks (G9)."""
 
     start: int = 0
-    """The first ordinal that the peer is meant to have."""
+    """The offset of the first message that the peer is meant to have."""
     ended_ms: int = 0
-    """The creation time of the newest topic of this name that the peer deleted on purpose.
+    """The creation time of the peer's most recently deleted copy of this topic.
 
-    Messages published to that topic or an older one are not sent back to the peer.
+    Only deliberate deletions count. Messages first published to that copy or an older copy are not
+    sent back to the peer.
     """
     sent: tuple[tuple[OriginLedger, int], ...] = ()
     """For each origin, the id after the last message that the peer has confirmed."""
     counted_below: int = 0
-    """Messages below this ordinal that the peer lost have already been counted as dropped, and are
-    not counted again.
+    """The message offset below which the peer's lost messages have already been counted as dropped.
+
+    It keeps these messages from being counted twice.
     """
     refill_below: int = 0
     origins: tuple[str, ...] = ()
-    """The origins whose messages are normally not sent to this peer, but must be resent to it."""
+    """The origin topics whose messages must be resent to this peer, although the normal route omits
+    them.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class PeerCursor:
-    """The progress that a peer cluster has confirmed.
+    """The replication progress that a peer cluster has confirmed.
 
-    When the peer is removed from the policy, the cursor is kept with `active` set to false.
+    When the peer is removed from the `replication_clusters` policy, the cursor is kept with
+    `active` set to false.
     """
 
     cluster: str
@@ -103,8 +106,9 @@ class PeerCursor:
     began.
     """
     check: PeerCheck | None = None
-    """The state for detecting messages that the peer lost, or None until both clusters support
-    that.
+    """The state for detecting messages that the peer lost.
+
+    It is None until both clusters support this detection.
     """
 
 
@@ -116,11 +120,14 @@ class SubscriptionShared:
     generation: int = 0
     """A version number that increases with each seek and deletion of the subscription.
 
-    A peer's acknowledgements with a lower version are ignored for the messages that the latest seek
-    applies to (see `seek_scope`).
+    A peer's acknowledgement with a lower version predates the latest seek. The acknowledgement is
+    ignored if that seek covers the message (see `seek_scope`).
     """
     start: int = 0
-    """The ordinal at which the subscription began. Earlier messages were skipped, not consumed."""
+    """The message offset at which the subscription began.
+
+    Earlier messages were skipped, not consumed.
+    """
     adopted: bool = False
     """Whether the subscription was created by replication rather than by a local client."""
     deleted: bool = False
@@ -130,9 +137,10 @@ class SubscriptionShared:
     This is set only if the local subscription was created by replication.
     """
     seek_scope: tuple[tuple[OriginLedger, int], ...] = ()
-    """For each origin, the id after the last message that the latest seek applies to.
+    """The boundary of the latest seek, as one message id for each origin topic.
 
-    Empty means that the seek applies to all messages.
+    The seek applies only to messages before these ids. If the tuple is empty, the seek applies to
+    all messages.
     """
 
 
@@ -150,7 +158,7 @@ class AcknowledgementsHeld:
 
 @dataclass(frozen=True, slots=True)
 class BacklogDropped:
-    """A record that this cluster dropped a subscription's backlog below an ordinal.
+    """A record that this cluster dropped a subscription's backlog before a message offset.
 
     The dropped messages are not replicated as acknowledged, so peers still deliver them.
     """
@@ -163,8 +171,9 @@ class BacklogDropped:
 class LedgerOffset:
     """A record of a number that is added to local ledger ids in cross-cluster message ids (G8).
 
-    It keeps those ids unique if a restore causes ledger ids to be reused. It applies from
-    `first_log_ledger` on in the log, and from `first_schedule_ledger` on in the schedule.
+    Adding the number keeps message ids unique if a restore causes ledger ids to be reused. The
+    number applies to log ledgers from `first_log_ledger` on, and to schedule ledgers from
+    `first_schedule_ledger` on.
     """
 
     first_log_ledger: int

@@ -1,8 +1,8 @@
 """The part of a topic's state that belongs to replication.
 
-It records where each message was first published, and how far each origin's messages have arrived.
-Both are derived from the entries of the log and the schedule. They are written with each
-checkpoint, and recovery replays the entries stored after the last checkpoint.
+The state records where each message was first published, and how far each origin's messages have
+arrived. This information is derived from the entries of the log and the schedule, and is written
+with each checkpoint. Recovery replays the entries stored after the last checkpoint.
 """
 
 from __future__ import annotations
@@ -41,8 +41,9 @@ from magnetar.runtime.network import Buffer
 RUNS_PER_RECORD: Final = 2_000
 CHUNKS_PER_RECORD: Final = 256
 DUE: Final = -1
-"""The value sent in place of the origin's entry id for a delayed message that is replicated only
-after it became due.
+"""A placeholder for the origin's entry id in a replicated batch.
+
+It marks a delayed message that became due before it was replicated.
 """
 
 
@@ -76,12 +77,13 @@ class Watermarks:
         self._ends[key] = max(self._ends.get(key, (ledger, 0)), (ledger, end))
 
     def passed(self, ledger: OriginLedger, number: int, length: int) -> int:
-        """Return how many of these messages are at or before the highest one seen from their
+        """Return how many messages of a range are at or before the highest id seen from their
         origin.
 
-        Messages are compared by ledger id first, and then by message number. Numbers alone are not
-        enough: an origin that was restored from a backup reuses them. The ledger ids that it
-        reports are never reused (G8).
+        The range has `length` messages of `ledger`, starting at message `number`.
+
+        Ids are compared by ledger id first, and then by message number. An origin reuses message
+        numbers after a restore from a backup, but it never reports the same ledger id again (G8).
         """
         last, end = self._ends.get((ledger.origin, ledger.scheduled), (ledger, 0))
         if ledger != last:
@@ -97,17 +99,16 @@ class ReplicationState:
         This becomes true permanently once the topic replicates to or from a peer.
         """
         self.own_origin = HERE
-        """The name by which peers identify this topic as an origin. Local state uses `HERE`
-        instead.
+        """The name by which peers identify this topic as the origin of a message.
 
-        The name is needed to recognise this topic's own messages when peers send them back after a
-        restore.
+        After a restore, peers send this topic's lost messages back, and the name identifies them as
+        the topic's own. Locally stored state uses `HERE` in place of the name.
         """
         self.log = OriginMap()
         self.schedule = OriginMap()
         self.watermarks = Watermarks()
         self.forgotten = Watermarks()
-        """For each origin, the id after the last message whose id mapping was discarded."""
+        """For each origin, the id that follows the last message dropped from the id maps."""
         self.offsets: list[LedgerOffset] = []
         self.complete_until_ms: dict[str, int] = {}
         self.cursors: dict[str, PeerCursor] = {}
@@ -115,7 +116,9 @@ class ReplicationState:
         self.dropped_below: dict[str, int] = {}
         self.held: dict[tuple[str, OriginLedger], OrdinalBitmap] = {}
         self._written = 0, 0
-        """How far `log` and `schedule` have been written to the state ledger, as local numbers."""
+        """The local message numbers up to which the id maps `log` and `schedule` have been
+        persisted.
+        """
         self._replayed: list[tuple[int, Prefix, int, Sequence[int]]] = []
 
     @property
@@ -139,9 +142,9 @@ class ReplicationState:
         return OriginLedger(name, origin.ledger_id, scheduled=origin.entry_id == DUE)
 
     def listed(self, ledger: OriginLedger, number: int, length: int) -> int:
-        """Return a bitmask that shows which of these origin ids are mapped to local messages.
+        """Return a bitmask that shows which origin ids in a range are mapped to local messages.
 
-        The ids are the `length` consecutive ones that start at `number` in the origin `ledger`.
+        The range has `length` consecutive ids in the origin `ledger`, starting at `number`.
         """
         mask = 0
         for origins in (self.log, self.schedule):
@@ -150,7 +153,10 @@ class ReplicationState:
         return mask
 
     def had(self, ledger: OriginLedger, number: int, length: int) -> int:
-        """Return a mask that shows which of these messages the topic has, or once had (G1)."""
+        """Return a bitmask that shows which messages in a range the topic has, or once had (G1).
+
+        The range has `length` consecutive ids in the origin `ledger`, starting at `number`.
+        """
         if not self.verifies:
             return full_mask(self.watermarks.passed(ledger, number, length))
         forgotten = full_mask(self.forgotten.passed(ledger, number, length))
@@ -161,8 +167,9 @@ class ReplicationState:
         return bisect_right(self.offsets, ledger_id, key=first)
 
     def forget_offsets(self, log: Iterable[int], schedule: Iterable[int]) -> None:
-        """Drop the `LedgerOffset` records that none of these ledgers uses. The newest record is
-        always kept.
+        """Drop the `LedgerOffset` records that apply to none of the given ledgers.
+
+        `log` and `schedule` are ledger ids. The newest record is always kept.
         """
         used = {len(self.offsets), *(self._offsets_up_to(one, False) for one in log)}
         used.update(self._offsets_up_to(one, True) for one in schedule)
@@ -182,8 +189,8 @@ class ReplicationState:
         """Queue a log entry that was replayed during recovery. The `loaded` method applies it
         later.
 
-        Applying the entry may need the cross-cluster ids of delayed messages. These ids are stored
-        in the schedule, which is loaded after the log.
+        The entry cannot be applied yet, because that may need the cross-cluster ids of delayed
+        messages. These ids are stored in the schedule, which is loaded after the log.
         """
         if self.tracking:
             self._replayed.append((ledger_id, prefix, count, fired_keys(prefix, batch)))
@@ -226,7 +233,9 @@ class ReplicationState:
 
     @property
     def unsent_records_after(self) -> list[Position]:
-        """The position of the last schedule record that each active peer has confirmed."""
+        """For each active peer, the position of the last schedule record that the peer has
+        confirmed.
+        """
         return [one.confirmed.record for one in self.cursors.values() if one.active]
 
     # --- records
@@ -303,7 +312,7 @@ class ReplicationState:
 def fired_keys(prefix: Prefix, batch: Buffer) -> list[int]:
     """Return the `schedule_key` that each message of a log entry had while it was delayed.
 
-    The list is empty unless the entry consists of due messages from this topic's schedule.
+    The list is empty if the entry's messages did not come from this topic's schedule.
     """
     if prefix.mark is None:
         return []

@@ -17,9 +17,10 @@ from magnetar.ids import EntryId, LedgerId
 
 
 class SchedulePositions:
-    """The schedule's checkpointed state.
+    """The checkpointed state of a topic's schedule of delayed messages.
 
-    `position` is the last schedule record reflected in `sources` and `next_sequence`.
+    `sources` (the deduplication state) and `next_sequence` reflect all schedule records up to and
+    including `position`.
     """
 
     def __init__(self, limits: BrokerLimits) -> None:
@@ -31,10 +32,10 @@ class SchedulePositions:
         checkpoint.
         """
         self.durable_position = BEFORE_FIRST
-        """The last schedule record reflected in a durable checkpoint.
+        """The position of the last schedule record reflected in a durable checkpoint.
 
         Recovery rebuilds the deduplication state from the checkpoint and the records after this
-        one.
+        position.
         """
 
     def restore(self, record: ScheduleProgress | ScheduleSourcesAdvanced) -> None:
@@ -51,9 +52,9 @@ class SchedulePositions:
                 self.restored_mark = ScheduleMark(record.fired_due_ms, record.fired_sequence)
 
     def changes(self, fired: ScheduleMark) -> list[StateRecord]:
-        """Return the records to write before the next checkpoint.
+        """Return the state records to write before the next checkpoint.
 
-        There are none if the schedule was never used.
+        The list is empty if the schedule was never used.
         """
         return self._records(self.sources.take_changes(), fired)
 

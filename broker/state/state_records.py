@@ -41,7 +41,8 @@ class SubscriptionDeleted:
 
 @dataclass(frozen=True, slots=True)
 class Acknowledged:
-    """A record that acknowledges all ordinals below `floor`, and those set in `chunks`.
+    """A record that acknowledges all messages before the offset `floor`, and the messages in
+    `chunks`.
 
     See `broker.state.cursor` for the format of chunks.
     """
@@ -53,7 +54,7 @@ class Acknowledged:
 
 @dataclass(frozen=True, slots=True)
 class CursorReset:
-    """A record of a seek. All ordinals from `floor` on become unacknowledged."""
+    """A record of a seek. All messages from the offset `floor` on become unacknowledged."""
 
     name: str
     floor: int
@@ -72,10 +73,10 @@ class FilterSet:
 class OptionsSet:
     """A record of a subscription's new options for failed messages.
 
-    `hold_failed_keys` is 0 for the subscription type's default, 1 to hold later messages of the
-    same key, and 2 to let them pass. `max_deliveries` is 0 for no limit. `dead_letter_topic` is
-    empty for the default topic. `roles` are the roles of the client that chose the dead-letter
-    topic. The `roles` field is written only if all brokers can read it.
+    `hold_failed_keys` says whether a failed message blocks later messages with the same key: 1
+    means yes, 2 means no, and 0 means the subscription type's default. `max_deliveries` is 0 for no
+    limit. `dead_letter_topic` is empty for the default topic. `roles` are the roles of the client
+    that chose the dead-letter topic. The `roles` field is written only if all brokers can read it.
     """
 
     name: str
@@ -111,12 +112,12 @@ class SeeksCounted:
 
 @dataclass(frozen=True, slots=True)
 class RedeliveryCount:
-    """The redelivery count of some messages of one entry.
+    """The redelivery count of some messages of one log entry.
 
-    `first_ordinal` identifies the entry, and `mask` selects the messages. `reason` is the cause of
-    their last failure. They are due again `delay_ms` after that failure, at the wall-clock time
-    `due_ms`. If `holds` is true, they block later messages with the same keys, provided that the
-    subscription's options allow it.
+    `first_ordinal` is the offset of the entry's first message, and `mask` is a bitmask of the
+    failed messages. `reason` is the cause of their last failure. The messages are due again
+    `delay_ms` after that failure, at the wall-clock time `due_ms`. If `holds` is true and the
+    subscription's options allow blocking, the messages block later messages with the same keys.
     """
 
     first_ordinal: int
@@ -142,10 +143,11 @@ class Redelivered:
 
 @dataclass(frozen=True, slots=True)
 class Suspected:
-    """A record of messages that were in flight to a lost consumer, and may have crashed it.
+    """A record of messages that may have crashed a consumer, because they were in flight to it.
 
-    `marks` has (first ordinal of the entry, mask) pairs. The record is written only if all brokers
-    can read it (see `metadata.levels`).
+    `marks` has a pair for each log entry: the offset of its first message, and a bitmask of the
+    suspected messages. The record is written only if all brokers can read it (see
+    `metadata.levels`).
     """
 
     name: str
@@ -204,10 +206,10 @@ class SourcesForgotten:
 
 @dataclass(frozen=True, slots=True)
 class Checkpoint:
-    """A record saying that the preceding state records reflect the log up to this entry, inclusive.
+    """A record that marks a position in the topic's log as checkpointed.
 
-    Recovery replays the log from the next entry on. The position (-1, -1) is before the first
-    entry.
+    The preceding state records reflect the log up to and including that position. Recovery replays
+    the log from the next entry on. The position (-1, -1) is before the first entry.
     """
 
     ledger_id: int
@@ -218,7 +220,9 @@ class Checkpoint:
 
 @dataclass(frozen=True, slots=True)
 class PlannedPart:
-    """The messages of one log entry that are part of a batch to copy to another topic."""
+    """The messages that one log entry contributes to a batch of dead letters or redriven
+    messages.
+    """
 
     ledger_id: int
     entry_id: int
@@ -228,9 +232,10 @@ class PlannedPart:
 
 @dataclass(frozen=True, slots=True)
 class ForwardPlanned:
-    """A record of the next batch of dead letters or redriven messages to copy to `target`.
+    """A record of the next batch of dead letters or redriven messages to copy to the topic
+    `target`.
 
-    It has the batch's messages and its first sequence id.
+    The record lists the batch's messages and its first sequence id.
     """
 
     name: str
@@ -248,8 +253,8 @@ class ForwardPlanned:
 class TopicEpoch:
     """A record of the latest epoch granted to an exclusive producer.
 
-    `claimant` is the producer that may reconnect with this epoch, or empty. `connected` is true if
-    that producer had exclusive access when the record was written.
+    `claimant` names the producer that may reconnect with this epoch, and is empty if no producer
+    may. `connected` is true if that producer had exclusive access when the record was written.
     """
 
     epoch: int
@@ -277,7 +282,7 @@ class ScheduleProgress:
 class ScheduleSourcesAdvanced:
     """A record of changes to the schedule's deduplication state.
 
-    Its positions refer to the schedule's ledgers.
+    The batch positions in this record refer to the schedule's ledgers, not to the topic's log.
     """
 
     sources: tuple[SourceProgress, ...]
@@ -285,10 +290,10 @@ class ScheduleSourcesAdvanced:
 
 @dataclass(frozen=True, slots=True)
 class LogLength:
-    """A record of a log ledger's size and range of ordinals, up to and including this entry.
+    """A record of a log ledger's size and range of message offsets, up to a given entry.
 
-    Recovering a ledger that was left open does not yield these values, so they are kept in the
-    state ledger.
+    The values include that entry. They are kept in the state ledger because ledger recovery cannot
+    determine them for a ledger that was left open.
     """
 
     ledger_id: int
@@ -470,7 +475,7 @@ def _write_redelivered(record: Redelivered) -> Writer:
 def _write_failed(record: Redelivered) -> Writer:
     """Encode redelivery counts with their delays and reasons.
 
-    Each reason is stored once, and counts refer to it by index, with 0 for none.
+    Each reason is stored once. A count refers to its reason by index, and index 0 means no reason.
     """
     out = Writer(_Kind.FAILED)
     out.text(record.name)

@@ -1,7 +1,7 @@
 """Names of subscriptions, including the members of broadcast groups.
 
-Each member is a subscription of its own. Its name joins group and member with a control character,
-which clients may not use in names.
+Each member is a subscription of its own. The subscription's name is the group name and the member
+name, joined by a control character. Clients may not use control characters in names.
 """
 
 from __future__ import annotations
@@ -41,7 +41,10 @@ def member_name(group: str, member: str) -> str:
 
 
 def group_of(name: str) -> str:
-    """Return the subscription name that clients use. For a broadcast member, that is its group."""
+    """Return the subscription name that clients use.
+
+    For a member of a broadcast group, this is the group's name.
+    """
     return name.partition(SEPARATOR)[0]
 
 

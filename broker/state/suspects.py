@@ -23,7 +23,8 @@ ENTRIES_PER_RECORD = 10_000
 class Suspects:
     """One subscription's messages that were in flight to a lost consumer, and may have crashed it.
 
-    They are stored as masks, keyed by the first ordinal of their entry.
+    The messages are stored as one bitmask per log entry, keyed by the offset of the entry's first
+    message.
     """
 
     __slots__ = ("_changes", "_masks", "_order", "_recorded")
@@ -46,11 +47,16 @@ class Suspects:
         return bool(self._changes)
 
     def of(self, first_ordinal: int) -> int:
-        """Return the mask of the entry's messages that are suspected of crashing a consumer."""
+        """Return a bitmask of the log entry's messages that are suspected of crashing a
+        consumer.
+        """
         return self._masks.get(first_ordinal, 0)
 
     def add(self, first_ordinal: int, mask: int) -> None:
-        """Mark these messages of the entry as suspected of crashing a consumer."""
+        """Mark some messages of a log entry as suspected of crashing a consumer.
+
+        `mask` is a bitmask of these messages.
+        """
         before = self._masks.get(first_ordinal, 0)
         if mask & ~before:
             self.restore(first_ordinal, mask)
@@ -58,7 +64,9 @@ class Suspects:
                 self._changes.add(first_ordinal)
 
     def restore(self, first_ordinal: int, mask: int) -> None:
-        """Mark messages like `add`, but without queueing a write to the state ledger."""
+        """Mark messages as suspected of crashing a consumer, without writing to the state
+        ledger.
+        """
         if first_ordinal in self._masks:
             self._masks[first_ordinal] |= mask
         else:
@@ -70,11 +78,15 @@ class Suspects:
         self._masks.pop(first_ordinal, None)
 
     def forget_below(self, floor: int) -> None:
-        """Forget the entries that end before `floor`, the first unacknowledged ordinal."""
+        """Forget the log entries that end before `floor`, the first unacknowledged message
+        offset.
+        """
         self._order.forget_below(floor, lambda first: self._masks[first].bit_length(), self.forget)
 
     def forget_acknowledged(self, cursor: Cursor) -> None:
-        """Forget all entries whose marked messages are acknowledged. This scans every entry."""
+        """Forget each log entry whose suspected messages are all acknowledged. This scans every
+        entry.
+        """
         for first, mask in list(self._masks.items()):
             if not mask & ~cursor.mask(first, mask.bit_length()):
                 self.forget(first)

@@ -87,7 +87,7 @@ class MarkBlock:
 class Index:
     """An index of a sorted run's message blocks or tombstone blocks.
 
-    For each block it has the first sort key, and the number of items in all earlier blocks.
+    For each block, the index has the first sort key and the number of items in all earlier blocks.
     """
 
     dues_ms: array[int]

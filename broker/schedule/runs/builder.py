@@ -45,8 +45,8 @@ class _Marks:
 class RunBuilder:
     """Encodes a sorted run block by block. The input must already be sorted.
 
-    Each `add` method may return a full block to write, and each `end` method returns the last,
-    partial block, if any.
+    The `add` methods return a block to write whenever a block is full. The `end` methods return the
+    remaining partial block, if there is one.
     """
 
     def __init__(self, limits: BlockLimits | None = None) -> None:
@@ -138,5 +138,5 @@ class RunBuilder:
 
 
 def _with(names: NameRange, place: SchedulePlace) -> NameRange:
-    """Extend the range to end at `place`."""
+    """Return the message id range `names`, extended to end at the id `place`."""
     return NameRange(place if names.is_empty else names.first, place)

@@ -10,8 +10,8 @@ from magnetar.entry import EntryView, SchedulePlace
 class Due(NamedTuple):
     """A delayed message inside a decoded entry.
 
-    The `name` property returns the message's id. The `place` field holds that id, or None if the id
-    must be read from the entry.
+    Use the `name` property to get the message's id. It returns the `place` field, or reads the id
+    from the entry if `place` is None.
     """
 
     view: EntryView

@@ -27,7 +27,10 @@ from magnetar.ids import LedgerId
 from metadata.topics import ScheduleRun
 
 NAME_BLOCKS: Final = 32
-"""Number of message id index blocks to cache. Requests often concern neighbouring ids."""
+"""Number of blocks of the message id index to cache.
+
+Caching helps because consecutive requests often ask for neighbouring ids.
+"""
 
 T = TypeVar("T")
 
@@ -89,8 +92,9 @@ class RunReader:
         return names[at] if at < len(names) and names[at].place == place else None
 
     async def message(self, runs: Iterable[Run], mark: ScheduleMark) -> Due | None:
-        """Return the message with this sort key, even if it has a tombstone, or None if not
-        found.
+        """Return the message with the sort key `mark`, or None if these sorted runs lack it.
+
+        Tombstones are ignored, so the message may have been cancelled.
         """
         before = ScheduleMark(mark.due_ms, mark.sequence - 1)
         for run in runs:
@@ -102,10 +106,10 @@ class RunReader:
     async def page(
         self, run: Run, after: ScheduleMark, limit: int, convert: Callable[[ScheduleMark, Due], T]
     ) -> list[tuple[ScheduleMark, T]]:
-        """Return up to `limit` of a run's messages with sort keys after `after`.
+        """Return at most `limit` messages of a sorted run, starting past the sort key `after`.
 
-        Messages that have a tombstone are included. Each message is passed through `convert`, so
-        that its block need not stay in memory.
+        Tombstones are ignored, so cancelled messages are included. Each message is passed through
+        `convert`, so that its block need not stay in memory.
         """
         found: list[tuple[ScheduleMark, T]] = []
         index = run.footer.messages
@@ -143,11 +147,11 @@ class RunReader:
         limit: int,
         convert: Callable[[ScheduleMark, Due], T],
     ) -> tuple[list[tuple[ScheduleMark, T]], ScheduleMark | None]:
-        """Return the pending messages in these runs with sort keys after `after`, in order.
+        """List the pending messages in these sorted runs, starting past the sort key `after`.
 
-        At most `limit` are read from each run, and each is passed through `convert`. The second
-        result is the sort key up to which the list is complete, or None if it reaches the end of
-        all runs.
+        At most `limit` messages are read from each run, and each message is passed through
+        `convert`. Return the messages in delivery order, and the sort key up to which the list is
+        complete. That key is None if all runs were read to the end.
         """
         pages = [await self.page(run, after, limit, convert) for run in runs]
         cut = [page[-1][0] for page in pages if len(page) == limit]

@@ -1,7 +1,7 @@
 """A completely written sorted run: its index, and cursors over its messages and tombstones.
 
-A cursor does no I/O. It says which blocks it needs, the caller loads them, and the cursor drops
-each block after use.
+A cursor does no I/O. It reports which blocks it needs, and the caller loads those blocks. The
+cursor drops each block after use.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class MarkCursor:
     def head(self) -> tuple[int, int] | None:
         """The next sort key (due time and sequence number), or None at the end.
 
-        It is only a lower bound while the cursor is not `ready`.
+        While `ready` is false, the value is only a lower bound for that key.
         """
         if self._number >= len(self._index):
             return None
@@ -52,15 +52,13 @@ class MarkCursor:
 
     @property
     def left(self) -> int:
-        """Number of remaining items. It is exact only while the cursor is `ready`."""
+        """Number of remaining items. The number is exact only while `ready` is true."""
         if self._number >= len(self._index):
             return 0
         return self._index.count - self._index.before[self._number] - max(self._at, 0)
 
     def wanted(self, until_ms: int) -> list[int]:
-        """Return the numbers of the blocks to load next, to deliver the messages due by
-        `until_ms`.
-        """
+        """Return the numbers of the next blocks needed for the messages due by `until_ms`."""
         head = self.head
         if head is None or head[0] > until_ms:
             return []
@@ -75,7 +73,7 @@ class MarkCursor:
         return found
 
     def loaded(self, number: int, block: MarkBlock) -> None:
-        """Store a block that `wanted` requested."""
+        """Give the cursor a loaded block, whose number was returned by `wanted`."""
         if self._number <= number < self._number + BLOCKS_AHEAD:
             self._blocks[number] = block
             self._settle()
@@ -131,7 +129,7 @@ def position_after(block: MarkBlock, mark: ScheduleMark) -> int:
 class Run:
     """A sorted run: an immutable ledger of delayed messages and tombstones in delivery order.
 
-    `messages` and `tombstones` are cursors that start after what was already delivered.
+    `messages` and `tombstones` are cursors. Both start after the last delivered message.
     """
 
     __slots__ = ("_retired", "footer", "ledger_id", "messages", "size_bytes", "tombstones")
@@ -187,7 +185,10 @@ class Run:
 
 
 def last_block_up_to(names: NameIndex, place: SchedulePlace) -> int:
-    """Return the number of the last block that begins at or before `place`, or -1."""
+    """Return the number of the last index block that begins at or before the message id `place`.
+
+    The result is -1 if no block does.
+    """
     return (
         bisect_right(
             range(len(names)),
