@@ -1,11 +1,11 @@
 """Stores each bookie's mark: the position up to which its log is synced (R17).
 
 The bookie updates its mark in the metadata every second, and also keeps the last mark on its disk.
-Comparing the two sides detects a restore from a backup:
+Comparing the metadata with the disk detects a restore from a backup:
 
-- If the log ends before the mark in the metadata, the disk was restored. Nothing else shows this,
-  because a restored disk has the right cookie and an intact log.
-- If the mark in the metadata is older than the one on disk, the metadata was restored (R19).
+- If the log ends before the mark in the metadata, the disk was restored. No other check detects
+  this case, because a restored disk has the right cookie and an intact log.
+- If the mark in the metadata is older than the mark on disk, the metadata was restored (R19).
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class BookieMark:
     """The position (log file number and byte offset) up to which a bookie's log is synced.
 
     A later position compares greater, because file numbers only grow. `next_ledger` is higher than
-    all ledger ids that the bookie knew of at that time.
+    every ledger id that the bookie knew when it stored the position.
     """
 
     file: int
@@ -67,8 +67,10 @@ class BookieMarks:
         self._path = paths.bookie_mark(bookie_id)
 
     async def read(self) -> BookieMark | None:
-        """Return the bookie's synced log position, or None if none is stored. Release 0.1.0 stores
-        none.
+        """Return the position up to which the bookie's log is synced, or None if no position is
+        stored.
+
+        Bookies of release 0.1.0 do not store this position.
         """
         try:
             return decode_mark((await self._store.get(self._path)).value)
@@ -76,11 +78,14 @@ class BookieMarks:
             return None
 
     async def is_current(self, mark: BookieMark | None, next_ledger: int) -> bool:
-        """Return whether the log position `mark` is the one that the metadata currently stores.
+        """Return whether `mark` equals the synced log position that the metadata stores for the
+        bookie.
 
-        The check is a compare-and-set, because a plain read may come from a stale replica. If
-        `mark` is None and nothing is stored, a first position is created with `next_ledger`. Raises
-        ConnectionLoss or SessionExpired.
+        The check is a compare-and-set, because a plain read may come from a stale replica.
+
+        If `mark` is None, the method tries to store an initial position that contains
+        `next_ledger`, and returns False if a position already exists. Raises ConnectionLoss or
+        SessionExpired.
         """
         try:
             if mark is None:

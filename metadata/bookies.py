@@ -24,9 +24,9 @@ class BookieRegistration:
     """The registration of a running bookie.
 
     `incarnation` is an id that changes at each restart. `level` is the newest format version that
-    the bookie can read. A read-only bookie gives the reason in `read_only_because`. It sets
-    `takes_state` if it still has space for state ledgers, which store the acknowledgements of
-    topics.
+    the bookie can read. `read_only_because` says why a bookie is read-only. `takes_state` is true
+    if a read-only bookie still has space for state ledgers. State ledgers store the
+    acknowledgements of topics.
     """
 
     bookie_id: BookieId
@@ -89,7 +89,9 @@ def decode_bookie(value: bytes) -> BookieRegistration:
 
 
 def _read_only_fields(registration: BookieRegistration) -> dict[str, str | bool]:
-    """Return the fields that describe a read-only bookie, which release 0.1.0 does not have."""
+    """Return the registration fields that describe a read-only bookie. Release 0.1.0 lacks these
+    fields.
+    """
     fields: dict[str, str | bool] = {}
     if registration.read_only_because:
         fields["read_only_because"] = registration.read_only_because
@@ -131,9 +133,9 @@ class BookieRepository:
         self._registrations = Registrations(store)
 
     async def register(self, registration: BookieRegistration) -> None:
-        """Register the bookie until this session ends, replacing any earlier registration.
+        """Register the bookie until this metadata session ends, replacing any earlier registration.
 
-        Call it again when a new session follows a lost one.
+        Register again in the new session after a session has expired.
         """
         await self._registrations.announce(
             paths.bookie(registration.bookie_id),
@@ -159,7 +161,9 @@ class BookieRepository:
         return record.value, record.version
 
     async def create_cookie(self, bookie_id: BookieId, cookie: bytes) -> int:
-        """Store a bookie's first cookie. Raises AlreadyExists if another disk uses this id."""
+        """Store a bookie's first cookie. Raises AlreadyExists if this bookie id already has a
+        cookie.
+        """
         return await create_settled(self._store, paths.bookie_cookie(bookie_id), cookie)
 
     async def update_cookie(self, bookie_id: BookieId, cookie: bytes, version: int) -> int:
@@ -176,8 +180,8 @@ class BookieRepository:
         return await self._ids_in(paths.LEAVING_BOOKIES)
 
     async def begin_leaving(self, bookie_id: BookieId) -> None:
-        """Start decommissioning a bookie. It gets no new entries, and its data is copied to other
-        bookies.
+        """Start decommissioning a bookie. The bookie gets no new entries, and its data is copied to
+        other bookies.
         """
         with suppress(AlreadyExists):
             await create_settled(self._store, paths.leaving_bookie(bookie_id), encode_record({}))
@@ -188,7 +192,9 @@ class BookieRepository:
             await delete_settled(self._store, paths.leaving_bookie(bookie_id))
 
     async def forget(self, bookie_id: BookieId) -> None:
-        """Delete all records of a stopped bookie that no ledger uses any more."""
+        """Delete all records of a bookie. The bookie must be stopped, and no ledger may still use
+        it.
+        """
         for path in (
             paths.bookie_cookie,
             paths.bookie_mark,
@@ -222,7 +228,9 @@ class BookieDirectory:
         )
 
     async def start(self) -> None:
-        """Load the view, then follow changes. Errors of the first read propagate."""
+        """Load the list of running bookies, and keep it up to date. Raises the store's error if the
+        first read fails.
+        """
         await self._view.start()
 
     async def stop(self) -> None:
@@ -235,8 +243,8 @@ class BookieDirectory:
     def writable(self, *, state: bool = False) -> tuple[BookieRegistration, ...]:
         """Return the bookies that accept entries, sorted by id.
 
-        If `state` is true, also include read-only bookies that still accept state ledgers, which
-        store the acknowledgements of topics.
+        If `state` is true, the result also includes read-only bookies that still accept state
+        ledgers. State ledgers store the acknowledgements of topics.
         """
         return tuple(
             bookie
@@ -245,7 +253,10 @@ class BookieDirectory:
         )
 
     def why_read_only(self) -> str:
-        """Explain why bookies are read-only and what to do, or return "" if all are writable."""
+        """Return a message that says why bookies are read-only and what an operator can do.
+
+        The message is empty if all bookies are writable.
+        """
         reasons = [
             f"bookie {bookie.bookie_id} is read-only: {bookie.read_only_because or 'it is full'}"
             for bookie in self._view.all()
@@ -264,5 +275,5 @@ class BookieDirectory:
         return None if registration is None else registration.address
 
     def on_change(self, callback: Callable[[], None]) -> Cancel:
-        """Call `callback` after each change of the view."""
+        """Call `callback` after each change to the cached registrations of bookies."""
         return self._view.on_change(callback)

@@ -42,7 +42,7 @@ class BrokerRegistration:
     listeners: Mapping[str, Address] = field(default_factory=dict, hash=False, kw_only=True)
     """Addresses for the clients of other networks, by listener name."""
     draining: bool = field(default=False, kw_only=True)
-    """Whether the broker is handing its topics over and gets no new ones."""
+    """Whether the broker is handing its topics over to other brokers and gets no new topics."""
     unreachable_bookies: tuple[str, ...] = field(default=(), kw_only=True)
     """The registered bookies to which the broker cannot connect."""
     unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
@@ -55,7 +55,7 @@ class BrokerRegistration:
 
     @property
     def tls_address(self) -> Address | None:
-        """The address for gRPC over TLS, if any. A broker that has one also serves HTTPS."""
+        """The address for gRPC over TLS, or None. A broker with this address also serves HTTPS."""
         return self.more_addresses.get(GRPC_TLS)
 
     @property
@@ -78,19 +78,23 @@ def hand_off_targets(brokers: Iterable[BrokerRegistration]) -> tuple[BrokerRegis
 
 
 def not_draining(brokers: tuple[BrokerRegistration, ...]) -> tuple[BrokerRegistration, ...]:
-    """Return the brokers that may be assigned topics, normally those that are not draining.
+    """Return the brokers that are not draining, as the candidates for owning a topic.
 
-    If all brokers are draining, all are returned. All are also returned if any broker runs an older
-    release. That release ignores draining, and every broker must compute the same list.
+    In two cases, the draining brokers are returned too:
+
+    - Every broker is draining.
+    - Some broker runs an old release that ignores draining. All brokers must agree on the
+      candidates, so the newer brokers then ignore draining as well.
     """
     return brokers if common_level(brokers) < HAND_OFF else hand_off_targets(brokers) or brokers
 
 
 def leader_of(brokers: Iterable[BrokerRegistration]) -> BrokerRegistration | None:
-    """Return the broker that balances load: the eligible one with the lowest id.
+    """Return the broker that balances load, or None if no broker is eligible.
 
-    No separate election is needed. When the leader's session ends, its registration disappears and
-    the next broker becomes the leader.
+    A broker is eligible if it supports topic hand-off and is not draining. The eligible broker with
+    the lowest id is the leader, so no election is needed. When the leader's session ends, its
+    registration disappears and the next broker becomes the leader.
     """
     return min(hand_off_targets(brokers), key=lambda one: one.broker_id, default=None)
 
@@ -144,7 +148,7 @@ def decode_broker(value: bytes) -> BrokerRegistration:
 class BrokerRepository:
     """Stores the registrations of brokers.
 
-    A broker loses its topics when its registration is removed, or is replaced after a restart.
+    A broker process loses its topics when its registration is removed or replaced.
     """
 
     def __init__(self, store: MetadataStore) -> None:
@@ -154,8 +158,8 @@ class BrokerRepository:
     async def register(self, registration: BrokerRegistration) -> None:
         """Register the broker until this metadata session ends.
 
-        Any earlier registration with the same broker id is replaced, and its process loses its
-        topics. Register again in the new session after a session has expired.
+        Any earlier registration with the same broker id is replaced, and the earlier process loses
+        its topics. Register again in the new session after a session has expired.
         """
         await self._registrations.announce(
             paths.broker(registration.broker_id),
@@ -227,7 +231,9 @@ class BrokerDirectory:
         )
 
     async def start(self) -> None:
-        """Load the view, then follow changes. Errors of the first read propagate."""
+        """Load the list of running brokers, and keep it up to date. Raises the store's error if the
+        first read fails.
+        """
         await self._view.start()
 
     async def stop(self) -> None:
@@ -241,5 +247,5 @@ class BrokerDirectory:
         return self._view.get(paths.encode_name(broker_id))
 
     def on_change(self, callback: Callable[[], None]) -> Cancel:
-        """Call `callback` after each change of the view."""
+        """Call `callback` after each change to the cached registrations of brokers."""
         return self._view.on_change(callback)

@@ -1,4 +1,6 @@
-"""Lists of callbacks, called in order of registration. If one fails, the others still run."""
+"""Lists of callbacks, called in order of registration. A failing callback does not stop later
+callbacks.
+"""
 
 from __future__ import annotations
 
@@ -42,7 +44,7 @@ class Callbacks(Generic[P]):
         self._callbacks.clear()
 
     def fire(self, *args: P.args, **kwargs: P.kwargs) -> None:
-        """Call all callbacks now, except those that an earlier one cancels."""
+        """Call every callback now. A callback that is removed before its turn is skipped."""
         for key in [*self._callbacks]:
             callback = self._callbacks.get(key)
             if callback is None:
@@ -56,7 +58,8 @@ class Callbacks(Generic[P]):
 class Watches:
     """The watch callbacks for each path.
 
-    Several changes in one turn of the event loop cause one call. Use it from one event loop only.
+    Several changes in one turn of the event loop cause one call. Use an instance from only one
+    event loop.
     """
 
     def __init__(self) -> None:
@@ -88,7 +91,7 @@ class Watches:
     def changed(self, path: str) -> None:
         """Schedule the callbacks that watch `path` for a later iteration of the event loop.
 
-        Further changes before then cause no extra calls.
+        If the path changes again before the callbacks run, they still run only once.
         """
         if path not in self._by_path:
             return

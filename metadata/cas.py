@@ -24,7 +24,7 @@ async def put_settled(
 ) -> int:
     """Call `store.put`, retrying after lost responses, and return the new version.
 
-    An earlier attempt that turns out to have been applied counts as success.
+    The call also succeeds if an attempt was applied but its response was lost.
     """
     lost = False
     for attempt in range(MAX_ATTEMPTS):

@@ -42,8 +42,8 @@ class ClusterRecord:
 class ClusterKeys:
     """The cluster keys of a running process.
 
-    The process authenticates with `current`, and accepts any key in `accepted` from others. Read
-    them at each use, because a key rotation changes them.
+    The process authenticates with the key `current`. It accepts any key in `accepted` from other
+    processes. Do not cache these attributes, because a key rotation changes them.
     """
 
     def __init__(self, *accepted: bytes) -> None:
@@ -104,7 +104,7 @@ async def initialize_cluster(
 ) -> ClusterRecord:
     """Create the cluster's record and the namespace public/default if they are missing.
 
-    Returns the stored record, which is the same for all concurrent callers.
+    Returns the stored cluster record. Concurrent callers all get the same record.
     """
     fresh = ClusterRecord(
         random_bytes(CLUSTER_ID_BYTES).hex(), random_bytes(CLUSTER_KEY_BYTES), clock.wall_ms()

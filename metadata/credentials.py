@@ -35,16 +35,16 @@ class Subject:
 Logins = tuple[Login, ...]
 """The logins that may access the metadata.
 
-A process logs in with the first one. The others are also accepted, so that a password can be
+A process uses the first login. The remaining logins are also accepted, so that a password can be
 rotated.
 """
 ZooKeeperLogins = tuple[Login | Subject, ...]
 
 
 def passwords_only(logins: ZooKeeperLogins) -> Logins:
-    """Return the logins for the `magnetar metadata` server, which accepts only passwords.
+    """Return the logins for the `magnetar metadata` server, after checking that all are passwords.
 
-    Raises InvalidArgument if a login is a certificate.
+    Raises InvalidArgument if a login is a certificate, because that server accepts only passwords.
     """
     passwords = tuple(login for login in logins if isinstance(login, Login))
     if passwords != logins:

@@ -1,9 +1,9 @@
 """Stores deletion marks: tombstones for deleted topics in a cluster that has used geo-replication.
 
-A peer cluster may still have the messages and policies of a deleted topic. The tombstone keeps them
-from being replicated into a new topic with the same name. It also distinguishes a deleted topic
-from one that was lost in a disk failure. Deleted tenants and namespaces get a tombstone too, if
-their settings were shared with a peer.
+A peer cluster may still have the messages and policies of a deleted topic. The tombstone prevents
+this old data from being replicated into a new topic with the same name. The tombstone also shows
+that the topic was deleted on purpose, and not lost in a disk failure. Deleted tenants and
+namespaces get a tombstone too, if their settings were shared with a peer.
 """
 
 from __future__ import annotations
@@ -34,21 +34,26 @@ class DeletionMark(NamedTuple):
 
 
 class DeletionMarks:
-    """Stores the tombstones of deleted resources by name: a tenant, a tenant/namespace, or a
-    topic's full name.
+    """Stores the tombstones of deleted tenants, namespaces and topics.
+
+    The key of a tombstone is `TENANT`, `TENANT/NAMESPACE` or a topic's full name.
     """
 
     def __init__(self, store: MetadataStore) -> None:
         self._store = store
 
     async def get(self, name: str) -> DeletionMark:
-        """Return the tombstone of a deleted resource. All fields are 0 if there is none."""
+        """Return the tombstone of a deleted tenant, namespace or topic.
+
+        If no tombstone is stored, all fields of the result are 0.
+        """
         return (await self._read(name))[0]
 
     async def mark(self, topic: str, created_ms: int) -> None:
-        """Mark a topic as deleted, if the cluster has ever had a peer.
+        """Store a tombstone for a topic, if this cluster has ever had a peer cluster.
 
-        Call it before deleting the topic's policies and record. It is safe to repeat.
+        Call this method before deleting the topic's policies and record. The call is safe to
+        repeat.
         """
         if (await PeerRepository(self._store).get())[0].name_fixed:
             policies_ms = await self._last_change_ms(paths.topic_policies(topic))
@@ -58,8 +63,8 @@ class DeletionMarks:
         """Store a tombstone for a deleted tenant or namespace, if its settings were shared with a
         peer cluster.
 
-        Call this after the deletion. `record` is the `unknown_fields` of the deleted record, which
-        include the time at which each shared setting last changed.
+        Call this method after the deletion. Pass the `unknown_fields` of the deleted record as
+        `record`. These fields say when each shared setting last changed.
         """
         if policies_ms := _last_change_ms(record):
             await self._write(name, 0, policies_ms)

@@ -42,7 +42,7 @@ class Directory(Generic[T]):
         self._task: asyncio.Task[None] | None = None
 
     def all(self) -> tuple[T, ...]:
-        """Return the members, sorted by name."""
+        """Return the cached registrations, sorted by name."""
         return self._all
 
     def get(self, encoded_name: str) -> T | None:
@@ -64,7 +64,9 @@ class Directory(Generic[T]):
         self._task = asyncio.create_task(self._follow(), name=f"directory {self._folder}")
 
     async def stop(self) -> None:
-        """Stop following changes, but keep the last view. No callback runs after this call."""
+        """Stop updating the cached registrations. The cache stays readable, and no more callbacks
+        run.
+        """
         self._callbacks.clear()
         self._cancel_watches()
         task, self._task = self._task, None
@@ -109,14 +111,19 @@ class Directory(Generic[T]):
         self._callbacks.fire()
 
     def _decode_into(self, members: dict[str, T], name: str, value: bytes) -> None:
-        """Add a decoded member, or log and skip it if it is unreadable."""
+        """Decode a registration and add it to `members`. An unreadable registration is logged and
+        skipped.
+        """
         try:
             members[name] = self._decode(value)
         except MagnetarError:
             _log.exception("ignoring the record %s/%s", self._folder, name)
 
     def _watch_members(self, names: list[str]) -> None:
-        """Watch exactly these members. Call it before reading them, so that no change is missed."""
+        """Watch the named registrations, and stop watching all other registrations.
+
+        Call this method before reading the registrations, so that no change is missed.
+        """
         for name in [*self._cancel_members]:
             if name not in names:
                 self._cancel_members.pop(name)()

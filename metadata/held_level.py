@@ -34,9 +34,10 @@ class HeldLevel:
         """Whether the stored record says that a broker of an older release is still running."""
 
     async def restore(self, level: SteadyLevel) -> None:
-        """Limit `level` to the stored format version of the last broker that ran an older release.
+        """Limit `level` to the format version of the last broker that ran an older release.
 
-        Does nothing if that broker stopped at least `GONE_S` ago. Raises MetadataError.
+        That version is read from the metadata. The limit is not applied if the old broker stopped
+        at least `GONE_S` seconds ago. Raises MetadataError.
         """
         if (found := await self._read()) is not None:
             held, gone_ms, _ = found
@@ -46,8 +47,9 @@ class HeldLevel:
                 level.hold(held, gone_s)
 
     async def run(self) -> None:
-        """Record when brokers of an older release are running and when the last one stops, until
-        cancelled.
+        """Keep the metadata's record of old-release brokers up to date, until cancelled.
+
+        The record says whether such a broker is running, or else when the last old broker stopped.
         """
         changed = asyncio.Event()
         cancel = self._directory.on_change(changed.set)
@@ -82,11 +84,11 @@ class HeldLevel:
         self._old_broker_runs = level < LEVEL
 
     async def _read(self) -> tuple[int, int, int] | None:
-        """Return the stored (format version, stop time in ms, record version), or None if there is
-        no record.
+        """Read the record of the last broker that ran an older release. Return None if there is no
+        record.
 
-        The first two describe the last broker of an older release. The stop time is 0 while it is
-        running.
+        The result is (the broker's format version, its stop time in ms, the record's version). The
+        stop time is 0 while the broker is running.
         """
         try:
             record = await self._store.get(paths.HELD_LEVEL)

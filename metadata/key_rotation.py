@@ -2,8 +2,8 @@
 
     uses old, also accepts new  ->  uses new, also accepts old  ->  new only
 
-Every registered process must confirm a stage before the next one begins. A process of a release
-without key rotation never confirms, so the rotation stops at the first stage, in which the old key
+Every registered process must confirm a stage before the next stage begins. A process never confirms
+if its release lacks key rotation. The rotation then stops at the first stage, where the old key
 still works.
 """
 
@@ -43,9 +43,10 @@ _log = logging.getLogger(__name__)
 async def following_keys(
     store: MetadataStore, keys: ClusterKeys, process: str, clock: Clock
 ) -> AsyncIterator[None]:
-    """Keep `keys` up to date inside the block, and confirm each stage of a rotation.
+    """Keep `keys` up to date while the `async with` block runs, and confirm each stage of a key
+    rotation.
 
-    `process` is `bookie ID` or `broker ID`.
+    `process` names the confirming process, in the form `bookie ID` or `broker ID`.
     """
     cluster_id = (await read_cluster(store)).cluster_id
     stale = asyncio.Event()

@@ -36,7 +36,8 @@ from metadata.store import MetadataStore, child_names
 PAGE_LEDGERS: Final = 500
 """The number of ledgers in one page of a topic's ledger list.
 
-A page is split off when the topic's record lists twice this many, so the record stays within 72 KB.
+A page is a separate metadata node. When a topic's record lists two pages' worth of ledgers, the
+oldest half moves to a new page. This keeps the record within 72 KB.
 """
 NAME_BYTES: Final = 8
 AT_ONCE: Final = 16
@@ -82,9 +83,10 @@ class LedgerPage:
 
 @dataclass(frozen=True, slots=True)
 class Cut:
-    """A topic's ledgers, split between `pages` and the `rest` that stays in the record.
+    """A topic's ledger list, split into pages (separate metadata nodes) and a remainder.
 
-    `new` has the encoded pages that must still be written, by name.
+    `rest` holds the ledgers that stay in the topic's record. `new` maps the name of each unwritten
+    page to its encoded value.
     """
 
     pages: tuple[LedgerPage, ...]
@@ -101,9 +103,9 @@ def cut(
 ) -> Cut:
     """Split a topic's ledger list into pages and a remainder that stays in the topic's record.
 
-    The `former` pages are reused where possible. No further ledgers are moved to pages if
-    `page_ledgers` is None. The names of new pages are derived from the `version` and `digest` of
-    the record that is being replaced.
+    `former` holds the existing pages, which are reused where possible. `page_ledgers` is the number
+    of ledgers in a new page. If it is None, no further ledgers move to pages. `version` and
+    `digest` identify the record that is being replaced, and determine the names of new pages.
     """
     pages: list[LedgerPage] = []
     new: dict[str, bytes] = {}
@@ -133,9 +135,10 @@ def cut(
 def is_obsolete(name: str, version: int) -> bool:
     """Return whether an unreferenced page of a topic's ledger list can be deleted.
 
-    `version` is the version of the topic's record that the caller has just replaced. A page's name
-    begins with the record version that the page's writer expected. If that is at most `version`,
-    the writer's compare-and-set can no longer succeed, so no record will ever refer to the page.
+    The caller has just replaced the topic's record, and `version` is the replaced version. A page's
+    name begins with the record version that the page's writer expected. If the expected version is
+    at most `version`, that writer's compare-and-set can no longer succeed. No record will then ever
+    refer to the page.
     """
     written_for = name.partition("-")[0]
     return written_for.isdecimal() and int(written_for) <= version
@@ -181,10 +184,10 @@ class LedgerPages:
         self._store = store
 
     async def read(self, topic: str, names: Sequence[PageName]) -> tuple[LedgerPage, ...]:
-        """Read these pages of a topic's ledger list.
+        """Read the named pages of a topic's ledger list.
 
-        Raises NotFound if a page was deleted, which means that the topic's record has changed and
-        no longer refers to it.
+        Raises NotFound if a page was deleted. In that case the topic's record has changed and no
+        longer refers to the page.
         """
         pages: list[LedgerPage] = []
         for start in range(0, len(names), AT_ONCE):

@@ -33,13 +33,15 @@ nearly full.
 ADOPTED_PROPERTIES: Final = (("use", "adopted"),)
 """The properties of an adopted ledger.
 
-An adopted ledger is one that an operator assigned to a topic after a metadata restore lost the
-ledger's record.
+A metadata restore can lose a ledger's record. The ledger is adopted when an operator assigns it to
+a topic again.
 """
 
 
 class LedgerState(Enum):
-    """The state of a ledger. It only moves forward, in the order listed here."""
+    """The state of a ledger. A ledger moves through the states in the order of their definition,
+    never back.
+    """
 
     OPEN = "open"
     IN_RECOVERY = "in_recovery"
@@ -48,7 +50,10 @@ class LedgerState(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Fragment:
-    """Entries from `first_entry` up to the next fragment, striped over this ensemble."""
+    """A range of a ledger's entries that is striped over one ensemble of bookies.
+
+    The range starts at `first_entry` and ends where the next fragment starts.
+    """
 
     first_entry: EntryId
     ensemble: tuple[BookieId, ...]
@@ -78,7 +83,9 @@ class LedgerMetadata:
     properties: tuple[tuple[str, str], ...] = ()
     unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
     close_requested: bool = False
-    """Whether repair has asked the writer to continue in a new ledger (R18)."""
+    """Whether re-replication has asked the writer to close this ledger and continue in a new ledger
+    (R18).
+    """
     creator_session: str = ""
     """The hexadecimal id of the metadata session that created the ledger.
 
@@ -93,7 +100,9 @@ class LedgerMetadata:
 
     @property
     def is_state(self) -> bool:
-        """Whether this is a topic's state ledger."""
+        """Whether this ledger stores a topic's acknowledgements and other state, rather than
+        messages.
+        """
         return STATE_PROPERTIES[0] in self.properties
 
     def fragment_for(self, entry_id: EntryId) -> Fragment:
@@ -111,8 +120,9 @@ class LedgerMetadata:
     def validate(self) -> None:
         """Raise InvalidArgument unless the record satisfies the protocol's invariants (R1, I14).
 
-        The quorums must be in order, fragments must ascend from entry 0, each ensemble must be
-        complete and free of duplicates, and no fragment may start after the ledger's end.
+        The sizes must satisfy ack quorum <= write quorum <= ensemble size. Fragments must ascend
+        from entry 0, and none may start after the ledger's end. Each ensemble must be complete and
+        free of duplicates.
         """
         if not self.ensemble_size >= self.write_quorum >= self.ack_quorum >= 1:
             raise self._invalid("needs ensemble >= write quorum >= ack quorum >= 1")
@@ -249,7 +259,8 @@ class LedgerRepository:
     async def _reserve(self, count: int) -> LedgerId:
         """Reserve `count` consecutive ledger ids, and return the first.
 
-        If the response to a reservation is lost, those ids are skipped and others are reserved.
+        If the store's response is lost, the ids of that attempt stay unused and a new range is
+        reserved.
         """
         for _ in range(MAX_ALLOCATION_ATTEMPTS):
             try:
@@ -306,7 +317,7 @@ class LedgerRepository:
     async def get(self, ledger_id: LedgerId) -> tuple[LedgerMetadata, int]:
         """Return a ledger's record and version.
 
-        Raises LedgerNotFound only if it is certainly absent.
+        Raises LedgerNotFound only if the ledger certainly does not exist.
         """
         try:
             record = await self.store.get(paths.ledger(ledger_id))
@@ -333,7 +344,8 @@ class LedgerRepository:
             return
 
     async def exists(self, ledger_id: LedgerId) -> bool:
-        """Return whether a ledger exists, never from a stale replica (R19).
+        """Return whether a ledger exists. The answer never comes from a stale metadata replica
+        (R19).
 
         Raises ConnectionLoss or SessionExpired.
         """
@@ -351,7 +363,9 @@ class LedgerRepository:
                     yield paths.ledger_id_of(high, middle, low)
 
     async def read_all(self) -> AsyncIterator[LedgerMetadata]:
-        """Yield the records of all ledgers, skipping those that are deleted meanwhile."""
+        """Yield the records of all ledgers. Ledgers that are deleted during the scan are
+        skipped.
+        """
         async for ledger_id in self.list():
             try:
                 metadata, _ = await self.get(ledger_id)
@@ -360,9 +374,9 @@ class LedgerRepository:
             yield metadata
 
     async def list_bucket(self, ledger_id: LedgerId) -> frozenset[LedgerId]:
-        """Return the existing ledgers in the same block of 4096 ids as `ledger_id`, with one call.
+        """Return the ids of the existing ledgers in the same block of 4096 ids as `ledger_id`.
 
-        The list may be stale, so confirm with `exists` that a missing ledger is absent (R19).
+        The result may be stale. Call `exists` before treating an unlisted ledger as deleted (R19).
         """
         names = await child_names(self.store, paths.ledger_bucket(ledger_id))
         base = ledger_id >> 12 << 12

@@ -15,30 +15,29 @@ from magnetar.runtime.clock import Clock
 FIRST_LEVEL: Final = 1
 """The format version of release 0.1.0. It is assumed for a registration without a `level` field."""
 SUSPECTS: Final = 2
-"""The format version that records which messages were unacknowledged when a consumer was lost.
+"""The format version from which subscriptions store their suspect messages.
 
-Such messages are suspected of having crashed the consumer.
+A message is suspect if its consumer was lost before acknowledging it. The message may have crashed
+the consumer.
 """
 LEDGER_PAGES: Final = 3
 """The format version from which the oldest part of a topic's ledger list may be stored in separate
 nodes.
 """
 STORED_ROLES: Final = 4
-"""The format version from which a subscription stores the roles of the client that set its
-dead-letter topic.
+"""The format version from which a subscription stores which roles configured its dead-letter
+topic.
 """
 REPAIR: Final = 5
 """The format version from which bookies re-replicate ledgers, and can be decommissioned while they
 run.
 """
 HAND_OFF: Final = 6
-"""The format version from which brokers hand topics over to each other, and respect draining and
-placement policies.
+"""The format version from which brokers hand topics over to each other. From this version on,
+brokers also respect draining and placement policies.
 """
 REPLICATION: Final = 7
-"""The format version that adds geo-replication: messages from other clusters, and the state that
-tracks them.
-"""
+"""The format version that adds geo-replication, including its messages and its stored state."""
 TOPIC_SUBSCRIPTIONS: Final = 8
 """The format version from which a subscription is stored once for all partitions of a topic."""
 SOURCE_DETAILS: Final = 8
@@ -46,8 +45,8 @@ SOURCE_DETAILS: Final = 8
 partitions.
 """
 VERIFIED_REPLICATION: Final = 9
-"""The format version that adds the state with which geo-replication verifies that two clusters have
-the same messages.
+"""The format version from which geo-replication can verify that two clusters have the same
+messages.
 """
 EVEN_PLACEMENT: Final = 9
 """The format version from which an unowned topic is assigned to a broker by a BLAKE2 hash instead
@@ -71,8 +70,9 @@ class HasLevel(Protocol):
 
 
 def common_level(processes: Iterable[HasLevel]) -> int:
-    """Return the newest format version that all processes can read, or FIRST_LEVEL if there are
-    none.
+    """Return the newest format version that all the given processes can read.
+
+    Returns FIRST_LEVEL if `processes` is empty.
     """
     return min((process.level for process in processes), default=FIRST_LEVEL)
 
@@ -101,8 +101,8 @@ class SteadyLevel:
     def update(self, processes: Collection[HasLevel]) -> int:
         """Return the format version that may be written now, given the running processes.
 
-        Also call this whenever a process registers or stops, so that the time of the change is
-        noted.
+        Call this method whenever a process registers or stops, even if the result is not needed.
+        The delay before the version increases is measured from that call.
         """
         if not processes:
             return FIRST_LEVEL

@@ -20,11 +20,11 @@ from metadata.store import MetadataStore, child_names
 from metadata.subscriptions import SubscriptionRecord, read_subscription, subscription_fields
 
 Targets = Mapping[str, int]
-"""The position to which an operation, such as a seek, applies in one partition.
+"""The positions in one partition to which an operation, such as a seek, applies.
 
-Each value is a message's ordinal (its number in the partition), a time or a ledger id. Each key
-names a member of a broadcast subscription, or is "" if the operation is not for one member. An
-empty mapping means that the partition needs no change.
+Each value is a message offset, a time or a ledger id. Each key names a member of a broadcast
+subscription. The key is "" if the operation does not target a single member. An empty mapping means
+that the partition needs no change.
 """
 
 
@@ -120,9 +120,9 @@ class OperationRepository:
         )
 
     async def replace(self, before: Operation, after: Operation) -> None:
-        """Replace `before` with `after`.
+        """Replace the stored operation `before` with the operation `after`.
 
-        Raises NotFound or BadVersion if another broker changed it.
+        Raises NotFound or BadVersion if another broker has changed the stored operation.
         """
         found = await self._get(before.key)
         if found is None or found[0] != before:
@@ -134,7 +134,9 @@ class OperationRepository:
         )
 
     async def delete(self, operation: Operation) -> None:
-        """Delete the record, unless it is gone or another broker has taken it over."""
+        """Delete the operation's record. Does nothing if the record is gone or another broker has
+        taken over the operation.
+        """
         found = await self._get(operation.key)
         if found is not None and found[0] == operation:
             with contextlib.suppress(NotFound):

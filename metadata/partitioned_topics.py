@@ -1,13 +1,14 @@
 """Stores how many partitions each partitioned topic has.
 
-A partitioned topic's record has the same path as a non-partitioned topic of that name would, so
-both cannot exist at once. Each partition is a topic with its own record. The number of partitions
+Partitioned and non-partitioned topics keep their records in the same folders, so a name cannot be
+used for both kinds at once. Each partition is a topic with its own record. The number of partitions
 only grows.
 
 A separate index lists the partitioned topics, so that listing them need not read every topic's
-record. The index entry is written both before and after the record is created. It is deleted by
-compare-and-set, after checking that the record is absent. A concurrent creation changes the entry's
-version and makes that deletion fail, so a successfully created topic is always in the index.
+record. The index entry is written both before and after the record is created. The entry is deleted
+by compare-and-set, after checking that the record is absent. A concurrent creation changes the
+entry's version and makes that deletion fail, so a successfully created topic is always in the
+index.
 """
 
 from __future__ import annotations
@@ -113,8 +114,8 @@ class PartitionedTopicRepository:
     async def read(self, name: str) -> AnyTopicRecord:
         """Return the record of a non-partitioned or partitioned topic.
 
-        The record of a non-partitioned topic may lack its oldest ledgers, as with
-        `TopicRepository.peek`. Raises NotFound.
+        The record of a non-partitioned topic may lack its oldest ledgers, because a long ledger
+        list continues in separate nodes. Raises NotFound.
         """
         return decode_any_topic((await self._store.get(paths.topic(name))).value)
 
@@ -130,10 +131,11 @@ class PartitionedTopicRepository:
         return record, version
 
     async def grow(self, name: str, partitions: int) -> PartitionedTopicRecord:
-        """Raise the number of partitions, and return the new record.
+        """Increase a topic's number of partitions, and return the new record.
 
-        Raises InvalidArgument if the topic already has more, NotFound if it is missing or being
-        deleted, and BadVersion after too many conflicts.
+        Raises InvalidArgument if the topic already has more partitions than requested. Raises
+        NotFound if the topic is missing or being deleted, and BadVersion after too many conflicting
+        writes.
         """
         check_partitions(partitions)
 

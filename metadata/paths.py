@@ -109,7 +109,9 @@ def namespace(tenant_name: str, name: str) -> str:
 
 
 def topics_of(tenant_name: str, namespace_name: str) -> str:
-    """Return the folder that contains a namespace's buckets of topics."""
+    """Return the folder of a namespace's topic records. The records are in subfolders, one per hash
+    bucket.
+    """
     return f"/topics/{encode_name(tenant_name)}/{encode_name(namespace_name)}"
 
 
@@ -119,12 +121,15 @@ def topic(name: str) -> str:
 
 
 def topic_bucket(name: str) -> str:
-    """Return the bucket that contains a topic's record. Raises InvalidTopicName."""
+    """Return the hash bucket (a folder) that contains a topic's record. Raises InvalidTopicName."""
     return topic(name).rpartition("/")[0]
 
 
 def ledger_pages_of(name: str) -> str:
-    """Return the folder of a topic's ledger pages, by full name. Raises InvalidTopicName."""
+    """Return the folder that stores the oldest parts of a topic's long ledger list.
+
+    `name` is the topic's full name. Raises InvalidTopicName.
+    """
     return f"{LEDGER_PAGES}/{_topic_part(name)}"
 
 
@@ -172,14 +177,16 @@ def deleted_shared(name: str) -> str:
 
 
 def topic_generation(tenant_name: str, namespace_name: str) -> str:
-    """Return the path of the node that is written whenever a namespace's topics change."""
+    """Return the path of a namespace's change marker. This node is rewritten whenever the
+    namespace's list of topics changes.
+    """
     return f"/generations/{encode_name(tenant_name)}/{encode_name(namespace_name)}"
 
 
 def scheduled_topic(name: str, ledger_id: LedgerId) -> str:
-    """Return the path of the node that says that a topic stores delayed messages in this ledger.
+    """Return the path of the index node for one ledger of a topic's delayed messages.
 
-    Within their parent folder, these nodes sort by ledger id.
+    `name` is the topic's full name. Within their parent folder, the index nodes sort by ledger id.
     """
     bucket = zlib.crc32(name.encode()) & 0xFF
     local = encode_name(name.removeprefix(PERSISTENT))
@@ -193,7 +200,9 @@ def scheduled_topic_of(part: str) -> tuple[str, LedgerId]:
 
 
 def topic_policies_of(tenant_name: str, namespace_name: str) -> str:
-    """Return the folder that contains a namespace's buckets of topic policies."""
+    """Return the folder of a namespace's topic policies. The policies are in subfolders, one per
+    hash bucket.
+    """
     return f"/policies/topics/{encode_name(tenant_name)}/{encode_name(namespace_name)}"
 
 
@@ -232,7 +241,9 @@ def unclaimed_ledger(ledger_id: LedgerId) -> str:
 
 
 def ledger_bucket(ledger_id: LedgerId) -> str:
-    """Return the folder of a ledger's record, which 4096 consecutive ids share."""
+    """Return the folder that contains a ledger's record. Each folder covers 4096 consecutive ledger
+    ids.
+    """
     return ledger(ledger_id).rpartition("/")[0]
 
 

@@ -1,4 +1,6 @@
-"""This cluster's name and its peers, in one record so that one watch covers every change."""
+"""Stores this cluster's name and its peer clusters in a single record, so that one watch sees every
+change.
+"""
 
 from __future__ import annotations
 
@@ -80,7 +82,7 @@ def _peer(fields: Any) -> Peer:
 
 
 class PeerRepository:
-    """Stores the record of peers. Its version is None until the record is first written."""
+    """Stores the record of peer clusters. The record's version is None until the first write."""
 
     def __init__(self, store: MetadataStore) -> None:
         self._store = store
@@ -93,9 +95,10 @@ class PeerRepository:
         return decode_peers(stored.value), stored.version
 
     async def put(self, record: PeersRecord, version: int | None) -> None:
-        """Create the record if `version` is None, or replace it.
+        """Store the record of peer clusters.
 
-        Raises AlreadyExists or BadVersion.
+        `version` is the version to replace, or None to create the record. Raises AlreadyExists or
+        BadVersion.
         """
         if version is None:
             await create_settled(self._store, paths.PEERS, encode_peers(record))

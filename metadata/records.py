@@ -1,7 +1,8 @@
-"""Stored records: compact JSON with a format version `v`, read strictly.
+"""Encodes and validates stored records. A record is compact JSON with a format version in the field
+`v`.
 
-A record in a newer format is refused. Unknown fields of the same version are kept and written back,
-so that an older process does not remove what a newer one added.
+A record in a newer format is refused. In a supported format, unknown fields are kept and written
+back. An older process therefore does not remove fields that a newer process added.
 """
 
 from __future__ import annotations
@@ -28,10 +29,10 @@ def encode_record(
 
 
 class RecordReader:
-    """Reads typed fields from a record; `rest()` returns the others.
+    """Reads typed fields from a stored JSON record.
 
-    `newest` is the highest format version of such a record that this release reads. Raises
-    InvalidFrame for malformed data, NotSupported for a newer format.
+    `newest` is the highest format version that the caller supports. Raises InvalidFrame for
+    malformed data, and NotSupported for a newer format.
     """
 
     def __init__(self, kind: str, value: bytes, newest: int = FORMAT_VERSION) -> None:

@@ -47,9 +47,10 @@ class Registrations:
         )
 
     async def _take_over(self, path: str, value: bytes, session_id: int) -> bool:
-        """Update an existing node of our session, or delete one of another session.
+        """Handle a registration node that already exists at `path`.
 
-        Returns True if the node now has our value, and False if the caller must try again.
+        A node of our own session is updated. A node of another session is deleted. Returns True if
+        the node now has our value, and False if the caller must try again.
         """
         try:
             record = await self._store.get(path)
@@ -77,7 +78,9 @@ class Registrations:
         return await child_names(self._store, folder)
 
     async def value(self, path: str) -> bytes | None:
-        """Return a registration's value, or None if it is gone."""
+        """Return the stored bytes of the registration at `path`, or None if the node does not
+        exist.
+        """
         try:
             return (await self._store.get(path)).value
         except NotFound:
@@ -97,5 +100,8 @@ class Registrations:
 
 
 def session_of(value: bytes) -> str:
-    """Return the hexadecimal id of the session that created a registration, or "" if not stored."""
+    """Return the hexadecimal id of the session that created a registration.
+
+    Returns "" if the registration contains no session id.
+    """
     return RecordReader("announcement", value).text("session", "")

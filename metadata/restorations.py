@@ -1,9 +1,9 @@
 """Records that the metadata was restored from a backup (R1, R19).
 
 Restored metadata lacks the ledgers that were created after the backup, although bookies still hold
-them. The process that notices the restore records the range of ids that these ledgers may have, so
-that no bookie deletes them. New ledgers get ids above that range, so that no id is used twice. An
-operator then deletes each of the missing ledgers, or assigns it to a topic.
+these ledgers. When a process notices the restore, it records the range of possibly missing ledger
+ids. Bookies then keep the ledgers in that range. New ledgers get ids above the range, so that no id
+is used twice. An operator later deletes each missing ledger, or assigns it to a topic.
 """
 
 from __future__ import annotations
@@ -21,9 +21,10 @@ from metadata.records import RecordReader, encode_record
 from metadata.store import MetadataStore
 
 ID_GAP: Final = 1 << 32
-"""The number of ledger ids skipped after a restore.
+"""The number of ledger ids that are skipped after a metadata restore.
 
-It exceeds the number of ledgers that can have been created since the backup.
+The gap is larger than the number of ledgers that can have been created since the backup, so no id
+is used twice.
 """
 
 
@@ -31,9 +32,10 @@ It exceeds the number of ledgers that can have been created since the backup.
 class Restoration:
     """One restore of the metadata from a backup.
 
-    Ledgers with `first` <= id < `end` may exist on bookies without a record. A ledger that was open
-    at the time of the backup may have changed its ensemble since, so it may have entries on bookies
-    that its record does not list.
+    Ledgers with `first` <= id < `end` may exist on bookies without a metadata record.
+
+    Older ledgers can be affected too, if they were open during the backup. Their ensembles may have
+    changed afterwards, so the restored records may not list all their bookies.
     """
 
     first: LedgerId
@@ -41,15 +43,15 @@ class Restoration:
     noticed_ms: int
 
     def may_lack(self, ledger_id: LedgerId) -> bool:
-        """Return whether this ledger may be newer than the backup, so that the restore lost its
-        record.
+        """Return whether the restore may have lost the ledger's record, because the ledger may be
+        newer than the backup.
         """
         return self.first <= ledger_id < self.end
 
 
 @dataclass(frozen=True, slots=True)
 class RestorationsRecord:
-    """All restorations so far, newest last."""
+    """Every restore of the metadata from a backup so far, newest last."""
 
     restorations: tuple[Restoration, ...] = ()
     unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
@@ -58,7 +60,7 @@ class RestorationsRecord:
     def end(self) -> LedgerId:
         """The first id for ledgers created after the latest metadata restore.
 
-        All ledgers whose records that restore may have lost have lower ids.
+        Any ledger that lost its record in the restore has a lower id.
         """
         return max((one.end for one in self.restorations), default=LedgerId(0))
 
@@ -105,12 +107,12 @@ class Restorations:
     async def note(self, first: LedgerId, seen: LedgerId, now_ms: int) -> RestorationsRecord:
         """Record that the metadata was restored from a backup, and return the updated record.
 
-        `first` is the lowest ledger id that may be missing. `seen` is higher than all ledger ids
-        that the caller has seen. If a recorded range of missing ids already ends above `seen`,
-        another process has noticed the same restore, and no range is added.
+        The record gets a new range of possibly missing ledger ids, starting at `first`. `seen` must
+        be higher than every ledger id known to the caller. If a recorded range already ends above
+        `seen`, another process has noticed the same restore, and no range is added.
 
-        The id counter is advanced past the range only after the range is stored. After a crash
-        between the two steps, the counter is still too low, so the restore is detected again.
+        The range is stored first, and then the ledger id counter is advanced past the range. A
+        crash between the two steps leaves the counter too low, so the restore is detected again.
         """
         for _ in range(MAX_ATTEMPTS):
             try:

@@ -41,10 +41,7 @@ def decode_revoked_tokens(value: bytes) -> RevokedTokensRecord:
 
 
 class RevokedTokenRepository:
-    """Stores the record of revoked tokens.
-
-    Its version is None until the record is first written.
-    """
+    """Stores the record of revoked tokens. The record's version is None until the first write."""
 
     def __init__(self, store: MetadataStore) -> None:
         self._store = store
@@ -57,9 +54,10 @@ class RevokedTokenRepository:
         return decode_revoked_tokens(stored.value), stored.version
 
     async def put(self, record: RevokedTokensRecord, version: int | None) -> None:
-        """Create the record if `version` is None, or replace it.
+        """Store the record of revoked tokens.
 
-        Raises AlreadyExists or BadVersion.
+        `version` is the version to replace, or None to create the record. Raises AlreadyExists or
+        BadVersion.
         """
         value = encode_revoked_tokens(record)
         if version is None:

@@ -1,11 +1,11 @@
-"""A RocksDB with raw bytes in its own folder, for the embedded store and the index of a bookie.
+"""A RocksDB wrapper for the embedded metadata store and for the index of a bookie.
 
-It reports errors that the library hides, such as an iterator that ends at an unreadable block, and
-classifies errors by their remedy. The library is opened in raw mode only, because its other mode
-unpickles the stored data.
+The wrapper raises errors that the RocksDB library hides. For example, the library silently ends an
+iteration at an unreadable block. Errors are classified by their remedy. The library is used only in
+raw mode, because its other mode unpickles the stored data.
 
-The library's build for macOS syncs without `F_FULLFSYNC`, so the drive's cache is flushed here
-wherever a caller relies on durability.
+On macOS the library syncs without `F_FULLFSYNC`. The wrapper therefore flushes the drive's cache
+itself wherever a caller relies on durability.
 """
 
 from __future__ import annotations
@@ -34,11 +34,13 @@ _HOST_PROBLEMS: Final = {
     "Permission denied": "the folder must belong to the user of this process",
     "Read-only file system": "mount it writable",
 }
-"""Error texts that indicate a problem of the host instead of damaged data, with their remedies."""
+"""Maps RocksDB error texts to remedies. These texts indicate a problem of the host, not damaged
+data.
+"""
 
 
 class _Cursor:
-    """A reference to a RocksDB iterator, which `RocksFolder.close` clears.
+    """Holds a RocksDB iterator, so that `RocksFolder.close` can release the iterator.
 
     The database stays locked as long as any iterator exists. If code held the iterator in a local
     variable, an exception's traceback could keep the iterator alive after `close`.
@@ -70,8 +72,8 @@ class RocksFolder:
     ) -> None:
         """Open or create the database.
 
-        Raises DiskFailure if another process is using it. `on_damage` is called whenever data turns
-        out to be unreadable.
+        Raises DiskFailure if another process is using the database. `on_damage` is called whenever
+        data turns out to be unreadable.
         """
         self._folder = folder
         self._on_damage = on_damage
@@ -107,7 +109,9 @@ class RocksFolder:
         return value
 
     def scan(self, prefix: bytes = b"", start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        """Yield the (key, value) pairs that have `prefix`, in ascending order from `start`."""
+        """Yield the (key, value) pairs whose keys begin with `prefix`, in ascending order from the
+        key `start`.
+        """
         cursor = self._cursor()
         cursor().seek(max(start, prefix))
         while (key := self._key(cursor)) is not None and key.startswith(prefix):
@@ -127,10 +131,9 @@ class RocksFolder:
         return self._key(cursor)
 
     def verify(self) -> Iterator[int]:
-        """Read all records from disk to detect damage, and yield the size of each.
+        """Read all records from disk to detect damage, and yield the size of each record.
 
-        The caches of the open database are bypassed, so this finds the damage that a restart would
-        find.
+        The reads bypass the database's caches, which could hide damage until the next restart.
         """
         cursor = _Cursor(self._second_reader().iter(ReadOptions()))
         cursor().seek_to_first()
@@ -186,7 +189,7 @@ class RocksFolder:
             raise self._translate("cannot be synced", error) from error
 
     def flush(self, *, wait: bool = True) -> None:
-        """Make all writes durable that were made without `sync`."""
+        """Make all earlier unsynced writes durable."""
         try:
             self._opened().flush(wait)
             if wait:
@@ -195,7 +198,7 @@ class RocksFolder:
             raise self._translate("cannot be flushed", error) from error
 
     def close(self) -> None:
-        """Close the database. It counts as closed even if this raises."""
+        """Close the database. The database counts as closed even if this method raises an error."""
         db, self._db = self._db, None
         for cursor in self._cursors:
             cursor.iterator = None

@@ -1,12 +1,12 @@
-"""An index of the topics that have delayed messages, so that brokers can find such topics while
-they are not loaded.
+"""An index of the topics that have delayed messages. Brokers use it to find such topics without
+loading them.
 
-The index has one node, called a mark, for each ledger to which a topic appends delayed messages.
-The node is created after the ledger is added to the topic's record, and before the first write to
-the ledger.
+A topic appends its delayed messages to dedicated ledgers. The index has one node, called a mark,
+for each of these ledgers. The node is created after the ledger is added to the topic's record, and
+before the first write to the ledger.
 
 To clean up, first list a topic's nodes and then read the topic's record. If the record has no
-ledgers of delayed messages, the listed nodes can be deleted. This cannot hide later delayed
+ledgers of delayed messages, the listed nodes can be deleted. The deletion cannot hide later delayed
 messages, because they go to a new ledger and so get a new node.
 """
 
@@ -46,8 +46,8 @@ class ScheduledTopics:
             return
 
     async def unmark(self, name: str, ledger_ids: Iterable[LedgerId]) -> None:
-        """Remove these ledgers of a topic from the index of delayed messages, ignoring missing
-        ones.
+        """Remove the given ledgers of a topic from the index of delayed messages. Ledgers that are
+        not indexed are ignored.
         """
         for ledger_id in ledger_ids:
             try:

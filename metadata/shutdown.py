@@ -17,9 +17,10 @@ _log = logging.getLogger(__name__)
 
 
 async def run_while_reachable(store: MetadataStore, work: Coroutine[Any, Any, None]) -> bool:
-    """Run `work`, but cancel it once the store has been silent for `MAX_SILENCE_S`.
+    """Run the coroutine `work`, and return whether it completed.
 
-    Returns whether the work completed. Its errors propagate.
+    The coroutine is cancelled once the metadata store has not responded for `MAX_SILENCE_S`
+    seconds. Errors of the coroutine propagate.
     """
     task = asyncio.ensure_future(work)
     try:
@@ -35,7 +36,9 @@ async def run_while_reachable(store: MetadataStore, work: Coroutine[Any, Any, No
 
 
 async def unregister_on_stop(store: MetadataStore, work: Coroutine[Any, Any, None]) -> None:
-    """Run `work`, which removes a registration, and log a warning if it cannot complete."""
+    """Run the coroutine `work`, which removes this process's registration. Log a warning if the
+    removal cannot complete.
+    """
     why = "the metadata service does not respond"
     try:
         if await run_while_reachable(store, work):

@@ -8,10 +8,10 @@ ephemeral nodes are deleted when it ends. A session has these states:
         ▲────────reached in time────────────┘                                 │
         └──────────a new session, with another `session_id`───────────────────┘
 
-Only the server declares a session LOST. An outage of the metadata servers therefore ends no
-session, since they give each a fresh timeout when they return. A caller that must react sooner
-checks `silence_s`. After LOST the store opens a new session by itself, reports CONNECTED, and fires
-every watch. Callers must then recreate their ephemeral nodes.
+Only the server declares a session LOST. An outage of the metadata servers ends no session, because
+the servers give every session a fresh timeout when they return. To notice an outage while it lasts,
+a caller checks `silence_s`. After LOST the store opens a new session by itself, reports CONNECTED,
+and fires every watch. Callers must then recreate their ephemeral nodes.
 """
 
 from __future__ import annotations
@@ -40,9 +40,10 @@ class Record:
 
 @dataclass(frozen=True, slots=True)
 class Guard:
-    """An extra condition for a write: the node at `path` must have `version`.
+    """An extra condition for a write: the node at `path` must have the given version.
 
-    That node is a folder other than the node being written, and its value must be empty.
+    The guard's node must differ from the node being written. It must be a folder with an empty
+    value.
     """
 
     path: str
@@ -70,7 +71,9 @@ class MetadataStore(Protocol):
 
     @property
     def session_timeout_s(self) -> float:
-        """The negotiated seconds of silence after which the server ends the session."""
+        """The negotiated session timeout: the server ends the session after this many seconds
+        without contact.
+        """
 
     @property
     def state(self) -> SessionState: ...
@@ -78,17 +81,18 @@ class MetadataStore(Protocol):
     def silence_s(self) -> float:
         """Return the seconds since the session was last known to be alive.
 
-        They are counted from the send time of the latest request that got a response. While the
-        session is CONNECTED, anything below a third of the session timeout is reported as 0.
+        The time counts from when the latest answered request was sent. While the session is
+        CONNECTED, a time below a third of the session timeout is reported as 0.
         """
 
     def on_session(self, callback: Callable[[SessionState], None]) -> Cancel:
         """Call `callback` for each change of `state`, in order, on the event loop."""
 
     async def get(self, path: str) -> Record:
-        """Read a node.
+        """Return a node's value and version.
 
-        Raises NotFound only if it is certainly absent, never from a stale replica.
+        Raises NotFound only if the node certainly does not exist. A stale replica never causes
+        NotFound.
         """
 
     async def create(self, path: str, value: bytes, *, ephemeral: bool = False) -> int:
@@ -106,10 +110,10 @@ class MetadataStore(Protocol):
     async def delete(
         self, path: str, version: int | None = None, guard: Guard | None = None
     ) -> None:
-        """Delete a node. If `guard` is given, check and increase the version of its node in the
-        same transaction.
+        """Delete a node.
 
-        Raises NotFound, BadVersion or NotEmpty.
+        If `guard` is given, the same transaction checks and then increases the version of the
+        guard's node. Raises NotFound, BadVersion or NotEmpty.
         """
 
     async def children(self, path: str) -> list[str]:
@@ -121,8 +125,9 @@ class MetadataStore(Protocol):
     def watch(self, path: str, callback: Callable[[], None]) -> Cancel:
         """Call `callback` after a node is created, changed or deleted, or its children change.
 
-        The node need not exist. No change after this call is missed, but several changes may cause
-        one call. The callback also runs after a reconnect, and possibly once when the watch is set.
+        The node need not exist. No later change is missed, but several changes may run the callback
+        only once. The callback also runs after a reconnect, and possibly once when the watch is
+        set.
         """
 
     async def close(self) -> None:

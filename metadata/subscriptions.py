@@ -1,7 +1,8 @@
 """Subscriptions that cover all partitions of a topic, or all topics that match a pattern.
 
-These records say only that a subscription exists, so that it is also created on partitions and
-topics that are added later. Its cursors are stored separately by each partition.
+A record here says only that a subscription exists. Brokers use the record to create the
+subscription on partitions and topics that are added later. Each partition stores its own cursor for
+the subscription.
 """
 
 from __future__ import annotations
@@ -87,14 +88,16 @@ def read_subscription(reader: RecordReader) -> SubscriptionRecord:
 
 
 class SubscriptionRepository:
-    """Stores the subscriptions of partitioned topics. A recreated topic starts without any."""
+    """Stores the subscriptions of partitioned topics. A recreated topic starts without
+    subscriptions.
+    """
 
     def __init__(self, store: MetadataStore) -> None:
         self._store = store
 
     async def keys(self, topic: PartitionedTopicRecord) -> list[str]:
-        """Return the node name of each of the topic's subscriptions, which is
-        `paths.key_of(subscription_name)`.
+        """Return the node names of the topic's subscriptions. Each node name is a hash of the
+        subscription's name.
         """
         return await child_names(self._store, _folder(topic))
 
@@ -106,7 +109,10 @@ class SubscriptionRepository:
         return read_subscription(RecordReader("subscription", value))
 
     async def put(self, topic: PartitionedTopicRecord, record: SubscriptionRecord) -> None:
-        """Create or replace a record. Callers must hold the lock from `metadata.operations`."""
+        """Create or replace a subscription's record.
+
+        The caller must hold the lock that `metadata.operations` provides.
+        """
         path = f"{_folder(topic)}/{paths.key_of(record.name)}"
         value = encode_record(subscription_fields(record))
         try:
@@ -115,7 +121,7 @@ class SubscriptionRepository:
             await put_settled(self._store, path, value, (await self._store.get(path)).version)
 
     async def delete(self, topic: PartitionedTopicRecord, name: str) -> None:
-        """Delete the record, if there is one."""
+        """Delete a subscription's record, if it exists."""
         with contextlib.suppress(NotFound):
             await delete_settled(self._store, f"{_folder(topic)}/{paths.key_of(name)}")
 
@@ -126,15 +132,17 @@ class SubscriptionRepository:
 class PatternSubscriptions:
     """Stores the start time of each pattern subscription.
 
-    Topics created after that time are consumed from their first message, even if the consumer was
-    not running.
+    A topic created after the start time is consumed from its first message. This holds even if no
+    consumer was running when the topic was created.
     """
 
     def __init__(self, store: MetadataStore) -> None:
         self._store = store
 
     async def begin(self, tenant: str, namespace: str, key: str, now_ms: int) -> int:
-        """Store `now_ms` as the start time unless one exists, and return the stored time."""
+        """Return a pattern subscription's start time. If no start time is stored yet, store
+        `now_ms` first.
+        """
         path = f"{paths.pattern_subscriptions_of(tenant, namespace)}/{key}"
         with contextlib.suppress(AlreadyExists):
             await create_settled(self._store, path, encode_record({"created_ms": now_ms}))

@@ -15,7 +15,9 @@ from metadata.topics import names_in_buckets
 
 @dataclass(frozen=True, slots=True)
 class TenantRecord:
-    """A tenant with its admin roles and allowed clusters. An empty list allows all clusters."""
+    """A tenant with its admin roles and allowed clusters. If `allowed_clusters` is empty, all
+    clusters are allowed.
+    """
 
     name: str
     admin_roles: tuple[str, ...] = ()
@@ -26,9 +28,10 @@ class TenantRecord:
 
 @dataclass(frozen=True, slots=True)
 class Grant:
-    """A role's permission to `produce` or `consume` in a namespace, or on one `topic` in it.
+    """A role's permission to produce or consume in a namespace, or on one topic of the namespace.
 
-    `subscription_prefix` limits the grant to subscriptions whose names start with it.
+    If `subscription_prefix` is set, the grant covers only subscriptions whose names start with that
+    prefix.
     """
 
     role: str
@@ -47,7 +50,9 @@ class NamespaceRecord:
     grants: tuple[Grant, ...] = ()
     unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
     created_ms: int = 0
-    """The creation time, which distinguishes a recreated namespace, or 0 if unknown."""
+    """The namespace's creation time, or 0 if unknown. It distinguishes a recreated namespace from
+    its predecessor.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -168,7 +173,9 @@ class TenantRepository:
         return await put_settled(self._store, path, encode_tenant(record), version)
 
     async def delete(self, name: str, version: int | None = None) -> None:
-        """Delete a tenant. Raises NotEmpty if it has namespaces, BadVersion or NotFound."""
+        """Delete a tenant. Raises BadVersion, NotFound, or NotEmpty if the tenant has
+        namespaces.
+        """
         await delete_settled(self._store, paths.tenant(name), version)
 
     async def list(self) -> list[str]:
@@ -211,7 +218,7 @@ class NamespaceRepository:
     async def delete(self, tenant: str, name: str, version: int | None = None) -> None:
         """Delete a namespace.
 
-        The caller must ensure that it has no topics. Raises BadVersion or NotFound.
+        The caller must ensure that the namespace has no topics. Raises BadVersion or NotFound.
         """
         await delete_settled(self._store, paths.namespace(tenant, name), version)
 
@@ -227,7 +234,7 @@ class NamespaceRepository:
 class PolicyRepository:
     """Stores the policies of the cluster and of single topics.
 
-    A namespace's policies are part of its own record.
+    A namespace's policies are stored in the namespace's record instead.
     """
 
     def __init__(self, store: MetadataStore) -> None:
@@ -240,7 +247,8 @@ class PolicyRepository:
     async def put_cluster(self, record: PoliciesRecord, version: int | None) -> int:
         """Store the cluster's policies, and return the new version.
 
-        A `version` of None creates the record, and raises AlreadyExists if there is one.
+        If `version` is None, the record is created. AlreadyExists is then raised if the record
+        exists.
         """
         return await self._put(paths.CLUSTER_POLICIES, record, version)
 
@@ -254,7 +262,8 @@ class PolicyRepository:
     async def put_topic(self, name: str, record: PoliciesRecord, version: int | None) -> int:
         """Store a topic's own policies, and return the new version.
 
-        A `version` of None creates the record, and raises AlreadyExists if there is one.
+        If `version` is None, the record is created. AlreadyExists is then raised if the record
+        exists.
         """
         return await self._put(paths.topic_policies(name), record, version)
 

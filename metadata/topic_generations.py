@@ -1,8 +1,8 @@
 """Signals to watchers that a namespace's topics were created, deleted or given more partitions.
 
-Each namespace has one node, which is written after the change. So a watcher that reads the topics
-in its callback sees the change. If the node cannot be written, watchers notice the change at their
-next periodic read.
+Each namespace has one signal node, which is written after each such change. A watcher therefore
+sees the change if it reads the topics in its callback. If the node cannot be written, watchers
+notice the change at their next periodic read.
 """
 
 from __future__ import annotations
@@ -34,14 +34,16 @@ class _Writes:
 
 
 class TopicGenerations:
-    """Reports changes of a namespace's topics, and watches for them."""
+    """Signals and watches changes to the list of topics in a namespace."""
 
     def __init__(self, store: MetadataStore) -> None:
         self._store = store
         self._writes: WeakValueDictionary[str, _Writes] = WeakValueDictionary()
 
     async def advance(self, tenant: str, namespace: str) -> None:
-        """Notify all watchers of a namespace. Raises ConnectionLoss or SessionExpired."""
+        """Notify all watchers that the namespace's topics have changed. Raises ConnectionLoss or
+        SessionExpired.
+        """
         path = paths.topic_generation(tenant, namespace)
         writes = self._writes.setdefault(path, _Writes())
         too_early = writes.begun

@@ -1,12 +1,12 @@
 """Protects a recreated topic from late writes that were meant for the deleted topic.
 
 The versions of a recreated node start at 0 again, as in ZooKeeper. So a compare-and-set that is
-based on the deleted node could succeed on the new one. To prevent this, deleting a topic also
+based on the deleted node could succeed on the new node. To prevent this, deleting a topic also
 increases the version of its parent node, the hash bucket. Every write checks that the bucket's
 version has not changed since before the topic was read.
 
-Deleting another topic in the same bucket also fails that check. The topic's node is then read
-again, and the write is retried if the node is unchanged.
+The check also fails if a different topic in the same bucket was deleted. The topic's node is then
+read again, and the write is retried if the node is unchanged.
 """
 
 from __future__ import annotations
@@ -21,16 +21,20 @@ from metadata.ledger_pages import LedgerPage
 from metadata.store import Guard, MetadataStore
 
 MAX_CONFLICTS: Final = 10
-"""The maximum number of attempts for a write that conflicts with deletions of other topics."""
+"""The maximum number of attempts to write a topic's node.
+
+An attempt fails if another topic in the same hash bucket is deleted at the same time.
+"""
 DIGEST_BYTES: Final = 16
 
 
 class TopicVersion(NamedTuple):
     """The version of a topic's record, for compare-and-set.
 
-    `node` is the version of the topic's node, and `digest` is a hash of its value. `bucket` is the
-    version of the parent node, which changes when a topic in it is deleted, and so reveals a
-    recreated topic. `pages` are the parts of the ledger list that were read from separate nodes.
+    `node` is the version of the topic's node, and `digest` is a hash of the node's value. `bucket`
+    is the version of the parent node. Deleting any topic changes its parent's version, so `bucket`
+    reveals whether the topic may have been recreated. `pages` holds the parts of the ledger list
+    that were read from separate nodes.
     """
 
     node: int
@@ -48,8 +52,8 @@ class TopicNodes:
     async def get(self, name: str, bucket: int | None = None) -> tuple[bytes, TopicVersion]:
         """Return the value and version of a topic's node.
 
-        If `bucket` is given (`TopicVersion.bucket` from an earlier read), the parent node's version
-        is not read again. Raises NotFound.
+        The version includes the version of the parent node. To avoid reading the parent again, pass
+        `TopicVersion.bucket` from an earlier read as `bucket`. Raises NotFound.
         """
         if bucket is None:
             bucket = (await self._store.get(paths.topic_bucket(name))).version
@@ -92,10 +96,10 @@ class TopicNodes:
         )
 
     async def _unchanged(self, name: str, version: TopicVersion) -> TopicVersion:
-        """Read a topic's node again after a conflict, and return a fresh version with which to
-        retry.
+        """Read a topic's node again after a conflict, and return a fresh version for the retry.
 
-        Raises BadVersion if the topic's own node has changed, rather than only its parent node.
+        A retry is allowed only if the conflict came from the parent node. Raises BadVersion if the
+        topic's own node has changed.
         """
         _, fresh = await self.get(name)
         if (fresh.node, fresh.digest) != (version.node, version.digest):

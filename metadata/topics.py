@@ -1,4 +1,6 @@
-"""Topic records: owner, ledgers and state ledgers, under one compare-and-set."""
+"""The record of each topic, which names its owner and its ledgers. One compare-and-set covers the
+whole record.
+"""
 
 from __future__ import annotations
 
@@ -31,12 +33,13 @@ from metadata.topic_nodes import TopicNodes, TopicVersion
 TOPIC_FORMAT_VERSION: Final = 2
 """The format version of topic records whose oldest ledgers are listed in separate nodes (pages).
 
-Older releases must refuse such records, or they would treat those ledgers as trimmed.
+Older releases must refuse this format. They do not read pages, so they would assume that the oldest
+ledgers were trimmed.
 """
 NO_LEDGER_ID: Final = LedgerId(-1)
 """The `last_ledger_id` of a topic that never had a ledger."""
 BUCKETS_AT_ONCE: Final = 16
-"""Number of buckets that are listed at the same time."""
+"""The number of hash buckets (folders of topic nodes) that are listed at the same time."""
 
 NOTHING_COVERED = (-1, -1)
 
@@ -56,10 +59,10 @@ class Owner:
 
 @dataclass(frozen=True, slots=True)
 class ScheduleRun:
-    """A sorted run: a ledger of delayed messages in order of due time.
+    """A ledger that holds delayed messages sorted by delivery time.
 
-    `entries` is -1 while the ledger is being written. If the topic changes owner meanwhile, the new
-    owner deletes the unfinished ledger.
+    `entries` is -1 while the ledger is being written. If the topic changes owner during the write,
+    the new owner deletes the unfinished ledger.
     """
 
     ledger_id: LedgerId
@@ -72,14 +75,15 @@ class TopicRecord:
     """A topic's record: its owner and all its ledgers.
 
     `last_ledger_id` is the highest ledger id ever added; only higher ids may be added.
-    `next_ordinal` is the ordinal (number in the topic) of the first message after the last closed
-    ledger. `trimmed_ledgers` counts the ledgers removed so far, and `doomed_ledgers` lists removed
-    ledgers whose deletion may still be pending. A topic with `deleting` set counts as deleted, and
-    any broker that finds it completes the deletion.
+    `next_ordinal` is the offset of the first message after the last closed ledger.
+    `trimmed_ledgers` counts the ledgers removed so far, and `doomed_ledgers` lists removed ledgers
+    whose deletion may still be pending. If `deleting` is true, the topic counts as deleted, and any
+    broker may complete the deletion.
 
-    Delayed messages are first appended to `schedule_ledgers`, and later copied to `schedule_runs`,
-    which are ledgers sorted by due time. The copy is complete up to the position `schedule_covered`
-    (ledger id, entry id), and for all sequence numbers below `schedule_covered_sequence`.
+    Delayed messages are first appended to the ledgers in `schedule_ledgers`. They are later sorted
+    by delivery time and copied to the ledgers in `schedule_runs`. Copying is complete up to the
+    position `schedule_covered`, a (ledger id, entry id) pair. It is also complete for all delayed
+    messages with sequence numbers below `schedule_covered_sequence`.
     """
 
     name: str
@@ -101,13 +105,14 @@ class TopicRecord:
     pages: tuple[PageName, ...] = ()
     """References to the separate nodes that list the topic's oldest ledgers.
 
-    This is empty if `ledgers` is the complete list, as after `TopicRepository.get`.
+    The tuple is empty if `ledgers` already lists every ledger. `TopicRepository.get` always returns
+    such a complete record.
     """
     unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
 
     @property
     def has_schedule(self) -> bool:
-        """Whether delayed messages may be waiting."""
+        """Whether the topic may have undelivered delayed messages."""
         return bool(self.schedule_ledgers or self.schedule_runs)
 
     @property
@@ -119,7 +124,9 @@ class TopicRecord:
 
     @property
     def every_ledger(self) -> tuple[LedgerId, ...]:
-        """The ids of all ledgers of any kind that are deleted with the topic."""
+        """The ids of all the topic's ledgers, of every kind. These ledgers are deleted with the
+        topic.
+        """
         named = (info.ledger_id for info in self.ledgers)
         runs = (run.ledger_id for run in self.schedule_runs)
         return (*named, *self.state_ledgers, *self.schedule_ledgers, *runs, *self.doomed_ledgers)
@@ -157,8 +164,8 @@ def encode_topic(record: TopicRecord) -> bytes:
 
 
 def _encode_schedule(record: TopicRecord) -> dict[str, Json]:
-    """Return the record's fields about delayed messages, or no fields if the topic never had
-    one.
+    """Return the record's fields about delayed messages. The result is empty if the topic never had
+    delayed messages.
     """
     fields: dict[str, Json] = {}
     if record.schedule_ledgers:
@@ -268,10 +275,10 @@ class TopicRepository:
         await self._nodes.create(record.name, encode_topic(record))
 
     async def get(self, name: str, bucket: int | None = None) -> tuple[TopicRecord, TopicVersion]:
-        """Return a topic's record, with its complete ledger list, and its version.
+        """Return a topic's record and version. The record includes the complete ledger list.
 
-        If `bucket` is given (`TopicVersion.bucket` from an earlier read), the parent node's version
-        is not read again. Raises NotFound.
+        The version includes the version of the parent node. To avoid reading the parent again, pass
+        `TopicVersion.bucket` from an earlier read as `bucket`. Raises NotFound.
         """
         incomplete = b""
         while True:
@@ -295,8 +302,8 @@ class TopicRepository:
     async def peek(self, name: str) -> TopicRecord:
         """Return a topic's record without reading the separate nodes that list its oldest ledgers.
 
-        If the result's `pages` is not empty, its ledger list is incomplete, and it cannot be passed
-        to `update`. Raises NotFound.
+        If the result's `pages` field is not empty, the ledger list is incomplete. An incomplete
+        record must not be passed to `update`. Raises NotFound.
         """
         return decode_topic((await self._store.get(paths.topic(name))).value)
 
@@ -342,7 +349,7 @@ class TopicRepository:
     async def delete(self, name: str, version: TopicVersion) -> None:
         """Delete a topic's record.
 
-        Its ledgers must be deleted first. Raises BadVersion or NotFound.
+        The caller must delete the topic's ledgers first. Raises BadVersion or NotFound.
         """
         if version.pages:
             # First, so that a broker that continues an interrupted deletion finds the topic and its
@@ -353,10 +360,10 @@ class TopicRepository:
         await self._clean(self._pages.forget(name))
 
     async def _clean(self, deletion: Awaitable[None]) -> None:
-        """Await the deletion of unused pages of a topic's ledger list, and only log a failure.
+        """Wait for the deletion of unused pages (nodes with parts of a topic's ledger list).
 
-        Leftover pages do no harm, and are deleted when the next page is written or the topic is
-        deleted.
+        A failure is logged instead of raised, because leftover pages do no harm. They are deleted
+        when the next page is written or the topic is deleted.
         """
         try:
             await deletion
@@ -380,7 +387,10 @@ class TopicRepository:
 async def names_in_buckets(
     store: MetadataStore, folder: str, tenant: str, namespace: str
 ) -> list[str]:
-    """Return the sorted full names of the topics that have a node in one of a folder's buckets."""
+    """Return the sorted full names of the topics that have a node below `folder`.
+
+    The nodes are in subfolders, one per hash bucket.
+    """
     buckets = await child_names(store, folder)
     names: list[str] = []
     for start in range(0, len(buckets), BUCKETS_AT_ONCE):

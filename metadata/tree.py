@@ -25,10 +25,10 @@ class Node:
 
 @dataclass(slots=True)
 class Changes:
-    """The effects of one operation.
+    """The effects of one operation on the tree.
 
-    `written` has the changed nodes in order, with None for a removed one. `touched` has the paths
-    whose watchers must be notified.
+    `written` lists the changed nodes in order, with None for each removed node. `touched` lists the
+    paths whose watchers must be notified.
     """
 
     written: dict[str, Node | None] = field(default_factory=dict)
@@ -118,7 +118,7 @@ class Tree:
         return Changes({path: node}, {path: None})
 
     def delete(self, path: str, version: int | None, guard: Guard | None = None) -> Changes:
-        """Delete a node, and increase the guard's version.
+        """Delete a node. If `guard` is given, also increase the version of the guard's node.
 
         Raises NotFound, BadVersion or NotEmpty.
         """

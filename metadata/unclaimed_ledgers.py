@@ -1,6 +1,7 @@
-"""Tracks unclaimed ledgers (R19).
+"""Tracks unclaimed ledgers: ledgers that still exist on bookies but lost their metadata record
+(R19).
 
-A ledger is unclaimed if bookies still store it after a metadata restore lost its record.
+A record is lost when the metadata is restored from a backup that is older than the ledger.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ class Claim(Enum):
 class UnclaimedLedgers:
     """Tracks the ledgers whose records were lost in a metadata restore.
 
-    Bookies keep each such ledger until an operator decides what to do with it.
+    Bookies keep each of these ledgers until an operator decides whether to delete it.
     """
 
     def __init__(self, store: MetadataStore) -> None:
@@ -53,9 +54,10 @@ class UnclaimedLedgers:
         return Claim.OPEN
 
     async def finish_reporting(self, bookie_id: BookieId, below: LedgerId) -> None:
-        """Record that a bookie has reported all its unclaimed ledgers with ids less than `below`.
+        """Record that a bookie has reported all its unclaimed ledgers up to an id.
 
-        A ledger is unclaimed if a metadata restore lost its record.
+        A ledger is unclaimed if a metadata restore lost its record. `below` is the exclusive upper
+        bound of the reported ids.
         """
         path, value = paths.bookie_report(bookie_id), encode_record({"below": below})
         try:
@@ -64,9 +66,10 @@ class UnclaimedLedgers:
             await create_settled(self._store, path, value)
 
     async def reported_below(self, bookie_id: BookieId) -> int:
-        """Return the ledger id below which a bookie has reported all its unclaimed ledgers, or 0.
+        """Return how far a bookie has got with reporting its unclaimed ledgers.
 
-        A ledger is unclaimed if a metadata restore lost its record.
+        A ledger is unclaimed if a metadata restore lost its record. The result is the exclusive
+        upper bound of the reported ids, or 0 if the bookie has not finished any report.
         """
         try:
             record = await self._store.get(paths.bookie_report(bookie_id))
@@ -75,8 +78,8 @@ class UnclaimedLedgers:
         return RecordReader("bookie report", record.value).number("below")
 
     async def list(self) -> list[LedgerId]:
-        """Return the sorted ids of the unclaimed ledgers about which no operator has decided
-        yet.
+        """Return the sorted ids of the ledgers that await an operator's decision after a metadata
+        restore.
         """
         found = []
         for name in await child_names(self._store, paths.UNCLAIMED_LEDGERS):
@@ -87,10 +90,11 @@ class UnclaimedLedgers:
         return found
 
     async def drop(self, ledger_id: LedgerId) -> None:
-        """Record an operator's decision that bookies may delete an unclaimed ledger.
+        """Record an operator's decision to delete a ledger whose record was lost in a metadata
+        restore.
 
-        Bookies delete it only if it has no metadata record. Raises NotFound if another caller has
-        already decided about the ledger.
+        Bookies delete the ledger only if it still has no record. Raises NotFound if another caller
+        has already decided about the ledger.
         """
         path = paths.unclaimed_ledger(ledger_id)
         record = await self._store.get(path)
@@ -115,8 +119,8 @@ class UnclaimedLedgers:
     async def give_up(self, ledger_id: LedgerId) -> None:
         """Allow bookies to delete a ledger whose metadata record is about to be deleted.
 
-        After a metadata restore, bookies keep ledgers that have no record, in case the restore lost
-        the record. This call tells them that the deletion is intended.
+        After a metadata restore, bookies keep ledgers without a record, in case the restore lost
+        the record. This call tells the bookies that the record is missing on purpose.
         """
         try:
             await create_settled(

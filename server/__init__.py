@@ -1,6 +1,6 @@
 """Assembles the other packages into server processes, and orders their start and shutdown.
 
-Only the command line imports this package. Its options are defined in
+Only the command line imports this package. The servers' options are defined in
 `magnetar.cli.operating.servers`.
 
 Modules, in reading order:

@@ -1,4 +1,4 @@
-"""Finds the address at which others reach a process, from its options."""
+"""Derives a process's advertised address from its command-line options."""
 
 from __future__ import annotations
 
@@ -27,9 +27,10 @@ def advertised_address(
 ) -> Address | None:
     """Return the address to advertise, given `--host` and `--advertised`.
 
-    None means the listening address, and port 0 means the listening port. A wildcard host such as
-    0.0.0.0 is replaced by an address of this machine, since clients cannot connect to it. Raises
-    InvalidArgument if `--advertised` is invalid.
+    A result of None tells the caller to advertise the listening address. Port 0 in the result
+    stands for the listening port. Clients cannot connect to a wildcard host such as 0.0.0.0, so a
+    wildcard is replaced by an address of this machine. Raises InvalidArgument if `--advertised` is
+    invalid.
     """
     try:
         address = Address.parse(advertised, default_port=0) if advertised else Address(host, 0)
@@ -48,9 +49,9 @@ def advertised_address(
 
 
 def named_listeners(options: Iterable[str]) -> dict[str, Address]:
-    """Parse the `--listener` options, each of which may be a comma-separated list.
+    """Parse the `--listener` options into addresses by listener name.
 
-    Raises InvalidArgument if one is invalid.
+    Each option may be a comma-separated list. Raises InvalidArgument for an invalid listener.
     """
     listeners: dict[str, Address] = {}
     for text in filter(str.strip, ",".join(options).split(",")):

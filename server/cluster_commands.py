@@ -1,4 +1,6 @@
-"""The `magnetar cluster` commands that change the metadata. Each opens its own session."""
+"""The `magnetar cluster` commands that change the metadata. Each command opens its own metadata
+session.
+"""
 
 from __future__ import annotations
 

@@ -30,8 +30,8 @@ PROCESSES: Final[Mapping[str, tuple[Setting, ...]]] = {
 }
 DEFAULT: Final = "default"
 MIN_SIMILARITY: Final = 0.8
-"""The minimum similarity (0 to 1) at which an unknown environment variable is reported as a
-misspelling of a known one.
+"""The similarity (0 to 1) from which an unknown environment variable is reported as a misspelled
+setting.
 """
 
 _log = logging.getLogger(__name__)
@@ -95,7 +95,8 @@ def variable(process: str, key: str) -> str:
 def from_flags(changes: Sequence[str], options: Collection[str] = ()) -> Iterator[RawSetting]:
     """Parse the `--set KEY=VALUE` flags.
 
-    Raises InvalidArgument if one is malformed, or names one of the command's own `options`.
+    `options` lists the keys that have their own command-line option. Raises InvalidArgument if a
+    flag is malformed or uses such a key.
     """
     for text in changes:
         key, separator, value = text.partition("=")
@@ -112,9 +113,9 @@ def from_environment(
 ) -> Iterator[RawSetting]:
     """Yield the settings that environment variables define.
 
-    `options` names the variables that are command-line options rather than settings. An unknown
-    variable that resembles a known one raises InvalidArgument. Any other unknown variable only logs
-    a warning, because another program may use that variable.
+    `options` names the variables that are command-line options rather than settings. Raises
+    InvalidArgument if an unknown variable looks like a misspelling of a known variable. Any other
+    unknown variable only causes a warning, because it may belong to another program.
     """
     keys = {variable(process, key): key for key in _keys(process)}
     others, prefix = {*options}, variable(process, "")
@@ -132,7 +133,7 @@ def from_environment(
 
 
 def _keys(process: str) -> dict[str, str]:
-    """Return the current key for each accepted key, including aliases."""
+    """Map each accepted setting key, including former names, to the setting's current key."""
     return with_aliases({one.key: one.key for one in PROCESSES[process]})
 
 

@@ -1,8 +1,8 @@
 """Finds this machine's network addresses and its boot id.
 
-A server that listens on all interfaces advertises one of these addresses. Only Linux provides the
-default route, the flags of IPv6 addresses and the boot id. On other systems the first address is
-used.
+A server that listens on all interfaces advertises one of these addresses. The choice depends on the
+default route and the flags of IPv6 addresses. Only Linux provides this information and the boot id.
+On other systems the first address is chosen.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ _UNSTABLE: Final = 0x01 | 0x08 | 0x20 | 0x40
 
 
 def own_host(*, ipv6: bool) -> str:
-    """Return an address at which other machines can reach this one.
+    """Return an address at which other machines can reach this machine.
 
     The interface of the default route is preferred, and 127.0.0.1 is the last resort. IPv6
-    addresses are considered only if `ipv6` is set.
+    addresses are considered only if `ipv6` is true.
     """
     import ifaddr  # importing it runs a program to find the C library, and few starts need it
 

@@ -15,13 +15,15 @@ DATE_FORMAT: Final = "%Y-%m-%dT%H:%M:%S"
 VERBOSE_LIBRARIES: Final = ("kazoo", "asyncio", "grpc")
 """The libraries that log too much at INFO.
 
-At that level only their warnings and errors are shown.
+If the server's log level is INFO, these libraries log only warnings and errors.
 """
 _STANDARD_ATTRIBUTES: Final = {*vars(logging.makeLogRecord({})), "message", "asctime"}
 
 
 def _fields(record: logging.LogRecord) -> dict[str, object]:
-    """Return the standard fields of a log record, plus those passed as `extra`."""
+    """Return the standard fields of a log record, plus the fields from the logging call's `extra`
+    argument.
+    """
     seconds = time.strftime(DATE_FORMAT, time.gmtime(record.created))
     return {
         "time": f"{seconds}.{int(record.msecs):03d}Z",

@@ -1,8 +1,8 @@
 """Starts and stops each kind of server process.
 
-Each `serve_*` function is a context manager that starts the components in order, yields the line
-that announces readiness, and stops them on exit. `serve_standalone` shows a whole cluster on one
-screen.
+Each `serve_*` function is a context manager. It starts the components in order, yields a message
+that announces readiness, and stops the components on exit. Read `serve_standalone` first for an
+overview of a whole cluster.
 """
 
 from __future__ import annotations
@@ -79,7 +79,7 @@ class Standalone:
 class Bookie:
     """The options of a bookie.
 
-    An empty `bookie_id` is generated once and kept in the data folder.
+    If `bookie_id` is empty, an id is generated at the first start and kept in the data folder.
     """
 
     metadata_url: str
@@ -122,10 +122,10 @@ def _folder(path: Path) -> Path:
 
 
 async def _bookie_id(data: Path, disk: FileDisk, store: MetadataStore) -> BookieId:
-    """Return the bookie's stored id, or generate one.
+    """Return the bookie's stored id, or generate a new id.
 
-    The id is stored both in the id file and in the cookie on the bookie's disk. If one of them is
-    damaged, it is restored from the other.
+    The id is stored both in the id file and in the cookie on the bookie's disk. A damaged copy is
+    restored from the intact copy.
     """
     file = data / _ID_FILE
     saved = file.read_text("utf-8-sig", errors="replace").strip() if file.exists() else ""
@@ -212,7 +212,7 @@ async def _running_broker(
     defaults: TopicPolicies | None = None,
     bookie: AbstractAsyncContextManager[BookieNode] | None = None,
 ) -> AsyncIterator[BrokerNode]:
-    """Run a broker, together with `bookie` if one is given.
+    """Run a broker. If `bookie` is given, also run that bookie.
 
     The broker's HTTP port opens first, so that health checks get a response while the bookie
     replays its log.

@@ -1,4 +1,6 @@
-"""Runs a server on one event loop: start it, announce it, wait for a signal, and stop it."""
+"""Runs a server process: starts the server, announces readiness, waits for a signal, and stops the
+server.
+"""
 
 from __future__ import annotations
 
@@ -18,10 +20,10 @@ import uvloop
 from magnetar.errors import InvalidArgument
 
 SWITCH_INTERVAL_S: Final = 0.0002
-"""The longest time that a thread may hold the GIL while another waits.
+"""The longest time that a thread may hold the GIL while another thread waits.
 
 After each fsync, the bookie's log thread needs the GIL to report completion. With Python's default
-of 5 ms, a busy event loop would add that much latency to every write.
+interval, a busy event loop would add 5 ms of latency to every write.
 """
 
 GC_THRESHOLDS: Final = (50_000, 20, 20)
@@ -41,12 +43,13 @@ _log = logging.getLogger(__name__)
 Part = Callable[[], AbstractAsyncContextManager[str]]
 """A factory for a server's context manager.
 
-Entering starts the server and returns the line that announces it, and leaving stops it.
+Entering the context starts the server and returns a message that announces readiness. Leaving the
+context stops the server.
 """
 
 
 class _Lifecycle:
-    """Runs a server until a signal arrives, which may also interrupt its startup."""
+    """Runs a server until a signal arrives. A signal can also interrupt the server's startup."""
 
     def __init__(self, part: Part) -> None:
         self._part = part

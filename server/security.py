@@ -43,7 +43,7 @@ class Security:
 
     @classmethod
     def of(cls, options: Mapping[str, Any]) -> Security:
-        """Build the settings from a command's options, using defaults for those that it lacks.
+        """Build the security settings from a command's options. Missing options get their defaults.
 
         Raises InvalidArgument for invalid options.
         """
@@ -72,7 +72,10 @@ class Security:
     async def session(
         self, url: str, tls: Tls | None, timeout_s: float = DEFAULT_SESSION_TIMEOUT_S
     ) -> AsyncIterator[MetadataStore]:
-        """Open a metadata session for the block. ZooKeeper can use TLS even if `tls` is None."""
+        """Open a metadata session for the duration of an `async with` block.
+
+        A `zk+tls://` URL uses TLS even if `tls` is None.
+        """
         store = await open_store(
             url,
             network=self.network(tls),
@@ -88,8 +91,9 @@ class Security:
 
     @contextmanager
     def guard(self, store: MetadataStore, tls: Tls | None, listen: Address) -> Iterator[PortGuard]:
-        """Yield an access check for the HTTP port of a bookie or metadata server. It uses the same
-        access control as brokers.
+        """Yield the access check for the HTTP port of a bookie or metadata server.
+
+        The check applies the same access control as brokers do.
         """
         no_brokers = ClusterKeys(secrets.token_bytes(CLUSTER_KEY_BYTES))  # they never call it
         access = access_control(self.access, store, no_brokers, BrokerId(""), SystemClock())

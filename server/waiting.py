@@ -29,10 +29,11 @@ async def session_when_available(
     advertised: Address | None,
     tls: Tls | None,
 ) -> AsyncIterator[MetadataStore]:
-    """Open a metadata session for the block, retrying until a server responds.
+    """Open a metadata session for an `async with` block, retrying until a metadata server responds.
 
-    Other errors, such as a refused login, propagate. Health checks are served on `admin_listen`
-    while waiting, and the port is released once the session is open.
+    Only an unreachable server causes a retry. Errors such as a refused login propagate. During the
+    wait, health checks are served on `admin_listen`. That port is released once the session is
+    open.
     """
     reason = "connecting"
 

@@ -1,7 +1,7 @@
 """A histogram that is fast enough to update for every message.
 
-An observation costs one bisection and two additions. The histogram of `prometheus_client` takes two
-locks and searches its buckets in Python.
+An observation costs one bisection and two additions. By contrast, the histogram of
+`prometheus_client` takes two locks and searches its buckets in Python.
 """
 
 from __future__ import annotations
@@ -68,10 +68,11 @@ class Histogram:
 
 
 def quantiles_ms(counts: Sequence[float]) -> dict[str, float]:
-    """Return the quantiles that Pulsar and BookKeeper publish, in milliseconds.
+    """Return latency quantiles in milliseconds, for the same percentiles as Pulsar and BookKeeper
+    publish.
 
-    They are interpolated from `counts`, whose bounds must be `SECONDS`. Without observations they
-    are NaN.
+    The quantiles are interpolated from `counts`, which must come from a histogram with the bucket
+    bounds `SECONDS`. If there are no observations, every quantile is NaN.
     """
     return {str(one): _quantile_s(counts, one * sum(counts)) * 1000 for one in QUANTILES}
 

@@ -19,9 +19,9 @@ from magnetar.runtime.tls_server import TlsServer
 from serverlib.origin_check import Handler, refuse_other_sites
 
 HEALTH_CHECKS: Final = ("/healthz", "/readyz")
-"""The paths that are also served without TLS.
+"""The health check paths, which are served over plain HTTP even if the port uses TLS.
 
-They reveal no secret, and many probes cannot use TLS.
+These pages reveal no secret, and many probes cannot use TLS.
 """
 MAX_HEADER_BYTES: Final = MAX_TOKEN_CHARACTERS + 8_192
 
@@ -44,8 +44,8 @@ UNGUARDED: Final = PortGuard()
 class _OneLine(logging.Filter):
     """A log filter that shortens aiohttp's traceback for a malformed request to one line.
 
-    The line is rate-limited. Such requests come from gRPC clients that use the wrong port, for
-    example.
+    The line is rate-limited. A typical cause of malformed requests is a gRPC client that uses the
+    wrong port.
     """
 
     def __init__(self) -> None:
@@ -123,17 +123,20 @@ def _require(tls: Tls) -> Any:
 
 
 def admin_runner(application: web.Application) -> web.AppRunner:
-    """Return the runner for `open_admin_port`."""
+    """Create the aiohttp runner that serves `application` on a process's admin HTTP port.
+
+    Pass the result to `open_admin_port`.
+    """
     return web.AppRunner(application, access_log=None, max_field_size=MAX_HEADER_BYTES)
 
 
 async def open_admin_port(
     runner: web.AppRunner, address: Address, names: Collection[str] = (), tls: Tls | None = None
 ) -> Address:
-    """Start serving at `address`, and return the address with the actual port.
+    """Start serving HTTP at `address`, and return the address with the actual port.
 
-    `names` are further host names that requests may use. Raises OSError if the port cannot be
-    opened.
+    `names` lists additional host names to accept in the Host header. Raises OSError if the port
+    cannot be opened.
     """
     runner.app.middlewares.insert(0, refuse_other_sites(address, names))
     logging.getLogger("aiohttp.server").addFilter(_one_line)

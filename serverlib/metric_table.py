@@ -21,9 +21,9 @@ Value = float | Histogram | Mapping[str, float] | Mapping[tuple[str, ...], float
 class MetricTable:
     """Declares a group of metrics that share a name prefix.
 
-    `groups` maps each heading to the help texts of its metrics, by name. A name that ends in
-    `_total` is a counter, and any other is a gauge or histogram. `name{a,b}` declares the labels
-    `a` and `b`. Every metric also gets the constant `labels`.
+    `groups` maps each heading to a mapping from metric name to help text. A metric is a counter if
+    its name ends in `_total`, and otherwise a gauge or histogram. A name of the form `name{a,b}`
+    declares the labels `a` and `b`. `labels` holds constant labels that are added to every metric.
     """
 
     prefix: str
@@ -31,9 +31,10 @@ class MetricTable:
     labels: Mapping[str, str] = field(default_factory=dict)
 
     def families(self, values: Mapping[str, Value]) -> Iterator[Metric]:
-        """Convert `values` to Prometheus metric families.
+        """Convert metric values to Prometheus metric families.
 
-        Their names may omit the `{labels}` part. Raises KeyError for a metric that is not declared.
+        The keys of `values` are metric names, with or without the `{labels}` suffix. Raises
+        KeyError for a metric that is not declared.
         """
         declared = {
             shown.partition("{")[0]: (shown.rstrip("}").partition("{")[2].split(","), text)

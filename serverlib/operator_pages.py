@@ -42,8 +42,9 @@ def add_operator_pages(
 ) -> None:
     """Add the routes `/` and `/metrics`.
 
-    `title` returns the name of the process, such as `bookie b1`. The index lists each route whose
-    handler has a docstring, with the docstring's first line.
+    `title` returns the name of the process, such as `bookie b1`. The page at `/` lists the routes,
+    and describes each route with the first line of its handler's docstring. Routes without a
+    docstring are not listed.
     """
     process = ProcessCollector(registry=None)
 

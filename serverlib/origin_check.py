@@ -1,8 +1,8 @@
 """Stops other web sites from using a visitor's browser to reach an HTTP port.
 
 Any web page can make the browser send requests to the local machine or its network. With DNS
-rebinding, the page can even read the responses. Such requests carry the page's own host name, so a
-port on the loopback interface also checks the Host header.
+rebinding, the page can even read the responses. A rebinding request has the attacker's host name in
+its Host header. A port on the loopback interface therefore also checks that header.
 """
 
 from __future__ import annotations
@@ -26,7 +26,8 @@ Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 def refuse_other_sites(listen: Address, names: Collection[str] = ()) -> Any:
     """Return a middleware that refuses cross-site requests.
 
-    If `listen` is a loopback address, it also refuses host names other than localhost and `names`.
+    If `listen` is a loopback address, the middleware also checks the Host header. The host must
+    then be an IP address, localhost, a subdomain of localhost, or a name in `names`.
     """
     known = {LOCALHOST, *(name.lower() for name in names)} if _is_loopback(listen.host) else None
 

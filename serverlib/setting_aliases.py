@@ -1,4 +1,4 @@
-"""The names that renamed settings had in release 0.2.
+"""Maps renamed settings to the keys that they had in release 0.2.
 
 The old keys and their environment variables are still accepted.
 """

@@ -48,10 +48,14 @@ MAX_CONFLICTS: Final = 50
 
 Result = TypeVar("Result")
 Check = Callable[[Mapping[str, Any]], None]
-"""A function that receives the stored policies before a change, and raises to reject the change."""
+"""A function that validates a policy change. It receives the policies as stored before the change,
+and raises an exception to reject the change.
+"""
 
 _locks: WeakValueDictionary[tuple[MetadataStore, str], asyncio.Lock] = WeakValueDictionary()
-"""One lock per (session, record). A lock exists only while a change holds or awaits it."""
+"""One lock for each pair of metadata session and record. A lock exists only while a task holds it
+or waits for it.
+"""
 
 
 async def _permit_all(_names: Iterable[str]) -> None:
@@ -61,10 +65,11 @@ async def _permit_all(_names: Iterable[str]) -> None:
 class TenantAdministration:
     """Creates, reads, changes and deletes tenants, namespaces and policies.
 
-    Policy changes map names to new values, and None removes a policy. PolicyError is raised if a
-    value is out of range, or conflicts with an inherited policy. The `permit` callback receives the
-    names of the namespace or topic policies to change, and raises if the caller may not change
-    them.
+    A policy change maps policy names to new values, and a value of None removes the policy.
+    PolicyError is raised if a value is out of range, or conflicts with an inherited policy.
+
+    Before namespace or topic policies change, the `permit` callback receives their names. The
+    callback raises an exception if the caller may not change these policies.
     """
 
     def __init__(
@@ -132,10 +137,10 @@ class TenantAdministration:
         admin_roles: Sequence[str] | None = None,
         allowed_clusters: Sequence[str] | None = None,
     ) -> TenantInfo:
-        """Change a tenant. None leaves a field unchanged.
+        """Change a tenant. An argument of None leaves that field unchanged.
 
-        Raises ResourceNotFound, BadVersion after a concurrent change, or ResourceInUse if the
-        change would disallow a cluster that the tenant replicates to.
+        Raises ResourceNotFound, or BadVersion after a concurrent change. Raises ResourceInUse if
+        the tenant still replicates to a cluster that would no longer be allowed.
         """
         check_name(name, "tenant")
         try:
@@ -159,10 +164,11 @@ class TenantAdministration:
         return _tenant_info(changed)
 
     async def _refuse_losing_peers(self, before: TenantRecord, after: TenantRecord) -> None:
-        """Raise ResourceInUse if the change disallows a cluster that the tenant replicates to.
+        """Raise ResourceInUse if the tenant still replicates to a cluster that would no longer be
+        allowed.
 
-        Replication follows only the policy `replication_clusters`. It would therefore keep sending
-        messages to the disallowed cluster.
+        Replication obeys the policy `replication_clusters` and ignores the tenant's allowed
+        clusters. Without this check, messages would keep flowing to the disallowed cluster.
         """
         peers = {*(await self._peers.get())[0].peers}
         allowed = peers.intersection(before.allowed_clusters or peers)
@@ -244,7 +250,7 @@ class TenantAdministration:
     async def delete_namespace(self, tenant: str, name: str) -> None:
         """Delete a namespace and the policies of its topics.
 
-        Raises ResourceNotFound, or ResourceInUse if it has topics or is replicated.
+        Raises ResourceNotFound, or ResourceInUse if the namespace has topics or is replicated.
         """
         record, version = await self._existing_namespace(tenant, name)
         if len(cluster_names(record.policies.get("replication_clusters", ""))) > 1:
@@ -274,7 +280,7 @@ class TenantAdministration:
     async def _delete_orphans(self, tenant: str, name: str) -> None:
         """Delete the pattern subscriptions and topic policies that a deleted namespace left behind.
 
-        Stops as soon as the namespace exists again.
+        The cleanup stops early if the namespace is recreated.
         """
         with contextlib.suppress(NotFound):
             await self._namespaces.get(tenant, name)
@@ -342,8 +348,8 @@ class TenantAdministration:
     ) -> None:
         """Set or remove policies of a topic and all its partitions. The topic need not exist yet.
 
-        Raises NamespaceNotFound, or InvalidArgument for `global_order` on a topic with several
-        partitions.
+        Raises NamespaceNotFound. Raises InvalidArgument if the change enables `global_order` on a
+        topic with several partitions.
         """
         await self._permit(changes)
         await self._check_clusters(topic.tenant, changes)
@@ -367,7 +373,9 @@ class TenantAdministration:
         await change_in_order(self._store, attempt, f"the policies of {name}")
 
     async def _check_clusters(self, tenant: str, changes: Mapping[str, object]) -> None:
-        """Raise PolicyError if a policy names an unknown cluster, or one the tenant may not use."""
+        """Raise PolicyError if a policy names a cluster that is unknown or not allowed for the
+        tenant.
+        """
         for policy in filter(changes.get, ("replication_clusters", "active_cluster")):
             if not tenant:
                 raise PolicyError(policy, "must be set for a namespace, not for the cluster")
@@ -446,7 +454,10 @@ def _changed(
     level: Level,
     check: Check | None = None,
 ) -> dict[str, Any]:
-    """Apply changes to the stored policies, keeping unknown ones that a newer version stored."""
+    """Return the stored policies with `changes` applied.
+
+    Unknown stored policies are kept, because a newer release may have written them.
+    """
     removed = [name for name, value in changes.items() if value is None]
     check_names(name for name in removed if name not in stored)
     if check is not None:
@@ -459,19 +470,21 @@ def _changed(
 async def change_in_order(
     store: MetadataStore, attempt: Callable[[], Awaitable[Result]], record: str
 ) -> Result:
-    """Run a read-modify-write `attempt`, retrying on conflicts.
+    """Call `attempt`, a read-modify-write of a metadata record, and retry on conflicts.
 
-    Changes to the same `record` through the same `store` run one at a time, so they can conflict
-    only with other processes.
+    `record` names the record. Within one metadata session, changes to the same record run one at a
+    time. Conflicts can therefore come only from other processes.
     """
     async with _locks.setdefault((store, record), asyncio.Lock()):
         return await retry_on_conflict(attempt, record)
 
 
 async def retry_on_conflict(attempt: Callable[[], Awaitable[Result]], record: str) -> Result:
-    """Repeat a read-modify-write `attempt` until it does not conflict with another writer.
+    """Call `attempt`, a read-modify-write of a metadata record, until no other writer conflicts
+    with it.
 
-    Raises BadVersion, naming `record`, after `MAX_CONFLICTS` attempts.
+    Raises BadVersion after `MAX_CONFLICTS` attempts. `record` names the record in the error
+    message.
     """
     for _ in range(MAX_CONFLICTS):
         with contextlib.suppress(BadVersion, AlreadyExists):

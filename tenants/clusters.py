@@ -20,7 +20,7 @@ MAX_PEERS: Final = 16
 MAX_FIELD_BYTES: Final = 8_192
 """The maximum size of one field of a peer cluster.
 
-Together with `MAX_PEERS`, it keeps the record of peers below ZooKeeper's limit of 1 MB.
+This limit and `MAX_PEERS` together keep the record of peers below ZooKeeper's limit of 1 MB.
 """
 _ADMIN_URL: Final = re.compile(r"(https?://[^@\s]+)?", re.IGNORECASE)
 

@@ -13,7 +13,7 @@ from metadata.tenants import Grant, NamespaceRepository, PolicyRepository, Tenan
 from tenants.record_cache import RecordCache
 
 MAX_CACHED: Final = 50_000
-"""Maximum number of cached tenants, and separately of cached namespaces."""
+"""The maximum number of cached tenants. The same limit applies to cached namespaces."""
 
 
 class GrantCache:
@@ -69,7 +69,7 @@ class GrantCache:
     async def policy_names(self, tenant: str, namespace: str, topic: str = "") -> set[str]:
         """Return the names of the policies set on a topic, bypassing the cache.
 
-        If `topic` is empty, return those set on the namespace and on all its topics.
+        If `topic` is empty, the result covers the policies of the namespace and of all its topics.
         """
         names: set[str] = set()
         if not topic:

@@ -36,7 +36,9 @@ class ClusterMembers:
         return await self._brokers.list()
 
     async def bookies(self) -> tuple[BookieInfo, ...]:
-        """Return all bookies that ever joined, sorted by id, including those that are down."""
+        """Return all bookies that ever joined the cluster, sorted by id. Bookies that are down are
+        included.
+        """
         alive = {one.bookie_id: one for one in await self._bookies.list()}
         names = sorted({*alive, *await self._bookies.known()})
         return tuple(_bookie(name, alive.get(name)) for name in names)

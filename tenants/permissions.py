@@ -17,9 +17,11 @@ from tenants.roles import check_roles
 ADMIN: Final = "admin"
 ACTIONS: Final = ("produce", "consume")
 MAX_GRANTS: Final = 1_000
-"""Maximum number of grants per namespace, since one record holds them all."""
+"""The maximum number of grants per namespace. A single metadata record must hold all of a
+namespace's grants.
+"""
 MAX_PREFIX_BYTES: Final = 1_024
-"""Maximum size of a subscription prefix, which equals that of a subscription name."""
+"""The maximum size of a subscription prefix. Subscription names have the same limit."""
 MAX_SHOWN: Final = 3
 
 
@@ -89,9 +91,10 @@ class PermissionAdministration:
     async def revoke(
         self, role: str, *, tenant: str = "", namespace: str = "", topic: str = ""
     ) -> tuple[Permission, ...]:
-        """Remove the role's grant on exactly this target, if it has one.
+        """Remove a role's grant on the given tenant, namespace or topic, if such a grant exists.
 
-        Returns the remaining permissions of the tenant or namespace. Raises ResourceNotFound.
+        Grants on wider or narrower targets are kept. Returns the remaining permissions of the
+        tenant or namespace. Raises ResourceNotFound.
         """
         if tenant:
             return await self._change_tenant(
@@ -176,7 +179,10 @@ def _permissions(grants: Sequence[Grant]) -> tuple[Permission, ...]:
 
 
 def _place(namespace: str, topic: str) -> tuple[str, str]:
-    """Return the namespace, and the full topic name or "". Raises InvalidArgument."""
+    """Resolve the target of a grant to (tenant/namespace, full topic name).
+
+    The topic name is "" if the target is a namespace. Raises InvalidArgument.
+    """
     if topic and not namespace:
         name = TopicName.parse(topic).base
         return f"{name.tenant}/{name.namespace}", name.full

@@ -1,4 +1,4 @@
-"""The table of policies, with the name, type, default, limits, level and meaning of each.
+"""The table of policies, with each policy's name, type, default, limits, level and meaning.
 
 `TopicPolicies` is the table. Validation, listings and documentation are derived from its fields.
 
@@ -6,8 +6,8 @@ Policies are stored as JSON objects at three levels: cluster, namespace and topi
 only its overrides, and the narrowest level wins.
 
 A change is rejected if a policy is unknown, has the wrong type, is out of range, or is set at too
-narrow a level. Stored policies are validated again when they are read, because another version may
-have written them. Unknown stored policies belong to a newer version and are ignored.
+narrow a level. Stored policies are validated again when they are read, because another release may
+have written them. Unknown stored policies belong to a newer release and are ignored.
 """
 
 from __future__ import annotations
@@ -74,8 +74,9 @@ class ReplicationStart(StrEnum):
 class Setting:
     """The definition of one policy.
 
-    `minimum` and `maximum` are inclusive, and None unless the policy is a number. `type` is a
-    StrEnum for a choice, and `str` for a list of clusters.
+    `minimum` and `maximum` are inclusive bounds for a numeric policy, and None for other policies.
+    `type` is a StrEnum if the policy has a fixed set of values, and `str` if the policy is a list
+    of clusters.
     """
 
     name: str
@@ -90,7 +91,7 @@ class Setting:
 
     @property
     def choices(self) -> tuple[str, ...]:
-        """The possible values of a choice; empty for other types."""
+        """The allowed values if the policy is an enumeration, or an empty tuple otherwise."""
         if not issubclass(self.type, StrEnum):
             return ()
         return tuple(choice.value for choice in self.type)
@@ -134,9 +135,10 @@ class Setting:
         return value
 
     def _number(self, text: str) -> object:
-        """Parse a quantity such as "5m" into the unit that the policy's name ends with.
+        """Convert a quantity such as "5m" to a number in the policy's unit.
 
-        The text is returned unchanged if the name has no unit.
+        The unit is the suffix of the policy's name, such as `_bytes`. If the name has no unit
+        suffix, the text is returned unchanged.
         """
         unit = unit_of(self.name)
         if unit is None:
@@ -416,13 +418,14 @@ class TopicPolicies:
     This is computed from the policies, and cannot be set.
     """
     set_for_topic: frozenset[str] = dataclasses.field(default=frozenset(), compare=False)
-    """The names of the policies that are set on the topic itself rather than inherited. This is not
-    a policy.
+    """The names of the policies that are set on the topic itself rather than inherited.
+
+    This field is computed, and cannot be set as a policy.
     """
     keeps_unsubscribed: bool = False
     """Whether messages are kept regardless of retention while the topic has no subscription.
 
-    `for_dead_letters` sets this. It is not a policy.
+    Only dead-letter topics have this flag (see `for_dead_letters`). It cannot be set as a policy.
     """
 
     def __post_init__(self) -> None:
@@ -444,7 +447,10 @@ class TopicPolicies:
         return tuple(self.replication_clusters.split(",")) if self.replication_clusters else ()
 
     def standby(self, cluster: str) -> str:
-        """Return why `cluster` does not accept producers, or "" if it does."""
+        """Return the reason why the named cluster refuses producers, or "" if it accepts producers.
+
+        A cluster refuses producers while it is on standby or a failover is in progress.
+        """
         active = self.active_cluster
         if not {cluster, active} <= {*self.clusters} or len(self.clusters) < 2:
             return ""
@@ -478,10 +484,10 @@ class TopicPolicies:
         return bool(self.retention_minutes) and not self.keeps_unsubscribed
 
     def for_dead_letters(self) -> TopicPolicies:
-        """Return the policies for a dead-letter topic, without inherited limits that would discard
-        its messages.
+        """Return these policies adjusted for a dead-letter topic.
 
-        Limits that are set on the topic itself still apply.
+        Inherited limits are lifted if they would discard messages. Limits that are set on the topic
+        itself still apply.
         """
         own = self.set_for_topic
         lifted: dict[str, Any] = {"message_ttl_ms": 0}
@@ -499,9 +505,10 @@ class TopicPolicies:
     def overlay(
         self, changes: Mapping[str, PolicyValue], set_for_topic: frozenset[str] = frozenset()
     ) -> TopicPolicies:
-        """Return these policies with the merged overrides of all levels applied.
+        """Return a copy of these policies with `changes` applied.
 
-        Raises PolicyError if the result is inconsistent.
+        `changes` holds the combined overrides of the cluster, namespace and topic. Raises
+        PolicyError if the resulting policies are inconsistent.
         """
         policies = dataclasses.replace(self, **changes)  # type: ignore[arg-type]
         by_size = policies.retention_bytes > 0 and "retention_minutes" not in changes
@@ -547,9 +554,10 @@ def checked_from_store(stored: Mapping[str, object], level: Level) -> dict[str, 
 
 
 def parse_changes(texts: Iterable[str]) -> dict[str, PolicyValue | None]:
-    """Parse policy changes in the text form of `policy_changes`. Raises InvalidArgument.
+    """Parse policy changes from text, using `policy_changes`. Raises InvalidArgument.
 
-    Names and levels are validated later, when the changes are stored.
+    This function does not check that a policy exists or may be set at a given level. Those checks
+    run when the changes are stored.
     """
     return {
         name: _BY_NAME[name].check(value, Level.CLUSTER)

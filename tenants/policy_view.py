@@ -56,7 +56,9 @@ class PolicyView:
         return {**checked_from_store(record.policies, Level.TOPIC)}
 
     async def of_topics(self, tenant: str, namespace: str) -> list[dict[str, PolicyValue]]:
-        """Return the policies of each topic in the namespace that has its own."""
+        """Return the topic-level policies in a namespace, as one dict per topic. Topics without
+        policies of their own are omitted.
+        """
         names = await self._policies.topics(tenant, namespace)
         return [await self.of_topic(TopicName.parse(name)) for name in names]
 

@@ -28,14 +28,16 @@ class _Entry(Generic[Value]):
     reported: bool = False
     """Whether changes to this record trigger the `on_change` callbacks.
 
-    It is False during the first read, because ZooKeeper fires a new watch once even without a
-    change. That event only causes the record to be read again. Running the callbacks would make the
-    broker visit all its topics for nothing.
+    The flag is false during the first read, because ZooKeeper fires a new watch once even without a
+    change. That first event only causes the record to be read again. Running the callbacks too
+    would make the broker recheck all its topics needlessly.
     """
 
 
 class RecordCache(Generic[Value]):
-    """A cache of up to `max_size` records, which evicts the least recently used one."""
+    """A cache of up to `max_size` metadata records. When full, it evicts the least recently used
+    record.
+    """
 
     def __init__(self, max_size: int) -> None:
         self._max_size = max_size
@@ -43,7 +45,9 @@ class RecordCache(Generic[Value]):
         self._callbacks: dict[int, Callable[[], None]] = {}
         self._next_callback = 0
         self.on_dropped: Callable[[], None] = lambda: None
-        """Called when a record is evicted, because its later changes will not be reported."""
+        """Called when a record is evicted from the cache. Later changes to that record are no
+        longer reported.
+        """
 
     def __len__(self) -> int:
         return len(self._cache)
@@ -66,9 +70,10 @@ class RecordCache(Generic[Value]):
             self._drop(next(iter(self._cache)))
 
     async def get(self, name: str, read: Callable[[], Awaitable[Value]], watch: Watch) -> Value:
-        """Return the cached value.
+        """Return the cached value of the named record.
 
-        On a miss, set a `watch` and call `read`, whose errors propagate.
+        On a cache miss, the method calls `watch` to watch the record, and then `read` to load it.
+        Errors from `read` propagate.
         """
         entry = self._cache.get(name)
         if entry is None:

@@ -19,8 +19,9 @@ from tenants.policies import Level, PolicyValue, TopicPolicies, checked_from_sto
 from tenants.record_cache import RecordCache, Watch
 
 MAX_CACHED_LEVELS: Final = 200_000
-"""Maximum number of cached cluster, namespace and topic policy records. The least recently used one
-is evicted.
+"""The maximum number of cached policy records of the cluster, namespaces and topics.
+
+The least recently used record is evicted first.
 """
 _SHARED_POLICIES: Final = 1_024
 """The size of the cache of merged policies.
@@ -32,10 +33,11 @@ Read = Callable[[], Awaitable[Mapping[str, Any]]]
 
 
 class PolicyResolver:
-    """Resolves the effective policies of topics. Resolve again after an `on_change` callback.
+    """Resolves the effective policies of topics.
 
-    `defaults` apply to policies that are not set for the cluster, namespace or topic. A standalone
-    server uses them to set the ensemble size and quorums to 1.
+    Callers should resolve a topic's policies again after each `on_change` callback. `defaults`
+    supplies the policies that are not set for the cluster, namespace or topic. A standalone server
+    uses `defaults` to set the ensemble size and quorums to 1.
     """
 
     def __init__(
@@ -68,18 +70,22 @@ class PolicyResolver:
             raise _of_level(error, f"topic {topic.full}") from None
 
     async def max_topics(self, tenant: str, namespace: str) -> int:
-        """Return the effective `max_topics_per_namespace`. Raises like `resolve`."""
+        """Return the namespace's effective `max_topics_per_namespace`. Raises the same errors as
+        `resolve`.
+        """
         changes = await self.stored_for_namespace(tenant, namespace)
         return int(changes.get("max_topics_per_namespace", self._defaults.max_topics_per_namespace))
 
     async def of_cluster(self) -> TopicPolicies:
-        """Return the effective policies at the cluster level. Raises like `resolve`."""
+        """Return the effective policies at the cluster level. Raises the same errors as
+        `resolve`.
+        """
         return self._defaults.overlay(await self._cluster_level())
 
     async def stored_for_namespace(self, tenant: str, name: str) -> dict[str, PolicyValue]:
-        """Return the cluster and namespace policies merged, without defaults.
+        """Return the policies that are set for a namespace or inherited from the cluster.
 
-        Raises like `resolve`.
+        Default values are not included. Raises the same errors as `resolve`.
         """
         return {**await self._cluster_level(), **await self._namespace_level(tenant, name)}
 

@@ -13,7 +13,8 @@ MAX_ROLE_BYTES: Final = 1_024
 def check_roles(roles: Iterable[str], stored: Collection[str] = ()) -> None:
     """Raise InvalidArgument for an invalid role name.
 
-    Roles in `stored` are not checked, so that a record from an earlier release can be written back.
+    Roles in `stored` are already in the metadata, and are not checked. An earlier release may have
+    accepted names that are invalid now, and such a record must remain writable.
     """
     for role in sorted({*roles}.difference(stored)):
         if (size := len(role.encode())) > MAX_ROLE_BYTES:

@@ -1,9 +1,11 @@
-"""Merges the settings of a tenant, namespace or topic with those of another cluster.
+"""Merges the settings of a tenant, namespace or topic with a peer cluster's settings.
 
 Each policy, grant and tenant field is merged separately, and the latest change wins. For each
 setting, the record stores a stamp: the time and cluster of the last change, and a hash of the
-value. Other code need not update the stamps. The next merge notices that a value no longer matches
-its hash, and treats it as a new local change.
+value.
+
+Code outside this module can change a setting without updating its stamp. The next merge notices
+that the value no longer matches its hash, and treats the value as a new local change.
 """
 
 from __future__ import annotations
@@ -33,8 +35,8 @@ _GRANT: Final = "grant "
 _ENDED: Final = "ended_grants"
 """The field of a namespace record that remembers the grants of deleted topics.
 
-It stores when each grant last changed, so that a peer cluster's old copy does not bring the grant
-back.
+The field stores when each grant last changed. A peer cluster's copy of a grant is ignored unless it
+is newer, so an old copy cannot bring the grant back.
 """
 _TENANT_FIELDS: Final = ("admin_roles", "allowed_clusters", "properties")
 _LOCAL: Final = frozenset(POLICY + setting.name for setting in SETTINGS if setting.local)
@@ -56,9 +58,9 @@ class Stamped(NamedTuple):
 
 
 class SharedSettings:
-    """Merges settings with a peer's.
+    """Merges this cluster's settings with a peer cluster's settings.
 
-    The `name` arguments are a tenant, a tenant/namespace, or a full topic name.
+    Each `name` argument is a tenant, a tenant/namespace, or a full topic name.
     """
 
     def __init__(self, store: MetadataStore, clock: Clock) -> None:
@@ -76,12 +78,15 @@ class SharedSettings:
         changes: Mapping[str, object] | None = None,
         sender: str = "",
     ) -> list[Stamped]:
-        """Merge a peer cluster's settings (`theirs`) into the local ones, and return the result.
+        """Merge a peer cluster's settings (`theirs`) into the local settings, and return the
+        result.
 
-        For each setting the latest change wins. `changes` are local changes to store in the same
-        write. They get the current time even if their values are unchanged. `sender` is the peer's
-        name. If it is given, changes that the peer made after its removal from
-        `replication_clusters` are ignored. Raises NotFound, InvalidArgument or InvalidFrame.
+        For each setting the latest change wins. `changes` holds local changes to store in the same
+        write. These changes are stamped with the current time, even if their values are unchanged.
+
+        `sender` is the peer's name. If `sender` is given, the merge ignores changes that the peer
+        made after being removed from `replication_clusters`. Raises NotFound, InvalidArgument or
+        InvalidFrame.
         """
         path, empty = _place(name)
         shared = [one for one in theirs if one.key not in _LOCAL]
@@ -124,11 +129,12 @@ class SharedSettings:
     async def _after_deletion(
         self, name: str, mark: DeletionMark, offered: list[Stamped]
     ) -> list[Stamped]:
-        """Filter a peer's settings, so that they do not restore what this cluster has deleted.
+        """Filter a peer cluster's settings, so that they cannot restore a deleted tenant, namespace
+        or topic.
 
-        If the tenant, namespace or topic `name` was deleted here, keep only the offered settings
-        that are newer than the deleted ones. For a deleted topic, keep none until the topic is
-        created again.
+        `mark` is this cluster's tombstone for the resource. Only settings newer than the deleted
+        settings are kept. For a deleted topic, all settings are dropped until the topic is created
+        again.
         """
         if not mark.created_ms:
             return offered
@@ -147,8 +153,11 @@ class SharedSettings:
         settings: Mapping[str, Stamped],
         record: Mapping[str, Any],
     ) -> list[Stamped]:
-        """Filter the `offered` settings, dropping those that the cluster `sender` changed after it
-        left `replication_clusters`.
+        """Filter the settings that a peer cluster offers, depending on whether the peer still
+        replicates.
+
+        `sender` is the peer's name. A setting is dropped if the peer changed it after being removed
+        from `replication_clusters`.
         """
         inherited: tuple[str, ...] = ()
         if "://" in name:
@@ -188,7 +197,8 @@ def without_grants_of(record: NamespaceRecord, topic: str) -> NamespaceRecord:
     """Return the namespace's record without the grants on a deleted topic.
 
     The removal is not replicated, so a peer cluster keeps the grants for its own copy of the topic.
-    The peer's copy of a removed grant is ignored here until the peer changes that grant.
+    If the peer later sends such a grant, this cluster ignores the grant unless the peer has changed
+    it.
     """
     fields = dict(record.unknown_fields)
     for one in record.grants:
@@ -211,7 +221,9 @@ def clusters_in(setting: Stamped | None) -> tuple[str, ...]:
 
 
 def _place(name: str) -> tuple[str, dict[str, Any]]:
-    """Return the metadata path of the record, and the fields of an empty record."""
+    """Return the metadata path of a tenant's, namespace's or topic's settings, and the fields for a
+    new, empty record at that path.
+    """
     if "://" in name:
         return paths.topic_policies(TopicName.parse(name).base.full), {}
     tenant, slash, namespace = name.partition("/")
@@ -246,7 +258,9 @@ def _stamped(
 
 
 def _checked(name: str, record: Mapping[str, Any], settings: Iterable[Stamped]) -> bytes:
-    """Encode the record with these settings. Raise if the result would not be a valid record."""
+    """Encode the record with the given settings. Raises an error if the result would not be a valid
+    record.
+    """
     values, stamps = _values(record), {}
     for one in settings:
         stamps[one.key] = [one.time_ms, one.cluster, _digest(one.value)]

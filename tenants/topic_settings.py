@@ -18,10 +18,10 @@ async def delete_topic_settings(
 ) -> None:
     """Delete the policies and grants of a topic that is being deleted.
 
-    Call this before deleting the topic's record. If the broker crashes in between, the remaining
-    record causes the whole deletion to be repeated. `still_deleting` is checked before each write,
-    so that a slow broker does not delete the settings of a new topic with the same name. Raises
-    BadVersion.
+    Call this function before deleting the topic's record. If the broker crashes between the two
+    steps, the topic's record remains, so the whole deletion is repeated later. `still_deleting` is
+    called before each write, so that a slow broker does not delete the settings of a new topic with
+    the same name. Raises BadVersion.
     """
     policies, namespaces = PolicyRepository(store), NamespaceRepository(store)
 

@@ -1,12 +1,15 @@
-"""The embedded store: a tree in memory, with a durable copy if it is given a directory.
+"""The embedded store: a tree of nodes in memory, optionally with a durable copy on disk.
 
-Operations are applied to the tree at once and in order. Each returns only when everything applied
-so far is durable, so no caller acts on changes that a crash could undo. While one batch is being
-synced, the next one collects changes. Without a directory nothing suspends, no thread is started,
-and the same calls give the same results in the same order. The simulator and tests rely on that.
+Operations are applied to the tree at once and in order. An operation returns only when all changes
+so far are durable, so no caller acts on changes that a crash could undo. While one batch of changes
+is being synced, new changes collect in the next batch.
 
-A local session lasts as long as the process. A remote session, which `MetadataServer` opens for
-another process, survives a restart and ends after a timeout without a heartbeat.
+A store without a copy on disk never yields to the event loop and starts no thread. It is therefore
+deterministic, as the simulator and the tests require.
+
+A local session lasts as long as the process. A remote session is a session that `MetadataServer`
+opens for another process. It survives a restart of the store, and ends after a timeout without a
+heartbeat.
 """
 
 from __future__ import annotations
@@ -102,7 +105,9 @@ class EmbeddedStore:
         self._on_fatal = on_fatal
         self._closing = False
         self.problem = ""
-        """The reason why changes cannot be written now, for an operator, or empty."""
+        """A message that tells an operator why the store cannot write changes. Empty while writes
+        work.
+        """
         self.clock: Final = clock
         self.watches: Final = Watches()
         self.session_ended: Final[Callbacks[[int]]] = Callbacks()
@@ -153,10 +158,10 @@ class EmbeddedStore:
                 self._record(self._tree.end_session(session_id))
 
     def open_session(self, session_timeout_s: float = DEFAULT_SESSION_TIMEOUT_S) -> EmbeddedSession:
-        """Open a local session.
+        """Open a session for use within this process.
 
-        It ends only with `close` or `expire`. The timeout is reported by the session but not
-        enforced.
+        The session ends only with `close` or `expire`. It reports `session_timeout_s` as its
+        timeout, but never times out.
         """
         session = EmbeddedSession(self, session_timeout_s)
         self.arm_expiry()
@@ -208,7 +213,9 @@ class EmbeddedStore:
         return outcome
 
     async def change(self, operation: Callable[[Tree], Changes]) -> None:
-        """Apply a change, and wait until it is durable. Watchers are notified at that point too."""
+        """Apply a change, and wait until it is durable. Watchers are notified once the change is
+        durable.
+        """
 
         def apply(tree: Tree) -> None:
             self._record(operation(tree))
@@ -248,7 +255,7 @@ class EmbeddedStore:
         return self._batch
 
     async def _wait_durable(self) -> None:
-        """Wait until everything applied so far is durable, but not for later changes."""
+        """Wait until the changes applied before this call are durable."""
         if self._backend is None:
             return
         if self._batch is not None:
@@ -267,7 +274,7 @@ class EmbeddedStore:
             self._writer = asyncio.create_task(self._write(backend), name="metadata writer")
 
     async def _write(self, backend: Backend) -> None:
-        """Write batches until none is left."""
+        """Write the pending batches of changes to disk, until no batch is left."""
         try:
             while self._batch is not None:
                 batch, self._batch = self._batch, None
@@ -341,7 +348,10 @@ class EmbeddedStore:
         return session_id
 
     def touch(self, session_id: int) -> float | None:
-        """Record a heartbeat of a remote session. Return its timeout, or None if it has ended."""
+        """Record a heartbeat of a remote session.
+
+        Returns the session's timeout in seconds, or None if the session has ended.
+        """
         session = self._remote.get(session_id)
         if session is None:
             return None
@@ -352,7 +362,7 @@ class EmbeddedStore:
         return session_id in self._remote or session_id in self._local
 
     def end_session_now(self, session_id: int) -> None:
-        """End a session and remove its ephemeral nodes, without waiting until that is durable."""
+        """End a session and remove its ephemeral nodes, without waiting for the disk write."""
         local = self._local.pop(session_id, None)
         if self._remote.pop(session_id, None) is not None:
             self._record_session(session_id, None)
@@ -362,7 +372,7 @@ class EmbeddedStore:
         self.session_ended.fire(session_id)
 
     async def end_session(self, session_id: int) -> None:
-        """End a session, remove its ephemeral nodes, and wait until that is durable."""
+        """End a session, remove its ephemeral nodes, and wait until these changes are durable."""
         self._check_open()
         self.end_session_now(session_id)
         await self._wait_durable()

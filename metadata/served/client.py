@@ -1,9 +1,12 @@
-"""A session with a served metadata store, over a framed connection.
+"""A client session with the metadata server.
 
-One task maintains the connection. It connects, sends HELLO with the previous session id, and sends
-heartbeats. It reconnects when the connection breaks or two thirds of the timeout pass without a
-response. Calls wait for the connection and then for their response, up to their deadline. If the
-connection breaks in between, they raise ConnectionLoss, because the server may have applied them.
+One task maintains the connection. The task connects, sends HELLO with the previous session id, and
+sends heartbeats. It reconnects when the connection breaks, or when two thirds of the session
+timeout pass without a response.
+
+Each call waits for a connection and then for its response, up to a deadline. If the connection
+breaks after the request was sent, the call raises ConnectionLoss. The server may still have applied
+that request.
 """
 
 from __future__ import annotations
@@ -262,7 +265,9 @@ class ServedStore:
             delay_s = min(2 * delay_s, MAX_RECONNECT_DELAY_S)
 
     async def _open(self, link: ServedLink) -> None:
-        """Connect, log in, and open or resume the session. Raises the cause if that fails."""
+        """Connect to the server, log in, and open or resume the session. Raises the error of the
+        step that fails.
+        """
         try:
             async with asyncio.timeout(self._timeout_s):
                 await link.open(self._network, self._address, self._timeout_s)

@@ -44,10 +44,10 @@ class ServedLink:
     def __init__(
         self, clock: Clock, on_event: Callable[[str], None], on_proof: Callable[[float], None]
     ) -> None:
-        """Create a link.
+        """Create an unopened connection to the metadata server.
 
-        `on_proof` is called with the send time of each request whose response proves that the
-        session is alive.
+        Most responses prove that the session was alive when the request was sent. After such a
+        response, `on_proof` is called with the request's send time.
         """
         self.refusal: MagnetarError | None = None
         self._clock = clock
@@ -67,7 +67,7 @@ class ServedLink:
         return self._closed.is_set()
 
     async def wait_closed(self, timeout_s: float) -> None:
-        """Wait until the connection closes, but at most `timeout_s`."""
+        """Wait until the connection closes, or until `timeout_s` seconds have passed."""
         try:
             async with asyncio.timeout(timeout_s):
                 await self._closed.wait()
@@ -81,7 +81,7 @@ class ServedLink:
     def send(self, kind: RequestKind, path: str = "") -> None:
         """Send a request without waiting for its response.
 
-        When the response arrives, it still shows that the session is alive.
+        The response is used only as evidence that the session is alive.
         """
         self._send(Request(kind, self.next_request_id(), path), None)
 
@@ -144,7 +144,9 @@ class ServedLink:
         self.close(ConnectionLoss("the connection to the metadata server was lost"))
 
     def close(self, error: MagnetarError) -> None:
-        """Close the connection, and fail all pending calls with `error`. Later calls do nothing."""
+        """Close the connection, and fail all pending requests with `error`. Closing again does
+        nothing.
+        """
         if self._closed.is_set():
             return
         self._closed.set()

@@ -37,7 +37,9 @@ async def log_in(link: ServedLink, login: Login) -> None:
 
 
 class LoginCheck:
-    """The server's side of the login on one connection. Without `logins`, every client passes."""
+    """The server's side of the login on one connection. If `logins` is empty, every client is
+    accepted.
+    """
 
     def __init__(self, logins: Logins) -> None:
         self._logins = logins

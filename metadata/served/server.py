@@ -43,7 +43,9 @@ _log = logging.getLogger(__name__)
 
 
 class MetadataServer:
-    """Serves an embedded store to remote sessions. It does not close the store."""
+    """Serves an embedded store to other processes. The caller remains responsible for closing the
+    store.
+    """
 
     def __init__(
         self,
@@ -55,10 +57,11 @@ class MetadataServer:
         logins: Logins = (),
         enforce: bool = True,
     ) -> None:
-        """Create a server.
+        """Create a metadata server.
 
-        `on_fatal` is called when the disk has failed, and must end the process. With `logins`, a
-        client that does not log in is refused, or only logged if `enforce` is False.
+        `on_fatal` is called when the disk has failed, and must end the process. If `logins` is not
+        empty, clients must log in. If `enforce` is false, a client without a login is accepted
+        anyway, and the event is logged.
         """
         self.logins: Final = logins
         self.enforce: Final = enforce
@@ -203,7 +206,7 @@ class _Connection:
         task.add_done_callback(self._task_done)
 
     async def _welcome(self, request: Request) -> None:
-        """Resume or open a session, and reply once it is durable."""
+        """Resume or open the client's session, and reply once the session is stored durably."""
         if self._closed:
             return
         session_id = request.session_id

@@ -226,7 +226,9 @@ def decode_names(body: bytes) -> list[str]:
 
 
 def error_reply(request_id: int, error: MagnetarError) -> Reply:
-    """Convert an exception to an ERROR reply. A class without a code becomes ConnectionLoss."""
+    """Convert an exception to an ERROR reply. An exception class without a wire code is sent as
+    ConnectionLoss.
+    """
     code = _CODES.get(type(error), ErrorCode.CONNECTION_LOSS)
     return Reply(ReplyKind.ERROR, request_id, str(error).encode(), code=code)
 

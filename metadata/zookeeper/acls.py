@@ -18,10 +18,10 @@ _ZOOKEEPERS_OWN: Final = "/zookeeper"
 async def restrict_all(
     store: ZooKeeperStore, users: Collection[str | Subject], clock: Clock
 ) -> int:
-    """Set the ACLs of all nodes so that only these SASL users and certificates have access.
+    """Restrict all ZooKeeper nodes to the given SASL users and certificates.
 
-    If `users` is empty, everyone gets access. Returns the number of nodes changed. It is safe to
-    repeat.
+    If `users` is empty, the nodes are opened to everyone instead. Returns the number of nodes whose
+    ACL changed. The call is safe to repeat.
     """
     await store.check_admitted(users)
     total = int(await store.restrict("/", users))

@@ -18,9 +18,9 @@ from magnetar.runtime.clock import Clock
 from metadata.zookeeper.kazoo_lookups import KazooLookups
 
 CONNECT_FRACTION: Final = 1 / 3
-"""The fraction of the session timeout in which every server is tried once.
+"""The fraction of the session timeout within which the client tries every ZooKeeper server once.
 
-The client may already have spent the rest of the timeout noticing that its server is unresponsive.
+Noticing an unresponsive server may already have used up the rest of the timeout.
 """
 MIN_CONNECT_TIMEOUT_S: Final = 0.5
 
@@ -30,10 +30,10 @@ _log = logging.getLogger(__name__)
 def _select(
     reading: Sequence[Any], writing: Sequence[Any], _errors: object, timeout_s: float
 ) -> tuple[list[Any], list[Any], list[Any]]:
-    """Wait for sockets with `poll`, replacing kazoo's `select`. kazoo's version opens and closes an
-    epoll descriptor five times per request.
+    """Wait for sockets with `poll`, as a faster replacement for kazoo's `select`.
 
-    This one assumes that no socket is in both lists, which holds for kazoo.
+    kazoo's function opens and closes an epoll descriptor five times per request. The replacement
+    assumes that no socket is in both `reading` and `writing`, which holds for kazoo.
     """
     poll = select.poll()
     for sockets, event in ((reading, select.POLLIN), (writing, select.POLLOUT)):
@@ -47,8 +47,9 @@ def _select(
 class KazooLinks:
     """Patches the methods with which a kazoo client connects.
 
-    Raising `retry_error` makes kazoo try again. `negotiated(timeout_ms, sent_s)` is called in
-    kazoo's thread with the session timeout that a server granted.
+    `retry_error` is the exception class that makes kazoo retry a connection. After each handshake,
+    `negotiated(timeout_ms, sent_s)` is called in kazoo's thread. Its arguments are the granted
+    session timeout and the send time of the handshake.
     """
 
     def __init__(
@@ -77,7 +78,9 @@ class KazooLinks:
 
     @property
     def ended(self) -> bool:
-        """Whether kazoo's thread has ended, so that nothing connects any more."""
+        """Whether kazoo's connection thread has ended. Without this thread, the client cannot
+        reconnect.
+        """
         thread = self._connection._connection_routine
         return thread is not None and not thread.is_alive()
 
@@ -87,7 +90,10 @@ class KazooLinks:
         )
 
     def _expand_and_count(self) -> list[tuple[str, str, int]]:
-        """Resolve the server names, and count the addresses, since one name may have several."""
+        """Resolve the ZooKeeper server names to addresses, and remember the number of addresses.
+
+        One name may have several addresses.
+        """
         found = self._lookups.resolve()
         self._servers = max(len(found), 1)
         return found

@@ -1,7 +1,8 @@
 """Resolves the names of the ZooKeeper servers concurrently.
 
-kazoo resolves all names in turn before it connects to any. The name of a stopped container can take
-ten seconds to fail, which would make every process lose its session.
+kazoo itself resolves the names one by one, and connects only after the last lookup. Looking up a
+stopped container can take ten seconds to fail. That delay would make every process lose its
+session.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """TLS for kazoo's connections, which avoids two problems of kazoo's own TLS support.
 
-First, kazoo always trusts the system's certificate authorities in addition to the configured ones.
-Second, it waits for the socket to become readable even if decrypted replies are already buffered,
-which delays those replies until the next ping.
+First, kazoo always trusts the system's certificate authorities in addition to the configured
+authorities. Second, kazoo waits for the socket to become readable even if decrypted replies are
+already buffered. Those replies are then delayed until the next ping.
 """
 
 from __future__ import annotations

@@ -2,10 +2,10 @@
 
 For each request, kazoo wakes its thread by writing a byte to a socket pair. That write blocks once
 a few hundred bytes are unread. So only a limited number of requests is given to kazoo at a time,
-and the others are queued in order. Responses are delivered on the event loop.
+and further requests are queued in order. Responses are delivered on the event loop.
 
-Background requests, such as renewing thousands of watches after a reconnect, have a lower priority:
-one is sent for every three normal requests.
+Background requests have a lower priority: one background request is sent for every three normal
+requests. An example is the renewal of thousands of watches after a reconnect.
 """
 
 from __future__ import annotations
@@ -75,7 +75,10 @@ class KazooWindow:
         self._pump()
 
     def send_now(self, begin: Callable[[], Any], settle: Settle) -> None:
-        """Send a request at once, bypassing the queues. Use it only for one heartbeat at a time."""
+        """Send a request at once, bypassing the queues.
+
+        This method is only for heartbeats, and at most one heartbeat may be in flight.
+        """
         self._send(_Waiting(begin, settle, _always))
 
     def open(self) -> None:
@@ -91,7 +94,9 @@ class KazooWindow:
         self._background.clear()
 
     def fail(self, make_error: Callable[[], BaseException]) -> None:
-        """Fail all queued calls, and drop queued background requests."""
+        """Fail all queued normal requests with an error from `make_error`, and drop queued
+        background requests.
+        """
         self._background.clear()
         waiting, self._calls = self._calls, deque()
         for one in waiting:

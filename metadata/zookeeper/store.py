@@ -1,18 +1,18 @@
 """The metadata store on ZooKeeper, through the kazoo library.
 
-kazoo has its own threads. Requests go to it from the event loop in order, through a `KazooWindow`,
-and its results and events return with `call_soon_threadsafe`. Its blocking calls (start, stop) run
-in a thread.
+kazoo has its own threads. The event loop passes requests to kazoo in order, through a
+`KazooWindow`. Results and events return to the loop with `call_soon_threadsafe`. kazoo's blocking
+calls (start, stop) run in a thread.
 
-A ZooKeeper watch fires only once. It is set again before its callback runs, so no change after a
-read in the callback is missed.
+A ZooKeeper watch fires only once, so the store sets the watch again before running the callback. If
+the callback reads the node, no change after that read is missed.
 
 kazoo does not notice an unresponsive server while requests are being sent. A separate heartbeat
 detects that case, and closes the connection.
 
-ZooKeeper's ACLs are not inherited, so a session that has logged in gives each new node the ACL of
-the root. Each heartbeat reads the root's ACL again, so that a changed ACL applies to new nodes
-without a restart.
+ZooKeeper's ACLs are not inherited, so a logged-in session gives each new node the ACL of the root.
+Each heartbeat reads the root's ACL again, so that a changed ACL applies to new nodes without a
+restart.
 """
 
 from __future__ import annotations
@@ -115,11 +115,11 @@ def translate(error: BaseException, path: str) -> MagnetarError:
 def _use_sasl(connection: Any, login: Login) -> None:
     """Make kazoo log in with SASL on each connection.
 
-    The number of SASL exchanges is limited. A server without SASL sends empty responses, and kazoo
-    would reply to them forever.
+    The number of SASL exchanges is limited. Otherwise kazoo would reply forever to the empty
+    responses of a server without SASL.
 
     ZooKeeper refuses a login by closing the connection, but it also closes connections when a
-    leader election begins. A login that has worked before therefore counts as refused only after
+    leader election begins. So if the login has worked before, it counts as refused only after
     several failures in a row.
     """
     submit, authenticate = connection._submit, connection._authenticate_with_sasl
@@ -156,7 +156,10 @@ def _acl(users: Collection[str | Subject]) -> list[Any]:
 
 
 class ZooKeeperStore:
-    """A `MetadataStore` session with ZooKeeper, renewed after LOST. Create it with `connect`."""
+    """A `MetadataStore` session with ZooKeeper. An expired session is replaced automatically.
+
+    Create an instance with `connect`.
+    """
 
     def __init__(self, client: Any, chroot: str, session_timeout_s: float, clock: Clock) -> None:
         self._client = client
@@ -331,9 +334,10 @@ class ZooKeeperStore:
         await self._transact(steps, path)
 
     async def restrict(self, path: str, users: Collection[str | Subject]) -> bool:
-        """Set a node's ACL so that only these users have access, or everyone if `users` is empty.
+        """Set a node's ACL so that only the given users have access.
 
-        Returns whether the ACL changed. Raises NotFound.
+        If `users` is empty, the node is opened to everyone instead. Returns whether the ACL
+        changed. Raises NotFound.
         """
         wanted = _acl(users)
         found, _ = await self._call(self._client.get_acls_async, path)
@@ -347,11 +351,11 @@ class ZooKeeperStore:
         await self._check_admitted(users, self.chroot or "/")
 
     async def _check_admitted(self, users: Collection[str | Subject], parent: str) -> None:
-        """Raise Unauthorized unless `users` includes one of this session's identities.
+        """Raise Unauthorized if an ACL for `users` would lock this session out.
 
-        The check runs only if `users` includes a certificate. To learn the session's identities as
-        ZooKeeper spells them, it creates a temporary node below `parent` with the ACL scheme
-        `auth`, and reads that node's ACL.
+        The check is skipped unless `users` includes a certificate. It needs this session's
+        identities exactly as ZooKeeper spells them. To learn the identities, the method creates a
+        temporary node below `parent` with the ACL scheme `auth`, and reads that node's ACL.
         """
         if not any(isinstance(user, Subject) for user in users):
             return
@@ -494,8 +498,8 @@ class ZooKeeperStore:
     ) -> None:
         """Set a one-time watch on a node, its children, or both.
 
-        The path's callbacks run once the watch is set. Setting it fails only if the connection
-        breaks, and all watches are set again after a reconnect.
+        The path's callbacks run once the watch is set. A failure needs no retry here: it means that
+        the connection broke, and every reconnect sets all watches again.
         """
         fired = self._armed.get(path)
         if fired is None:
@@ -617,7 +621,7 @@ class ZooKeeperStore:
             _log.error("could not open another session yet: %r", error)
 
     def _drop_link(self) -> None:
-        """Close kazoo's socket, so that it reports SUSPENDED and connects again."""
+        """Close kazoo's socket, so that kazoo reports SUSPENDED and connects again."""
         sock = self._client._connection._socket
         if sock is not None:
             with contextlib.suppress(OSError):
@@ -628,5 +632,6 @@ class ZooKeeperStore:
 def _ignore(value: Any, error: BaseException | None) -> None:
     """Discard a request's result.
 
-    Watching both a node and its children takes two requests. This is the callback of the first one.
+    Watching both a node and its children takes two requests. This function is the callback of the
+    first request.
     """

@@ -1,7 +1,7 @@
 """Decommissions a bookie, which may be running or permanently lost.
 
-The bookies copy the data themselves, and this command only waits for them. So it can be interrupted
-and repeated.
+The bookies copy the data themselves, and this command only waits until they finish. The command can
+therefore be interrupted and run again.
 """
 
 from __future__ import annotations
@@ -51,8 +51,8 @@ class Progress:
 class Outcome:
     """The result of a decommission.
 
-    `removed` says whether the bookie's records were deleted from the metadata. It is False if the
-    bookie is still running, or if verifying the new copies found problems.
+    `removed` says whether the bookie's records were deleted from the metadata. The records are kept
+    if the bookie is still running, or if the check of the new copies found problems.
     """
 
     report: Report
@@ -65,8 +65,8 @@ async def decommission(
     """Move all ledgers off a bookie, then verify their copies.
 
     Raises NotFound, InvalidArgument or NotEnoughBookies before changing anything. Raises
-    RepairIncomplete if a metadata restore lost the records of ledgers, and an operator has not yet
-    adopted or dropped those ledgers.
+    RepairIncomplete if a metadata restore lost the records of some ledgers. An operator must first
+    adopt or drop those ledgers.
     """
     await _check_known(parts, bookie)
     held = [one async for one in parts.records.read_all() if bookie in one.bookies]
@@ -97,7 +97,8 @@ async def _wait_until_unused(
 ) -> list[LedgerId]:
     """Wait until no ledger uses the bookie.
 
-    Returns the ledgers in `seen`, plus any others that were found on the bookie meanwhile.
+    Returns the ledger ids in `seen`, plus the ids of all ledgers found on the bookie during the
+    wait.
     """
     restored_below = (await Restorations(parts.store).read()).end
     reads = Throttle(parts.clock, parts.limits.records_per_second)
@@ -165,9 +166,9 @@ class _Obstacles:
         )
 
     async def _topics_of(self, ledger_ids: set[LedgerId]) -> list[str]:
-        """Return the sorted names of the topics that use these ledgers.
+        """Return the sorted names of the topics that use the given ledgers.
 
-        This reads all topics, so the result is cached for each ledger.
+        The search reads every topic's record, so the result is cached for each ledger.
         """
         if new := ledger_ids - self._topics.keys():
             self._topics.update(dict.fromkeys(new, ""))

@@ -21,7 +21,8 @@ _ANY_BYTES: Final = "surrogateescape"
 
 
 def write_export(file: Path, nodes: Nodes) -> None:
-    """Write a new export file that only its owner can read, since it contains keys.
+    """Write a new export file. Only the file's owner may read it, because the export contains
+    secret keys.
 
     Raises InvalidArgument if the file exists or cannot be created.
     """

@@ -1,6 +1,7 @@
-"""Checks that each ledger belongs to one topic and has all its copies, by reading them.
+"""Checks that each ledger belongs to exactly one topic, and reads every copy of each ledger.
 
-The cluster changes meanwhile, so a finding counts only if a second check confirms it.
+The cluster keeps changing during the check, so a problem is reported only if a second check
+confirms it.
 """
 
 from __future__ import annotations
@@ -54,10 +55,11 @@ class Report:
 
 
 async def fsck(parts: RepairParts, *, repair: bool = False, discard: bool = False) -> Report:
-    """Check the whole cluster.
+    """Check the owner and the copies of every ledger in the cluster.
 
-    With `repair`, add missing copies, and delete empty orphans (ledgers that no topic uses). With
-    `discard` as well, also delete orphans that have entries. Raises MetadataError.
+    If `repair` is true, missing copies are added and empty orphans are deleted. An orphan is a
+    ledger that no topic uses. If `discard` is also true, orphans with entries are deleted too.
+    Raises MetadataError.
     """
     orphans = Orphans(parts, repair=repair, discard=discard)
     ledger_ids = [ledger_id async for ledger_id in parts.records.list()]
@@ -86,9 +88,9 @@ async def fsck(parts: RepairParts, *, repair: bool = False, discard: bool = Fals
 async def count_copies(
     parts: RepairParts, ledger_ids: Iterable[LedgerId], *, repair: bool = False
 ) -> Report:
-    """Read and count every copy of these ledgers.
+    """Read and count every copy of the given ledgers.
 
-    Open ones are read up to their last confirmed entry.
+    Open ledgers are read up to their last confirmed entry.
     """
     total = Report()
     for ledger_id in ledger_ids:
@@ -147,7 +149,7 @@ async def _repair(parts: RepairParts, ledger_id: LedgerId) -> None:
 
 
 async def all_topics(store: MetadataStore) -> AsyncIterator[TopicRecord]:
-    """Yield every topic that has a record, even if its namespace has none."""
+    """Yield the record of every topic, including topics whose namespace record is missing."""
     for tenant in await child_names(store, paths.TOPICS):
         for namespace in await child_names(store, f"{paths.TOPICS}/{tenant}"):
             names = await TopicRepository(store).list(*map(paths.decode_name, (tenant, namespace)))
@@ -167,8 +169,9 @@ async def _topic(store: MetadataStore, name: str) -> TopicRecord | None:
 async def _is_missing(parts: RepairParts, name: str, ledger_id: LedgerId) -> bool:
     """Return whether a topic lists a ledger whose record does not exist.
 
-    The topic is read after the ledger's record. A topic removes a ledger from its list before
-    deleting it (M6), so this order never reports a normal deletion as a missing ledger.
+    The ledger's record is read first, and the topic's record second. A topic removes a ledger from
+    its list before deleting the ledger (M6). A normal deletion is therefore never mistaken for a
+    missing ledger.
     """
     if await parts.records.exists(ledger_id):
         return False

@@ -1,4 +1,6 @@
-"""Lists the problems of a cluster that its metadata shows. Unlike `fsck`, it reads no entries."""
+"""Finds a cluster's problems by looking only at the metadata. Unlike `fsck`, this check reads no
+entries.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +34,9 @@ class Problem:
 
 @dataclass(frozen=True, slots=True)
 class Health:
-    """The numbers of running processes and of ledgers, and the problems, worst first."""
+    """A summary of a cluster's health: counts of running processes and of ledgers, and a list of
+    problems, worst first.
+    """
 
     brokers: int
     bookies: int
@@ -107,7 +111,7 @@ async def health(parts: RepairParts) -> Health:
 
 
 def is_unreadable(ledger: LedgerMetadata, roster: Roster) -> bool:
-    """Return whether some of the ledger's entries are on no running bookie."""
+    """Return whether some entry of the ledger has no copy on any running bookie."""
     return not all(
         any(fragment.ensemble[slot] in roster.running for slot in slots)
         for fragment in ledger.fragments

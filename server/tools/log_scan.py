@@ -38,9 +38,9 @@ class Flaw:
 
 @dataclass(slots=True)
 class ScanReport:
-    """The result of a scan.
+    """The result of scanning a bookie's log files.
 
-    `torn` lists writes that may never have finished, which is normal after a crash.
+    `torn` lists writes that may never have finished. Unfinished writes are normal after a crash.
     """
 
     files: int

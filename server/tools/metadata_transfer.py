@@ -24,7 +24,7 @@ _AT_ONCE: Final = 64
 
 
 def session(options: Mapping[str, Any]) -> AbstractAsyncContextManager[MetadataStore]:
-    """Open the store that a command's options name: the `--data` folder or the `--metadata` URL."""
+    """Open a session with the metadata store that the `--data` or `--metadata` option selects."""
     if options.get("data"):
         return _in_folder(Path(options["data"]))
     if not options["metadata"]:
@@ -79,10 +79,10 @@ async def import_nodes(store: MetadataStore, nodes: Nodes) -> None:
         await create_settled(store, path, nodes[path])
 
     def stage(path: str) -> tuple[bool, int]:
-        """Return a sort key that puts parents first and the cluster's record last.
+        """Return a sort key that puts parent nodes first and the cluster's record last.
 
-        Servers refuse to start without the cluster's record. Writing it last keeps them from using
-        a partial import.
+        Servers refuse to start without the cluster's record. Because this record is written last,
+        no server can start on a partial import.
         """
         return path == paths.CLUSTER, path.count("/")
 
@@ -91,10 +91,10 @@ async def import_nodes(store: MetadataStore, nodes: Nodes) -> None:
 
 
 def with_copies(nodes: Nodes, copies: int) -> Nodes:
-    """Return the nodes with each ledger's wanted number of copies raised to `copies`.
+    """Return the exported nodes, with each ledger's desired replication factor raised to `copies`.
 
-    The bookies' automatic repair then adds the copies. Ledgers whose ensemble is larger than their
-    write quorum are left unchanged, because repair cannot add copies to them (R18).
+    The bookies' automatic repair later adds the missing copies. Striped ledgers (ensemble larger
+    than the write quorum) are left unchanged, because repair cannot add copies to them (R18).
     """
     changed = dict(nodes)
     for path, value in nodes.items():

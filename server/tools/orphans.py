@@ -1,7 +1,7 @@
 """Finds and deletes orphaned ledgers (R21).
 
-A ledger is orphaned if no topic lists it. It is deleted only once the broker that created it can no
-longer add it to a topic.
+A ledger is orphaned if no topic lists it. The broker that created the ledger may be about to add it
+to a topic. An orphan is deleted only when that is no longer possible.
 """
 
 from __future__ import annotations
@@ -18,8 +18,9 @@ from metadata.levels import FIRST_LEVEL
 from metadata.registration import Registrations, session_of
 
 ORPHAN_AFTER_MS: Final = 600_000
-"""The minimum age at which a ledger without a topic counts as an orphan. A younger one may be about
-to be added to its topic.
+"""The minimum age at which a ledger without a topic counts as an orphan.
+
+A younger ledger may be about to be added to its topic.
 """
 
 
@@ -30,7 +31,11 @@ class Orphans:
     """
 
     def __init__(self, parts: RepairParts, *, repair: bool, discard: bool) -> None:
-        """Create a checker. `repair` deletes empty orphans, and `discard` extends that to all."""
+        """Create a checker for orphans, which are ledgers that no topic lists.
+
+        If `repair` is true, empty orphans are deleted. If `discard` is also true, orphans with
+        entries are deleted too.
+        """
         self._parts = parts
         self._repair = repair
         self._discard = discard
@@ -41,8 +46,8 @@ class Orphans:
     async def note_creators(self) -> None:
         """Remember the metadata sessions of the running brokers.
 
-        A ledger that one of these sessions created is not deleted. Its broker may still add the
-        ledger to a topic.
+        Ledgers created in these sessions are never deleted as orphans, because their brokers may
+        still add the ledgers to topics.
         """
         for value in (await Registrations(self._parts.store).values(paths.BROKERS)).values():
             broker = decode_broker(value)
@@ -50,10 +55,10 @@ class Orphans:
             self._broker_by_session[session] = broker.broker_id
 
     async def settle(self, ledger_id: LedgerId) -> str | None:
-        """Delete a ledger that belongs to no topic, if that is allowed and safe.
+        """Delete a ledger that belongs to no topic, if the deletion is allowed and safe.
 
-        Returns a message for the operator if the ledger is kept. Returns None if it is gone, or too
-        young to be an orphan.
+        If the ledger is kept, returns the reason for the operator. Returns None if the ledger no
+        longer exists, or is too new to count as an orphan.
         """
         try:
             return await self._settle(ledger_id)
