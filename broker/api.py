@@ -29,7 +29,10 @@ class ChecksumMismatch(InvalidFrame):
 
 
 class NotServing(ConnectionFailed):
-    """The broker is starting, stopping or has no metadata session. Clients should try another."""
+    """The broker is starting, is stopping, or has no metadata session.
+
+    Clients should try another broker.
+    """
 
 
 class NotPermitted(Unauthorized):
@@ -52,9 +55,9 @@ class Login:
     ended: bool = False
     on_end: list[OnEnded] = field(default_factory=list)
     renew_at_owner: Callable[[], Awaitable[None]] | None = None
-    """Passes renewed credentials on to the topic's owner.
+    """A callback that passes the client's renewed credentials on to the topic's owner.
 
-    It is set only while this broker relays the stream to that owner.
+    The callback is set only while this broker relays the client's stream to the owner.
     """
 
     def end(self, error: CredentialsEnded) -> None:
@@ -77,15 +80,18 @@ class Principal:
     problem: str = ""
     """The reason why authentication failed. Empty if it succeeded."""
     is_broker: bool = False
-    """True if the caller is a broker doing the cluster's own work. It has every permission."""
+    """True if the caller is a broker acting for itself, not for a client.
+
+    A broker has every permission.
+    """
     via: str = ""
     """The broker that forwarded the request. Empty for a direct request."""
     groups: tuple[str, ...] = ()
     token_id: str = ""
     credentials: Credentials | None = None
-    """The caller's credentials, kept to recheck them while a stream is open.
+    """The caller's credentials, kept for rechecking while a stream is open.
 
-    They are never forwarded.
+    They are never forwarded to another broker.
     """
     login: Login | None = field(default=None, compare=False, repr=False)
 
@@ -96,7 +102,7 @@ class Principal:
 
     @property
     def roles(self) -> tuple[str, ...]:
-        """The caller's role and groups. The caller has the permissions of all of them."""
+        """The caller's role and groups. The caller has their combined permissions."""
         return (self.role, *self.groups) if self.role else ()
 
     @property
@@ -153,9 +159,10 @@ class Joining(IntEnum):
     NEW = 0
     RECONNECTING = 1
     MOVED = 2
-    """The consumer reconnects, but its subscription may not exist here yet.
+    """The consumer is reconnecting, but its subscription may not exist on this broker yet.
 
-    This happens when it switches to another cluster, or when the topic is non-persistent.
+    The subscription can be missing if the consumer has switched to another cluster, or if the topic
+    is non-persistent.
     """
     AGREED = 3
     """The consumer's filter and options were already applied on all partitions."""
@@ -190,15 +197,16 @@ class MessagePosition:
     batch_index: int = WHOLE_ENTRY
     batch_mask: int = 0
     epoch: int | None = None
-    """The subscription's epoch, which changes with each seek, at the time of delivery.
+    """The subscription's epoch at the time when the message was delivered.
 
-    None if the client omits it.
+    The epoch changes with each seek. The value is None if the client did not send an epoch.
     """
 
     def mask_of(self, count: int) -> int:
-        """Return a bitmap of the selected messages in an entry of `count` messages.
+        """Return a bitmap with one bit set for each message that this position selects.
 
-        Raises InvalidArgument if a selected message is out of range.
+        `count` is the number of messages in the entry. Raises InvalidArgument if a selected message
+        is out of range.
         """
         if self.batch_mask:
             if self.batch_mask.bit_length() <= count:
@@ -214,7 +222,10 @@ class MessagePosition:
 
 
 def masks_by_entry(positions: Sequence[MessagePosition]) -> dict[tuple[int, int], int]:
-    """Merge positions into one bitmap per (ledger id, entry id). -1 selects the whole entry."""
+    """Return a bitmap of the selected messages for each (ledger id, entry id) in `positions`.
+
+    A bitmap of -1 selects the whole entry.
+    """
     found: dict[tuple[int, int], int] = {}
     for position in positions:
         key = (position.ledger_id, position.entry_id)
@@ -229,9 +240,9 @@ def masks_by_entry(positions: Sequence[MessagePosition]) -> dict[tuple[int, int]
 class Receipt:
     """The result of publishing one batch.
 
-    An `entry_id` of -1 without an error means that the batch was stored earlier and its id is no
-    longer known. If `scheduled` is true, the messages are delayed, and the ids refer to the topic's
-    schedule instead of its log.
+    If `entry_id` is -1 and there is no error, the batch is a duplicate, and the position of the
+    original is no longer known. If `scheduled` is true, the messages are delayed. The ids then
+    refer to the topic's store of delayed messages instead of its log.
     """
 
     first_sequence_id: int
@@ -242,11 +253,14 @@ class Receipt:
     settled: bool = False
     scheduled: bool = False
     request_id: str = ""
-    """The id under which the result is logged. Empty unless debug logging is on."""
-    parts: tuple[tuple[int, int, int, int], ...] = ()
-    """The locations of the messages of a resent batch that were already stored in other batches.
+    """The request id that the broker's log shows for this result.
 
-    Each part describes one entry as (first sequence id, count, ledger id, entry id). An entry is
+    Empty unless debug logging is on.
+    """
+    parts: tuple[tuple[int, int, int, int], ...] = ()
+    """For a resent batch, the entries in which its messages were stored earlier.
+
+    Each item describes one entry as (first sequence id, count, ledger id, entry id). An entry is
     listed only if the sequence ids of its messages are consecutive.
     """
 
@@ -262,8 +276,9 @@ class Pace(NamedTuple):
 class Delivery(NamedTuple):
     """A stored entry that is being delivered to a consumer.
 
-    `skip` is a bitmap of the batch indexes that the consumer must ignore. If `picked` is not empty,
-    the broker has reduced the entry to the messages in that bitmap.
+    `skip` is a bitmap of the messages in the batch that the consumer must ignore. `picked` is empty
+    if the whole entry is sent. Otherwise the broker has removed messages from the entry, and
+    `picked` is a bitmap of the messages that remain.
     """
 
     ledger_id: int
@@ -274,12 +289,12 @@ class Delivery(NamedTuple):
     epoch: int
     picked: bytes = b""
     suspects: bytes = b""
-    """A bitmap of the messages that may have crashed an earlier consumer.
+    """A bitmap of the messages in the entry that may have crashed an earlier consumer.
 
-    That consumer had not acknowledged them when its connection was lost.
+    A message is suspected if a consumer lost its connection before acknowledging the message.
     """
     last_chance: bool = False
-    """True if `max_deliveries` allows no further delivery of the messages marked in `suspects`."""
+    """True if the messages in `suspects` reach the `max_deliveries` limit with this delivery."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -288,14 +303,18 @@ class Access:
 
     mode: AccessMode = AccessMode.SHARED
     topic_epoch: int = 0
-    """The topic epoch that an exclusive producer received before it reconnected. Otherwise 0."""
+    """The topic epoch from an exclusive producer's previous connection.
+
+    The topic epoch grows each time a new producer gets exclusive access. The value is 0 unless an
+    exclusive producer is reconnecting.
+    """
     waiting: Callable[[], None] = lambda: None
     """Called if the producer has to wait for exclusive access."""
     partitions: int = 0
     """The topic's number of partitions, as far as the producer knows.
 
-    The broker stores this number when an application first uses a producer name of its own choice.
-    Later producers with the same name are told the stored number.
+    If the application chose the producer's name, the broker stores this number when the name is
+    first used. The broker reports the stored number to later producers with the same name.
     """
 
 
@@ -324,21 +343,27 @@ class OpenConsumer:
     dead_letter_topic: str = ""
     """The topic for dead letters. Empty means the default dead-letter topic."""
     must_exist: bool = False
-    """If true, a missing topic is not created, except for a partition of an existing topic."""
-    reports_begun: bool = False
-    """True if the client tells the broker before it processes a suspect message.
+    """If true, a missing topic is not created.
 
-    A message is suspect if it may have crashed an earlier consumer. A client that sets this flag
-    can also reconnect and keep its unacknowledged messages.
+    A missing partition of an existing topic is still created.
+    """
+    reports_begun: bool = False
+    """True if the client reports when it begins to process a message marked in `Delivery.suspects`.
+
+    The marked messages may have crashed an earlier consumer. The reports let the broker find out
+    which message causes the crashes.
     """
     return_token: str = ""
-    """The token from the consumer's previous connection, which identifies it on a reconnect."""
+    """The token that the broker issued on the consumer's previous connection.
+
+    The broker uses the token to recognize a reconnecting consumer.
+    """
     unacknowledged: Sequence[MessagePosition] = ()
     """The messages from the previous connection that the application is still processing."""
     replicated: bool = False
     """If true, the subscription is marked as replicated."""
     roles: tuple[str, ...] = ()
-    """The client's roles, with whose permissions the broker publishes to `dead_letter_topic`.
+    """The client's roles. The broker publishes dead letters with the permissions of these roles.
 
     The broker sets this field.
     """
@@ -348,11 +373,14 @@ class OpenConsumer:
     """The client's connection, as in `Principal.peer`. The broker sets this field."""
     joining: Joining = Joining.NEW
     whole_topic: bool = False
-    """True if the consumer subscribes to a whole partitioned topic. `topic` names one partition."""
+    """True if the consumer subscribes to all partitions of a topic.
+
+    The `topic` field still names only one partition.
+    """
     subscribed_ms: int = 0
     """The time at which the consumer's pattern subscription began. 0 if it uses no pattern."""
     skipped_messages: int = 0
-    """The number of stored messages, over all partitions, that precede a new subscription's start.
+    """The number of stored messages that a new subscription skips, summed over all partitions.
 
     The broker sets this field if this request created the subscription.
     """
@@ -401,10 +429,10 @@ class Settlement:
 
 @dataclass(frozen=True, slots=True)
 class RedriveRequest:
-    """A request to move dead letters to the topic `to`, or to their original topics if `to` is
-    empty.
+    """A request to republish dead letters.
 
-    A `max_messages` of 0 means all messages that exist when the redrive starts.
+    `to` names the target topic. If `to` is empty, each message returns to its original topic. A
+    `max_messages` of 0 means all messages that exist when the redrive starts.
     """
 
     topic: str
@@ -445,9 +473,10 @@ class HeldUp:
 
 @dataclass(frozen=True, slots=True)
 class Withdrawn:
-    """A notification that the subscription has skipped all messages up to and including `through`.
+    """A notification that the subscription has skipped all messages up to a position.
 
-    The consumer must drop those that it has prefetched.
+    `through` is the last skipped position. The consumer must drop any skipped messages that it has
+    prefetched.
     """
 
     through: MessagePosition
@@ -473,9 +502,15 @@ class LookupResult:
     owner_address: str
     topic: str
     relay: bool = False
-    """True if the client cannot reach the owner, and should ask this broker to relay streams."""
+    """True if the client cannot reach the topic's owner.
+
+    The client should then ask this broker to relay its streams to the owner.
+    """
     partitions: int = 0
-    """If not 0, the topic has no single owner, and the client must look up each partition."""
+    """The number of partitions, or 0 if the topic is not partitioned.
+
+    A partitioned topic has no single owner, so the client must look up each partition.
+    """
     here: bool = False
     """True if this broker is the owner. The client should keep using the same address."""
 
@@ -483,9 +518,10 @@ class LookupResult:
 def found_here(address: Address, topic: str, unreachable_address: str) -> LookupResult:
     """Return the lookup result for a topic that this broker owns.
 
-    The result's `here` flag tells the client to keep using its current address for this broker.
-    Clients of release 0.1.0 ignore `here`, but also keep their address if `relay` is set. So
-    `relay` is set too if the client could not reach the advertised address.
+    The result's `here` flag tells the client to keep using its current address for this broker. If
+    the client could not reach this broker's advertised address, the `relay` flag is set too.
+    Clients of release 0.1.0 need `relay`: they ignore `here`, and would otherwise switch to the
+    unreachable address.
     """
     own = str(address)
     return LookupResult(own, topic, relay=own == unreachable_address, here=True)

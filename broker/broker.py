@@ -108,17 +108,17 @@ class Broker:
         must_exist: bool = False,
         load: bool = True,
     ) -> LookupResult:
-        """Return the broker that serves a topic, or the number of its partitions.
+        """Return the broker that serves a topic, or the partition count of a partitioned topic.
 
         Args:
             principal: The caller.
             topic: The short or full name of the topic.
             unreachable_address: The address of an owner to which the client failed to connect.
                 This broker probes that owner, and then offers a relay or takes the topic over.
-            create: Create a missing topic if its namespace allows that.
-            must_exist: Create only a missing partition of an existing topic.
-            load: Load the topic if this broker is to serve it. A topic that is taken from a
-                registered owner, or is not persistent, is loaded in any case.
+            create: If true, create a missing topic, provided that its namespace allows creation.
+            must_exist: If true, create nothing except a missing partition of an existing topic.
+            load: If true, load the topic when it is assigned to this broker. A topic is always
+                loaded if it is non-persistent, or is taken over from a registered broker.
         """
         name = await self._authorize(principal, LOOKUP, topic)
         return await self._locator.lookup(
@@ -126,13 +126,16 @@ class Broker:
         )
 
     async def owner_address(self, principal: Principal, topic: str) -> Address | None:
-        """Return the address to relay a stream to, or None if this broker serves the topic."""
+        """Return the address of the topic's owner, or None if this broker serves the topic."""
         return await self._locator.owner_address(await self._authorize(principal, LOOKUP, topic))
 
     async def standby(self, topic: str) -> str:
-        """Return why this cluster is on standby and refuses a topic's producers, or "".
+        """Return a text that explains why this standby cluster refuses a topic's producers.
 
-        This method checks no permission, so call it only with the full name that `lookup` returned.
+        The text is empty if this cluster is not a standby for the topic.
+
+        This method checks no permission. Call it only with the full topic name that `lookup`
+        returned, because `lookup` has authorized the caller.
         """
         if (loaded := self.registry.get(topic)) is not None:
             return loaded.standby
@@ -149,9 +152,10 @@ class Broker:
         on_topics: OnTopics,
         ended: OnEnded,
     ) -> Cancel:
-        """Report the topics that match `pattern` or are in `topics`, now and after each change.
+        """Watch the topics that match `pattern` or are listed in `topics`.
 
-        Returns a function that cancels the watch.
+        `on_topics` is called with the current topics now and after each change. Returns a function
+        that cancels the watch.
         """
         tenant, local = namespace_of(namespace)
         topics = tuple(topics)
@@ -206,9 +210,12 @@ class Broker:
         backlog_bytes: Callable[[], int] = lambda: 0,
         on_event: OnEvent = lambda _event: None,
     ) -> ConsumerSession:
-        """Open a consumer or a reader. Raises ConsumerBusy or InvalidArgument if it is refused.
+        """Open a consumer or a reader.
 
-        `backlog_bytes` returns how many delivered bytes the connection has not yet sent.
+        Raises ConsumerBusy or InvalidArgument if the request is refused.
+
+        `backlog_bytes` is a function that returns the number of bytes waiting to be sent on the
+        client's connection.
         """
         name, request = await self._authorize_consumer(principal, request)
         opened = await self._locator.open(name, must_exist=request.must_exist)
@@ -222,7 +229,7 @@ class Broker:
     async def receive(
         self, principal: Principal, opening: OpenConsumer, request: PullRequest
     ) -> PullResult:
-        """Lease messages to a client that pulls them, subscribing first if necessary."""
+        """Lease messages to a pull consumer. Create the subscription first if it does not exist."""
         name, opening = await self._authorize_consumer(principal, opening)
         opened = await self._locator.open(name)
         existing = opened.subscription_named(opening.subscription, opening.consumer_name)
@@ -285,10 +292,10 @@ class Broker:
     async def while_authenticated(
         self, principal: Principal, relaying: Coroutine[object, object, None]
     ) -> None:
-        """Relay a stream to a topic's owner for as long as the principal's credentials are valid.
+        """Relay a stream to a topic's owner for as long as the client's credentials are valid.
 
-        The owner authorizes the stream, but cannot recheck the client's credentials because only
-        this broker has them.
+        The owner authorizes the stream. However, only this broker has the client's credentials, so
+        only this broker can recheck them.
         """
         await self._reauthorizer.during(principal, "cluster.get", Resource(), relaying)
 
@@ -304,7 +311,7 @@ class Broker:
     async def _authorize_consumer(
         self, principal: Principal, request: OpenConsumer
     ) -> tuple[TopicName, OpenConsumer]:
-        """Check the caller's permissions to consume, and to publish to its dead-letter topic.
+        """Check that the caller may consume from the topic and publish to the dead-letter topic.
 
         Return the parsed topic name, and the request with the caller's roles added. The broker
         later publishes dead letters with the permissions of those roles.
@@ -321,7 +328,7 @@ class Broker:
     # --- for administration, which authorizes its own requests
 
     async def existing_topic(self, topic: str) -> Topic:
-        """Return the topic, loading but never creating it. Raises TopicNotFound or NotOwner."""
+        """Return an existing topic, loading it if necessary. Raises TopicNotFound or NotOwner."""
         return await self._locator.open_named(topic, create=False)
 
     async def unload(self, topic: Topic) -> None:
@@ -342,7 +349,10 @@ class Broker:
 
     @property
     def incarnation(self) -> str:
-        """The random id of the current registration. Raises NotServing if there is none."""
+        """The random id of this broker's current registration in the cluster.
+
+        Raises NotServing if the broker is not registered.
+        """
         return self._membership.me().incarnation
 
     async def start(
@@ -352,8 +362,8 @@ class Broker:
 
         Args:
             sharing: Exchanges tenants, namespaces and policies with other clusters.
-            finish_partitioned: Finishes the interrupted deletion of a partitioned topic, which
-                involves other brokers. Without it, an operator must repeat such a deletion.
+            finish_partitioned: A function that finishes the interrupted deletion of a partitioned
+                topic. If it is None, an operator must repeat an interrupted deletion.
         """
         await self._runner.start(sharing, finish_partitioned)
 

@@ -34,7 +34,7 @@ class BrokerContext:
     ledgers: LedgerStore
     resolver: PolicyResolver
     peers: PeerDirectory
-    """The directory of other clusters. The broker keeps it up to date once it has started."""
+    """The directory of other clusters. A running broker keeps the directory up to date."""
     clock: Clock
     random: Random
     probe: Probe

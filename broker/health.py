@@ -21,7 +21,7 @@ LINK_CHECK_S: Final = 2.0
 
 
 class BrokerHealth:
-    """Checks the metadata store and the bookies. It also works before the broker has started."""
+    """Checks the metadata store and the bookies, even before the broker has started."""
 
     def __init__(
         self,
@@ -61,7 +61,10 @@ class BrokerHealth:
 
     @property
     def link_problem(self) -> str:
-        """A warning that names the running bookies that this broker cannot reach, or ""."""
+        """A warning that lists the bookies that are running but unreachable from this broker.
+
+        Empty if there are none.
+        """
         names = ", ".join(self._unreachable)
         return names and f"this broker cannot connect to these bookies: {names}"
 

@@ -17,7 +17,10 @@ INTERVAL_S: Final = 5.0
 async def report_lag(
     reports: LagReports, broker_id: BrokerId, registry: TopicRegistry, clock: Clock
 ) -> None:
-    """Write the lag periodically until cancelled. Write nothing if no topic is replicated."""
+    """Periodically write this broker's replication lag to the metadata store, until cancelled.
+
+    Nothing is written if no topic is replicated.
+    """
     written: list[PeerLag] = []
     while True:
         await clock.sleep(INTERVAL_S)

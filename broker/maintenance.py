@@ -40,7 +40,8 @@ _log = logging.getLogger(__name__)
 class SessionGate:
     """Allows exclusive dispatch only while the metadata store has responded recently.
 
-    Otherwise this broker's session may have expired, and another broker may own the topic.
+    After a long silence, this broker's session may have expired, and another broker may own the
+    topic.
     """
 
     __slots__ = ("_store",)
@@ -61,7 +62,7 @@ class SessionGate:
 
 
 class Maintenance:
-    """Maintains the loaded topics, and passes idle ones to `unload`."""
+    """Runs periodic maintenance on the loaded topics, and calls `unload` for each idle topic."""
 
     def __init__(
         self,
@@ -104,7 +105,7 @@ class Maintenance:
         return [*self._running, *self._maintaining.values(), *policies]
 
     def wake_all(self) -> None:
-        """Wake all dispatchers, so that those paused by a metadata outage can resume."""
+        """Wake all dispatchers, so that dispatch resumes after a metadata outage."""
         for topic in self._registry.all():
             topic.wake_dispatch()
 
@@ -122,8 +123,8 @@ class Maintenance:
     async def maintain(self, topic: Topic) -> None:
         """Run the topic's periodic maintenance, or unload the topic.
 
-        An idle topic is unloaded. So is a topic for which this cluster has gone on standby, which
-        means that the cluster must refuse the topic's producers.
+        The topic is unloaded if it is idle. It is also unloaded if this cluster has become a
+        standby for the topic, because a standby cluster must refuse producers.
         """
         try:
             if topic.closing:
@@ -188,10 +189,10 @@ class Maintenance:
                         self._maintain_soon(topic)
 
     def _enters_standby(self, topic: Topic) -> bool:
-        """Return whether this cluster has gone on standby for the topic since the topic was loaded.
+        """Return whether this cluster became a standby for the topic after loading the topic.
 
-        A standby cluster refuses producers. The caller unloads such a topic, which completes its
-        pending publishes and makes its clients look it up again.
+        A standby cluster refuses producers, so the caller must then unload the topic. Unloading
+        completes the pending publishes, and makes the clients look up the topic again.
         """
         return not topic.standby and bool(topic.policies.standby(self._peers.own_name))
 

@@ -1,8 +1,8 @@
 """The per-topic counters behind the metrics, and their labels.
 
-A topic gets its `Meters` when it is loaded, so no label is looked up per message. The number of
-series is limited, and topics beyond the limit share one `Meters` with an empty label. Every topic
-is therefore counted exactly once, and sums over all series stay correct.
+A topic gets its `Meters` object when it is loaded, so counting a message needs no label lookup. The
+number of metric series is limited. Topics beyond the limit share one `Meters` object with an empty
+label. Every topic is therefore counted exactly once, and sums over all series stay correct.
 """
 
 from __future__ import annotations
@@ -46,7 +46,10 @@ class Meters:
 
 
 class MeterRegistry:
-    """Assigns `Meters` to topics. A series exists as long as one of its topics is loaded."""
+    """Assigns `Meters` to topics.
+
+    A metric series exists while at least one of its topics is loaded.
+    """
 
     def __init__(self, limits: MetricLimits, clock: Clock) -> None:
         self._limits = limits

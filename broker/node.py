@@ -57,8 +57,8 @@ _log = logging.getLogger(__name__)
 class BrokerNode:
     """A broker with its ports and connections.
 
-    `defaults` are the policies that apply where none are stored. `on_replaced` is called when
-    another broker has taken this broker's id, after which the process should exit.
+    `defaults` holds the fallback values for unset policies. `on_replaced` is called if another
+    broker takes this broker's id. The process should then exit.
     """
 
     def __init__(
@@ -237,7 +237,7 @@ class BrokerNode:
         return ClientTls(files.trust_certs, *files.client_pair, self.address.host)
 
     def _authentication(self, principal: Principal) -> Authentication | None:
-        """Return the credentials with which this broker calls brokers on behalf of `principal`."""
+        """Return the credentials for calling other brokers on behalf of `principal`."""
         return OnBehalf(self._access, principal)
 
     def add_metrics(self, collector: Collector) -> None:
@@ -268,8 +268,8 @@ class BrokerNode:
     def _announced(self, protocol: str) -> Address:
         """Return the address that this broker advertises for a protocol.
 
-        The host of the `advertised` setting applies to all protocols. Its port applies only to the
-        main gRPC port (`listen`). All other ports are advertised unchanged.
+        If the `advertised` setting is given, its host is used for every protocol. Its port replaces
+        only the main gRPC port. Every other port is advertised as it was bound.
         """
         listening, advertised = self._listening[protocol], self.settings.advertised
         on_tls_port = self.settings.tls_port is not None and listening == self._grpc.tls_address

@@ -12,9 +12,9 @@ OnDone = Callable[[MagnetarError | None], None]
 
 
 async def done(begin: Callable[[OnDone], None]) -> None:
-    """Start an operation by calling `begin`, and wait until it completes.
+    """Start an operation by calling `begin` with a completion callback, and wait for the callback.
 
-    Raise its error, if any.
+    If the operation fails, raise its error.
     """
     ended: asyncio.Future[MagnetarError | None] = asyncio.get_running_loop().create_future()
 

@@ -278,8 +278,8 @@ class BrokerParts:
     def _should_load(self, name: str) -> bool:
         """Return whether a background scan on this broker should load the topic.
 
-        That is so if the topic is not loaded here, and hashes to this broker or names it as the
-        owner.
+        The topic must not be loaded here yet. In addition, either hashing must assign the topic to
+        this broker, or the topic's record must name this broker as the owner.
         """
         chosen = preferred(name, self.directory.all())
         is_mine = chosen is not None and chosen.broker_id == self._context.settings.broker_id
@@ -291,6 +291,6 @@ class BrokerParts:
 
 
 async def _permit_dead_letters(access: AccessControl, roles: tuple[str, ...], target: str) -> None:
-    """Raise Unauthorized unless the roles stored with a subscription may publish to `target`."""
+    """Raise Unauthorized unless a subscription's stored roles may publish to `target`."""
     stored = Principal("a subscription's dead letters", roles[0], groups=roles[1:])
     await access.check(stored, PRODUCE, Resource.named(topic=target))

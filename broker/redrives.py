@@ -38,9 +38,10 @@ class Redrives:
         request: RedriveRequest,
         on_progress: OnProgress,
     ) -> None:
-        """Run a redrive for a principal that may consume from the dead-letter topic `name`.
+        """Republish the dead letters of the topic `name`.
 
-        The permission to publish is checked here, for each target topic.
+        The caller must have checked that the principal may consume from that topic. This method
+        checks that the principal may publish to each target topic.
         """
         if self._running >= MAX_REDRIVES:
             raise ConsumerBusy(

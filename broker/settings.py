@@ -772,7 +772,10 @@ class BrokerSettings:
     broker_id: BrokerId
     listen: Address = DEFAULT_LISTEN
     advertised: Address | None = None
-    """The address that lookups return. None means `listen`. Port 0 means the port of `listen`."""
+    """The address that lookups return to clients.
+
+    If it is None, the `listen` address is used. If its port is 0, the port of `listen` is used.
+    """
     admin_listen: Address | None = None
     tls_port: int | None = None
     """The port for gRPC over TLS, if it differs from the port of `listen`."""

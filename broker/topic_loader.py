@@ -52,9 +52,10 @@ class LogOpener:
         policies: TopicPolicies,
         on_fenced: Callable[[LedgerError], None],
     ) -> TopicLog:
-        """Claim the topic's record for `me`, and recover its ledgers.
+        """Make this broker the topic's owner in the metadata, and recover the topic's ledgers.
 
-        Raises NotOwner if another broker has taken the topic, or if the topic was deleted.
+        `me` is this broker's registration. Raises NotOwner if another broker has taken the topic,
+        or if the topic was deleted.
         """
 
         async def may_take(owner: Owner | None) -> bool:

@@ -28,10 +28,11 @@ from metadata.topics import TopicRecord
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TopicLocator:
-    """Resolves a topic name to an open topic or to another broker.
+    """Resolves a topic name to an open topic, or to the broker that owns the topic.
 
-    With `create`, a missing topic is created if its namespace allows that. `must_exist` restricts
-    creation to the partitions of an existing topic. Otherwise a missing topic raises TopicNotFound.
+    If a method's `create` argument is true, a missing topic is created, provided that its namespace
+    allows creation. If `must_exist` is also true, only a missing partition of an existing topic is
+    created. A missing topic that is not created raises TopicNotFound.
     """
 
     membership: Membership
@@ -84,7 +85,8 @@ class TopicLocator:
     ) -> Topic:
         """Return the topic, loading it if necessary.
 
-        Raises NotOwner if another broker serves it, and InvalidArgument if it is partitioned.
+        Raises NotOwner if another broker serves the topic, or InvalidArgument if the topic is
+        partitioned.
         """
         found = self.registry.get(name.full)
         if found is not None and await self.memory_topics.keep_or_drop(found):
@@ -118,10 +120,10 @@ class TopicLocator:
         return record
 
     async def _record(self, name: TopicName, create: bool, must_exist: bool) -> AnyTopicRecord:
-        """Return the topic's record.
+        """Return the topic's metadata record. If `create` is true, create a missing topic.
 
-        Before a topic is created, any interrupted deletion of a topic with the same name is
-        finished.
+        If an earlier topic with the same name is only partly deleted, its deletion is finished
+        before the new topic is created.
         """
         await self.registry.until_handed_over(name.full)
         if not create:

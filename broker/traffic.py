@@ -1,7 +1,7 @@
 """Counts messages and bytes, and computes their rates over the last minute.
 
-Counting costs two additions. Maintenance takes a sample periodically. A rate is computed only on
-demand, from the oldest sample within the window.
+Counting costs only two additions. The broker's periodic maintenance records samples of the totals.
+A rate is computed on demand, by comparing the current totals with the oldest sample in the window.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class TrafficCounter:
 
     @property
     def active(self) -> bool:
-        """Whether anything was counted since the oldest sample."""
+        """Whether any traffic was counted since the oldest sample was taken."""
         return self.messages != self._samples[0][1]
 
     def rates(self, now_s: float, window_s: float) -> tuple[float, float]:

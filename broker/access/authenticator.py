@@ -19,7 +19,7 @@ from magnetar.runtime.clock import Clock
 from magnetar.runtime.recent import Recent
 
 LOG_INTERVAL_S: Final = 10.0
-"""A provider's failures are logged at most once per interval."""
+"""Each provider's failures are logged at most once in this many seconds."""
 
 _log = logging.getLogger(__name__)
 
@@ -27,7 +27,7 @@ _log = logging.getLogger(__name__)
 def credentials_of(header: str, certificate: bytes) -> Credentials:
     """Extract the credentials from an `Authorization` header or a client certificate.
 
-    If both are present, the header is used, because the certificate may be that of a proxy in front
+    If both are present, the header is used, because the certificate may belong to a proxy in front
     of the client. Raises Unauthorized for a malformed header.
     """
     if not header:
@@ -55,10 +55,10 @@ def _text(content: bytes) -> str:
 
 
 class Authenticator:
-    """Tries the authentication providers in order until one recognizes the credentials.
+    """Tries the authentication providers in order until a provider recognizes the credentials.
 
-    `providers` maps a description of the accepted credentials to each provider. The descriptions
-    appear in error messages.
+    `providers` holds the providers. Each key describes the credentials that its provider accepts,
+    and appears in error messages.
     """
 
     def __init__(

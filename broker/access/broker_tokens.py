@@ -21,7 +21,10 @@ from metadata.cluster import ClusterKeys
 
 SCHEME: Final = "Broker "
 BROKER_TOKEN_S: Final = 300
-"""The lifetime of a token, which is also the largest tolerated clock skew between brokers."""
+"""The lifetime in seconds of the tokens that brokers use to authenticate to each other.
+
+It is also the largest tolerated clock skew between brokers.
+"""
 
 _ALGORITHM: Final = "HS256"
 _BROKERS: Final = "magnetar-brokers"
@@ -49,9 +52,10 @@ class BrokerTokens:
         return SCHEME + jwt.encode(claims, _derived(self._keys.current), _ALGORITHM)
 
     def principal(self, peer: str, header: str) -> Principal | None:
-        """Return the principal in a broker's header, or None if the header is a client's.
+        """Return the principal named by the broker token in an `authorization` header.
 
-        Raises Unauthorized for an invalid or expired token.
+        Return None if the header holds no broker token. Raises Unauthorized for an invalid or
+        expired token.
         """
         if not header.startswith(SCHEME):
             return None

@@ -34,8 +34,8 @@ ALL_TENANTS: Final = "*"
 class AccessControl:
     """Authenticates and authorizes requests.
 
-    The default mode, OFF, allows everything. Each (role, tenant) pair in `replication_roles` lets a
-    peer cluster with that role replicate the tenant.
+    The default mode, OFF, allows everything. `replication_roles` holds (role, tenant) pairs. A peer
+    cluster that authenticates with the role may replicate the tenant.
     """
 
     def __init__(
@@ -71,8 +71,9 @@ class AccessControl:
     async def principal(self, peer: str, header: str, certificate: bytes = b"") -> Principal:
         """Return the principal for an `authorization` header and a client certificate.
 
-        Invalid credentials do not raise; the reason is stored in `Principal.problem`. In enforce
-        mode, raises ConnectionFailed if a provider is unavailable.
+        Invalid credentials raise no error. Instead, `Principal.problem` says why they were
+        rejected. Raises ConnectionFailed if access control is enforced and an authentication
+        provider is unavailable.
         """
         if self._authenticator is None or self._brokers is None:
             return Principal(peer)
@@ -95,9 +96,10 @@ class AccessControl:
         )
 
     async def has_changed(self, principal: Principal) -> bool:
-        """Return whether the principal's credentials are now rejected or map to other roles.
+        """Return whether the principal's credentials are now invalid or give different roles.
 
-        Returns False while a provider is unavailable, so that an outage does not end open streams.
+        Return False while the authentication provider is unavailable, so that an outage does not
+        end open streams.
         """
         if not self._enforced or self._authenticator is None or principal.credentials is None:
             return False
@@ -198,7 +200,10 @@ class AccessControl:
     async def _refusal_to_delete(
         self, role: str, operation: str, resource: Resource
     ) -> NotPermitted | None:
-        """Return an error if the deletion would remove policies that only superusers may change."""
+        """Return an error if deleting the resource would remove protected policies, or else None.
+
+        Only superusers may change protected policies.
+        """
         if not self._protect_limits or operation not in DELETES_POLICIES:
             return None
         assert self._grants_cache is not None
@@ -224,10 +229,10 @@ def _allows(grant: Grant, need: Need, resource: Resource) -> bool:
 
 
 def _missing(role: str, need: Need, resource: Resource, grants: Collection[Grant]) -> str:
-    """Describe the missing grant, and the command that adds it.
+    """Describe the permission that a role lacks, and the command that grants the permission.
 
-    The command also repeats the actions that the role already has on the resource, because a new
-    grant replaces the old one.
+    A new grant replaces the old one, so the command also lists the role's existing actions on the
+    resource.
     """
     held = next((one for one in grants if (one.role, one.topic) == (role, resource.topic)), None)
     action = "ACTION" if need is Need.USE else need.value

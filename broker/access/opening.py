@@ -71,9 +71,9 @@ def _role_and_tenant(text: str) -> tuple[str, str]:
 
 
 def providers_of(settings: AccessSettings, clock: Clock) -> Iterator[tuple[str, Provider]]:
-    """Yield the configured providers in the order in which they are tried.
+    """Yield the configured authentication providers in the order in which they are tried.
 
-    Each comes with a description of the credentials that it accepts.
+    Each provider is paired with a description of the credentials that it accepts.
     """
     for text in settings.plugins:
         from broker.access.providers.plugins import load_provider

@@ -48,14 +48,14 @@ class Ending:
         self.closed = False
 
     def end(self, error: MagnetarError) -> None:
-        """Call the function, unless the session is closed already."""
+        """End the session by passing `error` to the callback, unless the session is closed."""
         if not self.closed:
             self.closed = True
             self._end(error)
 
 
 class Reauthorizer:
-    """Tracks a broker's open sessions, and ends those that are no longer authorized.
+    """Tracks a broker's open sessions, and ends each session that is no longer authorized.
 
     It tracks nothing while access control is off.
     """
@@ -65,8 +65,10 @@ class Reauthorizer:
         self._clock = clock
         self._open: list[_Authorization] = []
         self._new: list[_Authorization] = []
-        """Newly opened sessions, which are authorized again in case a grant was revoked while they
-        were opening.
+        """The newly opened sessions.
+
+        They are authorized a second time, because a grant may have been revoked while they were
+        opening.
         """
         self._changed = False
         access.on_change(self._mark_changed)
@@ -89,7 +91,8 @@ class Reauthorizer:
     ) -> Result:
         """Run `work` and return its result.
 
-        If the principal loses its authorization meanwhile, cancel `work` and raise the reason.
+        If the principal loses its authorization meanwhile, cancel `work` and raise the
+        authorization error.
         """
         if not self._access.on or principal.is_broker:
             return await work

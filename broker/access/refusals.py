@@ -1,4 +1,4 @@
-"""Writes refused requests to the audit log, and keeps the most recent ones for operators."""
+"""Writes refused requests to the audit log, and keeps the latest refusals for operators to list."""
 
 from __future__ import annotations
 
@@ -14,8 +14,9 @@ from magnetar.runtime.clock import Clock
 from magnetar.runtime.recent import Recent
 
 LOG_INTERVAL_S: Final = 60.0
-"""If access control only logs violations, the same violation is logged at most once per
-interval.
+"""The minimum time between two log lines for the same violation.
+
+It applies when access control logs violations instead of refusing the requests.
 """
 MAX_KEPT: Final = 1_000
 

@@ -147,7 +147,7 @@ class Resource:
     def named(
         cls, *, tenant: str = "", namespace: str = "", topic: str = "", subscription: str = ""
     ) -> Self:
-        """Build a resource from the narrowest name that a request gives.
+        """Build a resource from the most specific of the given names.
 
         `namespace` has the form tenant/namespace. Raises InvalidTopicName.
         """

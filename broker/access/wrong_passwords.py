@@ -18,18 +18,18 @@ from magnetar.runtime.clock import Clock
 from magnetar.runtime.recent import Recent
 
 MAX_CHECKS: Final = 2
-"""The number of connections that may try the same wrong password before the cache rejects it for
-all connections.
+"""The number of connections that may have the same wrong password checked by a provider.
 
-A provider also rejects the right password while an account is locked. A value above 1 lets a client
-reconnect and be checked again after the account was unlocked.
+After that, the cache rejects the password for every connection. The value is above 1 because a
+provider also rejects the right password while an account is locked. Once the account is unlocked,
+the client can reconnect and have its password checked again.
 """
 PROMPT_REFUSALS: Final = 5
 DELAY_S: Final = 1.0
-"""The delay before a wrong password is rejected, once a user has had `PROMPT_REFUSALS` recent
-failures.
+"""The delay before a wrong password is rejected, for a user with many recent failed logins.
 
-A failure is recent for `AuthenticationLimits.refused_s`.
+The delay applies once the user has had `PROMPT_REFUSALS` failures. Each failure counts for
+`AuthenticationLimits.refused_s` seconds.
 """
 MAX_REASON_CHARACTERS: Final = 1_000
 
@@ -38,11 +38,14 @@ class _Refusal(NamedTuple):
     until_s: float
     reason: str
     peers: tuple[str, ...]
-    """The client connections that sent this password and had it rejected by a provider."""
+    """The client connections on which a provider has rejected this password."""
 
 
 class WrongPasswords:
-    """Caches digests of rejected passwords: up to `limits.cached`, each for `limits.refused_s`."""
+    """Caches the digests of rejected passwords.
+
+    The cache holds at most `limits.cached` digests, and keeps each for `limits.refused_s` seconds.
+    """
 
     def __init__(
         self, providers: Iterable[Provider], limits: AuthenticationLimits, clock: Clock
@@ -54,9 +57,10 @@ class WrongPasswords:
         self._failures = Recent(clock, limits.refused_s, limits.cached)
 
     def key(self, credentials: Credentials) -> str:
-        """Return the cache key of a password, or "" for other kinds of credentials.
+        """Return the cache key for a user name and password, or "" for other kinds of credentials.
 
-        Call this before the check, because the stored passwords may change during the check.
+        The key includes the version of the stored passwords. Call this method before a provider
+        checks the password, because the version may change during the check.
         """
         if not credentials.password:
             return ""
@@ -76,7 +80,7 @@ class WrongPasswords:
         self._refusals.pop(key, None)
 
     async def add(self, key: str, peer: str, username: str, reason: str) -> None:
-        """Cache a rejection, and wait if the user has had too many recent failures."""
+        """Cache a rejected password. Then sleep if the user has had too many recent failures."""
         refusals, now_s = self._refusals, self._clock.monotonic_s()
         last = refusals.pop(key, None)
         while refusals and (

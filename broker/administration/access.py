@@ -1,4 +1,4 @@
-"""Revokes tokens, and collects from all brokers the requests that access control refused."""
+"""Revokes tokens, and lists the requests that access control has refused on any broker."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from metadata.store import MetadataStore
 from tenants.administration import change_in_order
 
 MAX_REVOKED: Final = 10_000
-"""Keeps the record of revoked tokens well below ZooKeeper's limit of 1 MB."""
+"""The maximum number of revoked tokens. It keeps their record well below ZooKeeper's 1 MB limit."""
 KEPT_AFTER_EXPIRY_MS: Final = 3_600_000
-"""How long a token stays on the revocation list after it has expired.
+"""How long a token stays on the revocation list after the token has expired.
 
-A broker whose clock is behind would otherwise accept the token again.
+Without this margin, a broker with a slow clock would accept the token again.
 """
 
 

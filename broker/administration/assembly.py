@@ -59,8 +59,9 @@ def administration_of(
 ) -> AssembledAdministration:
     """Create a broker's administration, and start its background task.
 
-    `peer` returns the administration of the broker at an address. `defaults` are the policies that
-    apply where none are stored. `links` connect to other clusters.
+    `peer` is a function that returns the administration of another broker, given its address.
+    `defaults` holds the fallback values for unset policies. `links` holds the connections to other
+    clusters.
     """
     here = LocalAdministration(broker, store, clock)
     catalog = AdministeredCatalog(store, broker.catalog, broker.directory)

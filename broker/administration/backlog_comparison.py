@@ -13,10 +13,10 @@ def missing_backlogs(
     before: Sequence[TopicStats],
     after: Sequence[TopicStats],
 ) -> list[str]:
-    """Describe each subscription whose backlog is incomplete at the target cluster.
+    """Describe each subscription whose backlog is incomplete at the target cluster of a failover.
 
-    `sources` holds the topic statistics of each other cluster. `before` and `after` hold the
-    target's statistics, read before and after those of the sources.
+    `sources` maps each source cluster to its topic statistics. The target's statistics are read
+    twice: `before` is read before `sources`, and `after` is read afterwards.
     """
     earlier = {topic.topic: topic for topic in before}
     published = {topic.topic: topic.incoming.messages for topic in after}
@@ -34,8 +34,8 @@ def missing_backlogs(
 def _gaps(here: TopicStats, there: TopicStats, new: int, target: str) -> Iterator[str]:
     """Describe the subscriptions of one topic that are missing or incomplete at the target cluster.
 
-    Delayed messages are counted as backlog. Each cluster moves a due message into the backlog at a
-    slightly different time, so the backlogs alone could differ although no message is missing.
+    The comparison adds the delayed messages to the backlog. Clusters move a due message into the
+    backlog at slightly different times, so comparing only the backlogs could report a false gap.
     """
     backlogs = {one.name: one.backlog_messages for one in there.subscriptions}
     for one in here.subscriptions:

@@ -55,7 +55,7 @@ class AdministeredCatalog:
         return await self.get(topic)
 
     async def close_partitions(self, name: TopicName) -> None:
-        """Start deleting a partitioned topic, so that no further partition can be created."""
+        """Mark a partitioned topic as being deleted, so that no more partitions are created."""
         await self._catalog.close_partitions(name)
 
     async def is_deleting_or_gone(self, name: TopicName) -> bool:
@@ -63,7 +63,7 @@ class AdministeredCatalog:
         return await self._catalog.is_deleting_or_gone(name)
 
     async def forget(self, name: TopicName) -> None:
-        """Delete the settings and the record of a topic whose partitions are all deleted.
+        """Delete a topic's settings and its metadata record, after all its partitions were deleted.
 
         Raises TopicNotFound if the topic is already gone or was created again.
         """
@@ -112,7 +112,10 @@ class AdministeredCatalog:
     async def list(
         self, namespace: str, pattern: str = "", *, page_size: int = 0, page: str = ""
     ) -> TopicPage:
-        """List the persistent topics whose names sort after `page`."""
+        """Return one page of the namespace's persistent topics.
+
+        `page` is the last topic name of the previous page.
+        """
         tenant, name = split_namespace(namespace)
         check_page(pattern, page_size)
         try:

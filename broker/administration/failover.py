@@ -52,7 +52,7 @@ class Failover:
         self._transport = transport
 
     async def step(self, namespace: str, target: str, *, force: bool) -> FailoverStatus:
-        """Advance the failover as far as possible without a long wait, and return its status.
+        """Advance the failover, and return its status as soon as a step would need a long wait.
 
         Raises InvalidArgument or ResourceNotFound.
         """
@@ -75,7 +75,7 @@ class Failover:
     async def _drain(self, namespace: str, sources: Sequence[str], target: str) -> str:
         """Put the clusters on standby, so that they refuse producers and replication can catch up.
 
-        Return what the failover is still waiting for, or "" once the source clusters have
+        Return a description of the remaining replication work, or "" once the source clusters have
         replicated everything.
         """
         await self._share(namespace, sources, target)
@@ -105,8 +105,8 @@ class Failover:
     ) -> tuple[list[str], list[str]]:
         """Compare the source clusters with the target cluster, and return two lists of problems.
 
-        The first describes the subscriptions whose backlog is incomplete at the target. The second
-        describes other messages that the target is missing.
+        The first list describes subscriptions with an incomplete backlog at the target. The second
+        list describes any other messages that are missing at the target.
         """
 
         async def at_sources() -> dict[str, list[TopicStats]]:
@@ -134,8 +134,8 @@ class Failover:
     async def _state(self, namespace: str, target: str) -> tuple[tuple[str, ...], str, bool]:
         """Return the source clusters, the active cluster, and whether a failover is pending.
 
-        The sources are all replication clusters except the target. Replication runs in a ring, and
-        they are listed in that order, starting after the target.
+        The sources are all replication clusters except the target. Replication runs in a ring of
+        clusters. The sources are listed in ring order, starting after the target.
         """
         policies = (await self._tenants.get_namespace(*_parts(namespace))).policies
         clusters = cluster_names(policies.get("replication_clusters", ""))
@@ -192,12 +192,13 @@ class Failover:
     async def _acknowledgements_left(
         self, namespace: str, cluster: str, target: str, topics: Sequence[TopicStats]
     ) -> str:
-        """Wait briefly for `cluster` to replicate the acknowledgements that `topics` lists as
-        pending.
+        """Wait briefly for a cluster to replicate its pending acknowledgements.
 
-        Return a description of one subscription that is still behind, or "". Newer acknowledgements
-        are not awaited: consumers keep acknowledging during a failover, so the wait might never
-        end.
+        Return a description of one subscription that is still behind, or "" if none is.
+
+        The wait covers only the acknowledgements that were pending in the statistics `topics`.
+        Consumers keep acknowledging during a failover, so a wait for newer acknowledgements might
+        never end.
         """
         owed = {
             key: lag.confirmed_acknowledgements + lag.pending_acknowledgements
@@ -219,7 +220,10 @@ class Failover:
         return f"{topic} in {cluster} has acknowledgements of {name!r} left for {peer}"
 
     async def _statistics(self, cluster: str, namespace: str, target: str) -> list[TopicStats]:
-        """Return `cluster`'s statistics for each topic or partition replicated to the target."""
+        """Fetch from one cluster the statistics of the namespace's topics and partitions.
+
+        Only topics that are replicated between `cluster` and `target` are included.
+        """
         topics = (
             self._topics if cluster == self._peers.own_name else Topics(self._transport(cluster))
         )
@@ -292,7 +296,7 @@ def _not_drained(topic: TopicStats) -> str:
 
 
 def _gaps(topic: TopicStats) -> Iterator[str]:
-    """Describe the messages that a peer cluster lacks despite an empty replication backlog."""
+    """Describe why a peer cluster may lack messages even if the replication backlog is empty."""
     for link in topic.replication:
         if link.dropped_messages:
             yield f"messages removed before {link.cluster} got them: {link.dropped_messages:,}"

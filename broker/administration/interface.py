@@ -1,7 +1,8 @@
 """The interfaces for operations on a topic's subscriptions, messages and delayed messages.
 
-Each interface has three implementations. One runs at the topic's owner, one calls another broker,
-and one chooses between those two.
+Each interface has three implementations. The local one runs at the topic's owner. The remote one
+calls another broker. The routed one finds the owner, and then calls the local or the remote
+implementation.
 
 Topic names may be short or full. On a partitioned topic, a call applies to all partitions and
 counts are summed. A missing topic raises TopicNotFound and is not created.
@@ -24,8 +25,8 @@ from magnetar.scheduled_id import ScheduledId
 class SubscriptionOperations(Protocol):
     """Operations on the subscriptions of a topic.
 
-    A missing subscription raises SubscriptionNotFound. `member` selects one member of a broadcast
-    group; if it is empty, a call applies to all members.
+    A missing subscription raises SubscriptionNotFound. The `member` argument selects one member of
+    a broadcast group. If `member` is empty, a call applies to all members.
     """
 
     async def create(self, topic: str, subscription: str, start: Where) -> None:
@@ -45,15 +46,18 @@ class SubscriptionOperations(Protocol):
     ) -> None:
         """Delete the subscription.
 
-        Raises ResourceInUse while consumers are connected, unless `force` is set, which disconnects
-        them.
+        Raises ResourceInUse if consumers are connected. If `force` is true, the consumers are
+        disconnected instead.
         """
 
     async def seek(self, topic: str, subscription: str, where: Where, *, member: str = "") -> None:
         """Move the subscription to a position. Its consumers stay connected."""
 
     async def skip(self, topic: str, subscription: str, messages: int, *, member: str = "") -> int:
-        """Acknowledge the next `messages` messages of each partition, and return the total."""
+        """Skip messages by acknowledging them, and return the total number skipped.
+
+        `messages` is the number to skip in each partition.
+        """
 
     async def replicate(self, topic: str, subscription: str) -> None:
         """Start replicating the subscription's acknowledgements to the topic's other clusters."""
@@ -77,8 +81,8 @@ class SubscriptionOperations(Protocol):
     ) -> PeekedMessages:
         """Return the next unacknowledged messages without consuming them.
 
-        `after` holds at most one message id per partition. In that partition, only later messages
-        are returned.
+        To continue an earlier peek, pass at most one message id per partition in `after`. Each of
+        these partitions is then read from the message after its id.
         """
 
 
@@ -92,7 +96,10 @@ class MessageOperations(Protocol):
         """
 
     async def first_ids(self, topic: str, from_ms: int) -> tuple[MessageId, ...]:
-        """Return the id of each partition's first message stored at or after `from_ms`, if any."""
+        """For each partition, return the id of the first message stored at or after `from_ms`.
+
+        A partition is left out if it has no message that recent.
+        """
 
     async def last_ids(self, topic: str) -> tuple[MessageId, ...]:
         """Return the id of the newest message of each non-empty partition."""
@@ -104,9 +111,10 @@ class ScheduleOperations(Protocol):
     async def list(
         self, topic: str, *, from_ms: int = 0, until_ms: int = 0, page_size: int = 0, page: str = ""
     ) -> SchedulePage:
-        """List the messages due at or after `from_ms` and before `until_ms`, by due time.
+        """List the delayed messages that are due in a time range, ordered by due time.
 
-        An `until_ms` of 0 means no upper bound.
+        The range includes `from_ms` and excludes `until_ms`. An `until_ms` of 0 means no upper
+        bound.
         """
 
     async def count(self, topic: str) -> int:

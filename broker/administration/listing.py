@@ -17,7 +17,7 @@ def page_of(
 ) -> TopicPage:
     """Return one page of the namespace's topics that match `pattern`, sorted by name.
 
-    The page starts after the topic name `page`. Raises InvalidArgument.
+    `page` is the last topic name of the previous page. Raises InvalidArgument.
     """
     matches = check_page(pattern, page_size)
 
@@ -32,9 +32,9 @@ def page_of(
 
 
 def joined(pages: Iterable[TopicPage], page_size: int) -> TopicPage:
-    """Merge several listings into one page without duplicates.
+    """Merge several pages of topics into one page without duplicates.
 
-    All `pages` must have been requested with the same page token.
+    All the pages must have been requested with the same page token.
     """
     found: dict[str, TopicSummary] = {}
     is_more = False
@@ -48,10 +48,11 @@ def joined(pages: Iterable[TopicPage], page_size: int) -> TopicPage:
 
 
 def check_page(pattern: str, page_size: int) -> re.Pattern[str] | None:
-    """Validate the listing arguments, and return the compiled glob pattern, or None if it is empty.
+    """Validate the arguments of a topic listing, and return the compiled glob pattern.
 
-    A client's pattern cannot make matching slow, because `fnmatch` generates a regular expression
-    that does not backtrack over `*`. Raises InvalidArgument.
+    Return None if `pattern` is empty. Raises InvalidArgument. A client's pattern cannot make
+    matching slow, because `fnmatch` generates a regular expression that does not backtrack over
+    `*`.
     """
     if not 0 <= page_size <= PAGE_ITEMS_MAX:
         raise InvalidArgument(f"page_size must be between 1 and {PAGE_ITEMS_MAX:,}")

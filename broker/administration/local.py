@@ -33,8 +33,8 @@ FIRST_BYTES: Final = 1
 class LocalAdministration:
     """Implements `OwnerAdministration` for the topics of this broker.
 
-    Every call takes the full name of one topic or partition. If another broker owns it, the call
-    raises NotOwner and changes nothing.
+    Every call takes the full name of one topic or partition. If another broker owns that topic or
+    partition, the call raises NotOwner and changes nothing.
     """
 
     def __init__(self, broker: Broker, store: MetadataStore, clock: Clock) -> None:

@@ -1,6 +1,6 @@
-"""Prepares and applies, on one partition, an operation that changes all partitions of a topic.
+"""Runs one partition's part of an operation that changes all partitions of a topic.
 
-`partitioned_operations` coordinates the partitions.
+The part has two steps, prepare and apply. `partitioned_operations` coordinates the partitions.
 """
 
 from __future__ import annotations

@@ -39,7 +39,10 @@ class Selection(NamedTuple):
 
 
 def select(topic: Topic, name: str, member: str) -> Selection:
-    """Find a subscription, one broadcast member, or all members. Raises SubscriptionNotFound."""
+    """Find the subscription or the broadcast group members that an admin call names.
+
+    Raises SubscriptionNotFound.
+    """
     if member:
         one = topic.subscription_named(name, member)
         found = [one] if one is not None and one.member == member else []
@@ -54,7 +57,10 @@ def select(topic: Topic, name: str, member: str) -> Selection:
 
 
 def refuse_if_consumed(selected: Selection, allowed: int = 0) -> None:
-    """Raise ResourceInUse if more than `allowed` consumers are connected."""
+    """Raise ResourceInUse if the selected subscriptions have too many connected consumers.
+
+    `allowed` is the largest acceptable number of consumers.
+    """
     consumers = sum(len(one.consumers) for one in selected.subscriptions)
     if consumers > allowed:
         raise has_consumers(
@@ -209,8 +215,8 @@ async def _sum_over(
     """Call `discard` for each subscription, and return the sum of the results.
 
     If a call raises NotOwner after an earlier call has succeeded, raise ConnectionFailed instead.
-    Callers retry after NotOwner, and a retry would discard more messages from the subscriptions
-    that are already done.
+    NotOwner would make the caller retry, and the retry would discard messages from the earlier
+    subscriptions a second time.
     """
     found: list[int] = []
     for one in selected:

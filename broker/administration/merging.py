@@ -107,7 +107,7 @@ def _sum_of_lags(parts: Sequence[SubscriptionLag]) -> SubscriptionLag:
 
 
 def _origins(partitions: Sequence[TopicStats]) -> tuple[OriginStats, ...]:
-    """Return, for each origin cluster, the time up to which all partitions have its messages."""
+    """Return the time up to which each origin cluster's messages have reached all partitions."""
     times = [{one.cluster: one.complete_until_ms for one in part.origins} for part in partitions]
     return tuple(
         OriginStats(cluster, min(one.get(cluster, 0) for one in times))
@@ -133,7 +133,7 @@ def sum_of_partitions(partitions: Sequence[SubscriptionStats]) -> SubscriptionSt
 
 
 def group_of_members(name: str, members: Sequence[SubscriptionStats]) -> SubscriptionStats:
-    """Combine the statistics of one or more members into those of their broadcast group."""
+    """Compute a broadcast group's statistics from the statistics of one or more members."""
     return replace(
         _sum_of(name, members),
         members=tuple(members),

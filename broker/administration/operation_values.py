@@ -19,8 +19,8 @@ from metadata.subscriptions import SubscriptionSettings
 class Proposal:
     """A request that asks one partition whether it can apply an operation, such as a seek.
 
-    This is the prepare step of changing all partitions of a topic. If `kind` is None, there is no
-    operation, and the partition only reports its subscriptions.
+    It is sent in the prepare step of a two-phase commit over all partitions of a topic. If `kind`
+    is None, no operation is proposed, and the partition only reports its subscriptions.
     """
 
     kind: OperationKind | None = None
@@ -35,10 +35,13 @@ class Proposal:
     """
     initial: InitialPosition = InitialPosition.LATEST
     time_ms: int = 0
-    """The time to seek to or start at. If it is above 0, `initial` is ignored."""
+    """The time to seek to, or the start time of a new subscription.
+
+    A value above 0 takes precedence over the `initial` field.
+    """
     type: SubscriptionKind = SubscriptionKind.EXCLUSIVE
     settings: SubscriptionSettings | None = None
-    """The settings that a joining consumer requests, or None if there is no consumer."""
+    """The subscription settings requested by a joining consumer. None if no consumer is joining."""
     joining: Joining = Joining.NEW
 
 
@@ -76,15 +79,15 @@ class PartitionOperations(Protocol):
         """
 
     async def apply(self, topic: str, key: str, operation_id: str) -> int:
-        """Apply the operation that is stored under `key` in the metadata store.
+        """Apply a prepared operation to one partition, and return the number of discarded messages.
 
-        Return the number of discarded messages. Repeating the call does not affect messages that
-        were published after `prepare`.
+        `key` is the operation's key in the metadata store. The call is safe to repeat: it does not
+        affect messages that were published after `prepare`.
         """
 
 
 class PeerAdministration(Admin):
-    """Another broker's administration, with the calls that only brokers make."""
+    """The administration of another broker, including the calls that only brokers may make."""
 
     def __init__(self, transport: Transport, operations: PartitionOperations) -> None:
         super().__init__(transport)

@@ -1,13 +1,13 @@
 """Runs an operation on all partitions of a topic, or on none, as a two-phase commit.
 
-1. Lock: record the operation in the metadata store. Others on the same subscription wait.
-2. Prepare: each partition's owner validates the operation and returns the position up to which it
-   applies. If any owner refuses, the operation is aborted.
+1. Lock: record the operation in the metadata store. Other operations on the same subscription wait.
+2. Prepare: each partition's owner validates the operation, and returns the position up to which the
+   operation applies. If any owner refuses, the operation is aborted.
 3. Decide: add these positions to the record. This commits the operation.
 4. Apply: each owner changes its partition.
 5. Unlock: delete the record.
 
-A committed operation is always finished, by another broker if its coordinator crashes. The
+A committed operation is always finished. If its coordinator crashes, another broker takes over. The
 positions are fixed, so finishing late does not affect messages that were published meanwhile.
 """
 
@@ -45,9 +45,9 @@ _log = logging.getLogger(__name__)
 
 
 class Plan(NamedTuple):
-    """The result of an operation's prepare step.
+    """The result of the prepare step of an operation on all partitions of a topic.
 
-    It holds each partition's response, and the topic-wide subscription record to store, if any.
+    It holds each partition's response. It may also hold a topic-wide subscription record to store.
     """
 
     partitions: Sequence[Prepared]
@@ -59,7 +59,7 @@ Planner = Callable[[PartitionedTopicRecord, Proposal], Awaitable[Plan | None]]
 
 
 class PartitionedOperations:
-    """Coordinates operations on partitioned topics, and finishes interrupted ones."""
+    """Coordinates operations on all partitions of a topic, and finishes interrupted operations."""
 
     def __init__(self, broker: Broker, store: MetadataStore, routing: Routing) -> None:
         self._broker = broker
@@ -70,10 +70,10 @@ class PartitionedOperations:
         self._needs_resume = asyncio.Event()
 
     async def topic(self, topic: str) -> PartitionedTopicRecord | None:
-        """Return the record of a partitioned topic, or None for any other name.
+        """Return the record of a partitioned topic, or None for any other kind of name.
 
-        Also return None while the cluster has a broker of release 0.2, which does not support
-        topic-wide operations. The caller must then change each partition separately.
+        The result is also None while any broker runs release 0.2, because that release cannot
+        change all partitions at once. The caller must then change each partition separately.
         """
         name = TopicName.parse(topic)
         if not name.persistent or name.partition >= 0 or not self._subscriptions.supported:
@@ -83,7 +83,7 @@ class PartitionedOperations:
     async def prepare(self, topic: PartitionedTopicRecord, proposal: Proposal) -> list[Prepared]:
         """Send the proposal to every partition, and return the responses.
 
-        Raises the first refusal.
+        If any partitions refuse the proposal, raise the first of their errors.
         """
 
         async def ask(owner: Owner, name: str) -> Prepared:
@@ -97,10 +97,11 @@ class PartitionedOperations:
     async def run(
         self, topic: PartitionedTopicRecord, proposal: Proposal, planner: Planner | None = None
     ) -> int:
-        """Run the operation on all partitions. Return how many messages it discarded or skipped.
+        """Run an operation on all partitions. Return how many messages it discarded or skipped.
 
-        If a partition refuses to prepare, its error is raised and nothing changes. A failure after
-        the operation was committed raises ConnectionFailed, and the operation is finished later.
+        If a partition refuses the operation in the prepare step, that partition's error is raised
+        and nothing changes. A failure after the commit raises ConnectionFailed, and the operation
+        is finished later.
         """
         assert proposal.kind is not None
         broker = self._broker
@@ -214,7 +215,11 @@ class PartitionedOperations:
     # --- after failures
 
     async def resume_forever(self) -> None:
-        """Keep finishing the operations that failed here, or whose coordinator has died."""
+        """Finish interrupted operations in a loop, until cancelled.
+
+        An operation is interrupted if it failed on this broker, or if its coordinating broker has
+        died.
+        """
         broker = self._broker
         cancel = broker.directory.on_change(self._needs_resume.set)
         try:
@@ -230,7 +235,7 @@ class PartitionedOperations:
             cancel()
 
     async def resume_all(self) -> bool:
-        """Try to finish each recorded operation once, and return whether none failed."""
+        """Try once to finish each stored operation. Return False if any attempt failed."""
         done = True
         try:
             keys = await self._operations.keys()
@@ -251,8 +256,8 @@ class PartitionedOperations:
     async def _resume(self, key: str) -> bool:
         """Finish the stored operation with this key, or delete it if it was never committed.
 
-        Return False if another live broker is coordinating it. The caller must hold this broker's
-        lock for the key.
+        Return False if another live broker is coordinating the operation. The caller must hold this
+        broker's lock for the key.
         """
         found = await self._operations.find(key)
         if found is None:
@@ -280,8 +285,8 @@ class PartitionedOperations:
 
 
 def _creates_partitions(kind: OperationKind | None) -> bool:
-    """Return whether the operation must create the partitions that have never been used.
+    """Return whether this kind of operation must first create any missing partitions.
 
-    A partition is normally created on first use.
+    A partition can be missing because it is normally created on first use.
     """
     return kind in (OperationKind.SUBSCRIBE, OperationKind.TERMINATE)

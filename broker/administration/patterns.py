@@ -1,4 +1,4 @@
-"""Stores and deletes the records of pattern subscriptions, which hold their start times."""
+"""Stores and deletes the records of pattern subscriptions. A record holds the start time."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class Patterns:
         self._clock = clock
 
     async def subscribe(self, namespace: str, *names: str) -> int:
-        """Record the subscription if it is new, and return its start time in ms.
+        """Store a pattern subscription if it is new, and return its start time in ms.
 
         Raises ResourceNotFound or NotSupported.
         """

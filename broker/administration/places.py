@@ -1,4 +1,4 @@
-"""Converts between the SDK's message ids and positions and the broker's own types."""
+"""Converts message ids and positions between the SDK's types and the broker's types."""
 
 from __future__ import annotations
 
@@ -15,7 +15,8 @@ from magnetar.topic import TopicName
 class Place(NamedTuple):
     """A start or seek position in a topic.
 
-    `position` applies if it is set, otherwise `time_ms` if it is above 0, otherwise `initial`.
+    Only one field applies. `position` is used if it is set. Otherwise `time_ms` is used if it is
+    above 0. Otherwise `initial` is used.
     """
 
     position: MessagePosition | None
@@ -24,9 +25,9 @@ class Place(NamedTuple):
 
 
 def place_of(where: Where, topic: TopicName) -> Place:
-    """Convert a message id, time or initial position to a `Place`.
+    """Convert a message id, a time or an initial position to a `Place`.
 
-    Raises InvalidArgument if a message id belongs to another partition.
+    Raises InvalidArgument for a message id from a different partition than `topic`.
     """
     if isinstance(where, MessageId):
         return Place(position_of(where, topic), InitialPosition.LATEST, 0)

@@ -75,7 +75,7 @@ class RoutedTopics:
     async def list(
         self, namespace: str, pattern: str = "", *, page_size: int = 0, page: str = ""
     ) -> TopicPage:
-        """List the topics of a namespace by name, including non-persistent ones.
+        """List the topics of a namespace, sorted by name. Non-persistent topics are included.
 
         `pattern` is a glob for the last part of the name. Raises ResourceNotFound.
         """
@@ -97,7 +97,10 @@ class RoutedTopics:
         return found[0] if found[0].topic == base else sum_of_topics(base, found)
 
     async def terminate(self, topic: str) -> tuple[MessageId, ...]:
-        """Reject new messages permanently, and return the last id of each non-empty partition."""
+        """Make the topic reject new messages permanently.
+
+        Return the id of the last message in each non-empty partition.
+        """
         if (whole := await self._operations.topic(topic)) is not None:
             await self._operations.run(whole, Proposal(OperationKind.TERMINATE))
             return await RoutedMessages(self._routing).last_ids(topic)
@@ -134,7 +137,8 @@ class RoutedTopics:
     async def delete(self, topic: str, force: bool = False) -> None:
         """Delete the topic with its messages and policies.
 
-        Without `force`, raises ResourceInUse while it has subscriptions, producers or readers.
+        Raises ResourceInUse if the topic has subscriptions, producers or readers, unless `force` is
+        true.
         """
         name = TopicName.parse(topic)
         if name.partition >= 0:
@@ -180,10 +184,11 @@ class RoutedTopics:
 
 
 def _refuse_growth_during_upgrade(stats: TopicStats) -> None:
-    """Raise ResourceInUse if a subscription has no consumer, and so would miss new partitions.
+    """Raise ResourceInUse if any subscription of the topic has no connected consumer.
 
-    This applies during a rolling upgrade from release 0.2. In that release, a new partition gets a
-    subscription only when a connected consumer subscribes to the partition.
+    This check guards adding partitions during a rolling upgrade from release 0.2. In release 0.2, a
+    subscription reaches a new partition only through a connected consumer. A subscription without
+    consumers would miss the new partitions.
     """
     for one in stats.subscriptions:
         if not one.consumers:

@@ -24,7 +24,8 @@ class RoutedSubscriptions:
     """Implements `SubscriptionOperations` for any topic.
 
     Changes to a partitioned topic run through `PartitionedOperations`, so that they apply to all
-    partitions or none. Other calls go to each partition that has the subscription.
+    partitions or none. All other calls are sent separately to each partition that has the
+    subscription.
     """
 
     def __init__(

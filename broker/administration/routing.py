@@ -61,9 +61,10 @@ class OwnerTopicOperations(Protocol):
 
 
 class OwnerAdministration(Protocol):
-    """The operations that run at the owner of one topic or partition, given by its full name.
+    """The operations that run at the owner of a topic or partition.
 
-    A broker that is not the owner raises NotOwner and changes nothing.
+    Each call takes the full name of one topic or partition. Any broker other than the owner raises
+    NotOwner and changes nothing.
     """
 
     @property
@@ -91,7 +92,7 @@ class OwnerUnreachable(ConnectionFailed):
 
 
 NOT_EXECUTED = (NotOwner, NotServing)
-"""The errors that guarantee that nothing was changed, so that a client may retry."""
+"""The errors that guarantee that a call changed nothing. A client may retry after these errors."""
 
 Work = Callable[[Owner, str], Awaitable[Result]]
 """A coroutine function that takes the owner and the full name of a topic or partition."""
@@ -100,7 +101,7 @@ Work = Callable[[Owner, str], Awaitable[Result]]
 class Routing:
     """Runs calls at the broker that owns a topic.
 
-    `peer` returns the administration of the broker at an address.
+    `peer` is a function that returns the administration of another broker, given its address.
     """
 
     def __init__(
@@ -120,8 +121,8 @@ class Routing:
     async def names(self, topic: str) -> list[TopicName]:
         """Return the names of the topic's partitions, in order.
 
-        For a non-partitioned topic or a single partition, return only its own name. Raises
-        TopicNotFound.
+        If `topic` names a non-partitioned topic or a single partition, the list holds only that
+        name. Raises TopicNotFound.
         """
         name = TopicName.parse(topic)
         if not name.persistent:
@@ -141,10 +142,12 @@ class Routing:
     ) -> Result:
         """Run `work` at the owner of one topic or partition, and return its result.
 
-        The work is retried only when it has certainly not run. `create` creates a partition that
-        was never used. With `load=False`, the work also runs for a topic that cannot be loaded.
+        `work` is retried only if it has certainly not run. If `create` is true, a partition that
+        does not exist yet is created. If `load` is false, the lookup does not load the topic, so
+        `work` can run even if loading would fail.
 
-        Raises TopicNotFound, ConnectionFailed if no owner is found, or the error of `work`.
+        Raises TopicNotFound, or ConnectionFailed if no owner is found. Errors from `work`
+        propagate.
         """
         failure: MagnetarError | None = None
         unreachable = ""
@@ -167,9 +170,10 @@ class Routing:
         raise ConnectionFailed(f"no broker could serve {name.full}: {failure}")
 
     async def at_all_partitions(self, topic: str, work: Work[Result]) -> list[Result]:
-        """Run `work` at every partition, creating unused ones, and return the results in order.
+        """Run `work` at every partition, and return the results in order.
 
-        All partitions are tried before the first error is raised.
+        Partitions that do not exist yet are created. If `work` fails at a partition, the remaining
+        partitions are still tried before an error is raised.
         """
         names = await self.names(topic)
         results = await self._at_owners(
@@ -178,10 +182,10 @@ class Routing:
         return _all_done(results)
 
     async def create_at_partitions(self, topic: str, work: Work[None]) -> None:
-        """Run `work`, which creates a resource such as a subscription, at every partition.
+        """Create a resource, such as a subscription, at every partition by running `work` there.
 
-        Partitions that already have the resource are skipped, so that a client can repeat a call
-        that failed halfway. Raises ResourceExists only if all partitions have the resource.
+        A partition is skipped if it already has the resource, so a client can repeat a
+        half-finished call. Raises ResourceExists only if all partitions already have the resource.
         """
         results = await self._at_owners(
             await self.names(topic),
@@ -195,7 +199,8 @@ class Routing:
     ) -> list[Result]:
         """Run `work` at every existing partition, and return the results in order.
 
-        `absent` supplies the result for a partition that was never used.
+        A partition does not exist until its first use. For each missing partition, the function
+        `absent` is called to supply the result.
         """
 
         async def at(name: TopicName) -> Result:
@@ -211,10 +216,11 @@ class Routing:
     async def at_partitions(
         self, topic: str, work: Work[Result], absent: Callable[[], Result] | None
     ) -> list[Result]:
-        """Run `work` at every partition, and raise the first error unchanged.
+        """Run `work` at every partition, and return the results. Raise the first error unchanged.
 
-        `absent` supplies the result for a partition that was never used. If `absent` is None, such
-        a partition is created.
+        A partition does not exist until its first use. For each missing partition, the function
+        `absent` is called to supply the result. If `absent` is None, missing partitions are created
+        instead.
         """
 
         async def at(name: TopicName) -> Result:
@@ -233,9 +239,10 @@ class Routing:
         return results
 
     async def at_subscribed_partitions(self, topic: str, work: Work[Result]) -> list[Result]:
-        """Run `work` at every partition, and drop the results of those without the subscription.
+        """Run `work` at every partition, and return the results.
 
-        Raises SubscriptionNotFound if no partition has the subscription.
+        A partition without the subscription gives no result. Raises SubscriptionNotFound if no
+        partition has the subscription.
         """
         results = await self._at_owners(
             await self.names(topic), lambda name: self.at_owner(name, work)
@@ -286,10 +293,10 @@ class Routing:
 def _all_done(results: Sequence[Result | BaseException]) -> list[Result]:
     """Return the partitions' results, or raise an error that says how many partitions succeeded.
 
-    A `NOT_EXECUTED` error tells the client that nothing was changed and that it may retry. Such an
-    error is therefore raised only if every partition failed with one. Any other error takes
-    precedence. If some partitions succeeded, a `NOT_EXECUTED` error is converted to
-    ConnectionFailed.
+    A `NOT_EXECUTED` error tells the client that nothing was changed and that a retry is safe. It is
+    therefore raised only if every partition failed with a `NOT_EXECUTED` error. If any partition
+    failed with a different error, that error is raised instead. If some partitions succeeded, a
+    `NOT_EXECUTED` error is converted to ConnectionFailed.
     """
     failures = [one for one in results if isinstance(one, BaseException)]
     done = [one for one in results if not isinstance(one, BaseException)]

@@ -182,7 +182,10 @@ def stats_of(
     *,
     as_group: bool = True,
 ) -> SubscriptionStats:
-    """Return the statistics of one subscription, or of a broadcast group with these members."""
+    """Return the statistics of one subscription, or the combined statistics of a broadcast group.
+
+    For a broadcast group, `subscriptions` holds the members.
+    """
     found = [_stats(one, topic, now_s) for one in subscriptions]
     if as_group and subscriptions[0].member:
         return group_of_members(name, found)

@@ -51,7 +51,10 @@ def _view_of(entry: StoredEntry) -> EntryView:
 
 
 def check_ledger_of(topic: Topic, position: MessagePosition) -> None:
-    """Raise InvalidArgument if the position's ledger certainly never belonged to this topic."""
+    """Raise InvalidArgument if the position is in a ledger that never belonged to this topic.
+
+    A ledger passes the check if the topic may have owned and trimmed it.
+    """
     ledger_id, log = position.ledger_id, topic.log
     deleted = log.was_trimmed(ledger_id) and log.managed.record.trimmed_ledgers > 0
     if ledger_id < 0 or not (log.has_ledger(ledger_id) or deleted):
@@ -61,7 +64,7 @@ def check_ledger_of(topic: Topic, position: MessagePosition) -> None:
 
 
 async def message_at(topic: Topic, position: MessagePosition) -> StoredMessage:
-    """Return the message at a position, or the entry's first message if there is no batch index.
+    """Return the message at a position. Without a batch index, return the entry's first message.
 
     Raises MessageNotFound if the message was deleted or never existed, or InvalidArgument if the
     ledger does not belong to this topic.

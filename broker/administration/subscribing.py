@@ -42,13 +42,13 @@ class Subscribing:
     ) -> int:
         """Create or update the subscription on all partitions for a joining consumer.
 
-        Returns the number of stored messages that a new subscription skips. Raises the errors of
-        `agreed_settings`, or SubscriptionNotFound if a consumer reconnects to a deleted
-        subscription.
+        Return the number of stored messages that a new subscription skips. Raises
+        SubscriptionNotFound if a consumer reconnects to a deleted subscription. Errors from
+        `agreed_settings` propagate.
 
-        A consumer sends one request per partition, and only the first request needs to do the work.
-        `is_done` returns whether an earlier request has done it, and is called under the
-        subscription's lock.
+        A consumer sends one request per partition, but only the first request needs to change the
+        subscription. The callback `is_done` returns whether an earlier request has made the change.
+        The callback runs under the subscription's lock.
         """
         proposal = Proposal(
             OperationKind.SUBSCRIBE,
@@ -65,10 +65,11 @@ class Subscribing:
         )
 
     async def leave(self, topic: str, subscription: str, member: str) -> None:
-        """Delete the subscription on behalf of a consumer that is still connected.
+        """Delete the subscription from all partitions, at the request of a connected consumer.
 
-        Raises ConsumerBusy if other consumers use it, or NotSupported if the consumer must
-        unsubscribe from each partition itself.
+        Raises ConsumerBusy if other consumers use the subscription. Raises NotSupported if the
+        partitions cannot be changed together; the consumer must then unsubscribe from each
+        partition separately.
         """
         whole = await self._operations.topic(topic)
         if whole is None:
@@ -95,14 +96,14 @@ class Subscribing:
         )
 
     async def before_growth(self, topic: PartitionedTopicRecord) -> None:
-        """Prepare for adding partitions, by storing a topic-wide record of each subscription.
+        """Store a topic-wide record of each subscription, before partitions are added to the topic.
 
-        New partitions get their subscriptions from these records. A subscription has no record yet
-        if release 0.2 or replication created it, one partition at a time. Only subscriptions that
-        exist on all partitions are stored.
+        New partitions get their subscriptions from these records. A record can be missing because
+        release 0.2 and replication create subscriptions one partition at a time. A subscription
+        gets a record only if it exists on all partitions.
 
-        Raises TopicTerminated for a terminated topic: it must reject all messages, and new
-        partitions would accept them.
+        Raises TopicTerminated if the topic is terminated, because new partitions would accept
+        messages again.
         """
         partitions = await self._operations.prepare(topic, Proposal())
         if all(one.terminated for one in partitions):
@@ -164,9 +165,9 @@ class Subscribing:
     ) -> tuple[list[Prepared], list[PartitionSubscription]]:
         """Run the prepare step on all partitions. Return the responses and existing subscriptions.
 
-        The subscription may exist on only some partitions. On the remaining partitions, it then
-        starts no later than its original creation time, so that it misses no message published
-        since then.
+        The subscription may exist on only some partitions. On the remaining partitions, it must not
+        miss messages published since it was first created. Its start time there is therefore no
+        later than its original creation time.
         """
         partitions = await self._operations.prepare(topic, proposal)
         found = [one for prepared in partitions for one in prepared.subscriptions]

@@ -1,6 +1,6 @@
 """Manages unclaimed ledgers, which exist on bookies but not in metadata restored from a backup.
 
-An operator lists them, and either turns them into a new topic or deletes them (R19).
+An operator lists these ledgers, and either turns them into a new topic or deletes them (R19).
 """
 
 from __future__ import annotations
@@ -53,8 +53,9 @@ class UnclaimedAdministration:
         self._resolver = resolver
 
     async def list(self) -> Sequence[UnclaimedLedger]:
-        """Describe each unclaimed ledger: one that is on bookies, but missing from restored
-        metadata.
+        """Describe each unclaimed ledger.
+
+        A ledger is unclaimed if it exists on bookies but not in metadata restored from a backup.
         """
         return [
             _described(ledger_id, *await self._ledgers.inspect(ledger_id))
@@ -62,7 +63,7 @@ class UnclaimedAdministration:
         ]
 
     async def drop(self, ledger_ids: Sequence[int]) -> int:
-        """Delete the ledgers, and return their number.
+        """Delete the given unclaimed ledgers, and return how many were deleted.
 
         Raises InvalidArgument or ResourceNotFound.
         """
@@ -73,11 +74,11 @@ class UnclaimedAdministration:
         return len(wanted)
 
     async def adopt(self, topic: str, wanted: Sequence[int]) -> int:
-        """Create a topic from the unclaimed ledgers `wanted`, and return its number of messages.
+        """Create a topic from unclaimed ledgers, and return the topic's number of messages.
 
-        The topic must not exist yet. The messages in the ledgers are already numbered, and an
-        existing topic has a numbering of its own. Raises InvalidArgument, ResourceNotFound or
-        ResourceExists.
+        `wanted` holds the ledger ids. The topic must not exist yet, because the messages in the
+        ledgers are already numbered and would clash with an existing topic's numbering. Raises
+        InvalidArgument, ResourceNotFound or ResourceExists.
         """
         ledger_ids = await self._checked_ids(wanted)
         name = TopicName.parse(topic)
@@ -128,9 +129,10 @@ class UnclaimedAdministration:
             raise
 
     async def _checked_ids(self, wanted: Sequence[int]) -> Sequence[LedgerId]:
-        """Return the ids sorted.
+        """Validate the ledger ids, and return them sorted and without duplicates.
 
-        Raises InvalidArgument or ResourceNotFound unless all are unclaimed.
+        Raises InvalidArgument if `wanted` is empty, or ResourceNotFound if an id is not in the list
+        of unclaimed ledgers.
         """
         if not wanted:
             raise InvalidArgument("no ledger ids were given; name at least one ledger")
@@ -158,9 +160,9 @@ def _described(ledger_id: LedgerId, entries: int, first: bytes | None) -> Unclai
 
 
 async def _measured(found: ReadHandle, follows: int) -> tuple[LedgerInfo, int]:
-    """Return the ledger's `LedgerInfo`, and the ordinal (message number) after its last message.
+    """Return the ledger's `LedgerInfo`, and the message offset that follows its last message.
 
-    `follows` is the required ordinal of the ledger's first message, or -1 to accept any. Raises
+    The ledger's first message must have the offset `follows`, unless `follows` is -1. Raises
     InvalidArgument.
     """
     ledger_id, last = found.ledger_id, found.last_entry
@@ -190,9 +192,7 @@ async def _measured(found: ReadHandle, follows: int) -> tuple[LedgerInfo, int]:
 
 
 async def _numbers(found: ReadHandle, entry_id: EntryId) -> tuple[int, int, int]:
-    """Return the number of an entry's first message in the topic, its message count and its append
-    time.
-    """
+    """Read an entry, and return (offset of its first message, message count, append time in ms)."""
     entry = (await found.read(entry_id, 1, 1))[0]
     prefix, batch = parse_prefix(entry.body)
     return prefix.first_ordinal, parse_header(batch).count, prefix.append_time_ms

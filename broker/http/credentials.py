@@ -24,7 +24,7 @@ OPERATIONS: Final = {
     "/metrics/": "cluster.metrics",
     "/v1/broker": "cluster.state",
 }
-"""The operation that a caller must be permitted to do for each page outside the REST API.
+"""The operation to authorize for each HTTP page outside the REST API.
 
 Only superusers may open a page that is not listed.
 """
@@ -49,8 +49,9 @@ async def principal_of(access: AccessControl, request: web.Request) -> Principal
 def authorize_pages(control: Callable[[], AccessControl | None]) -> Any:
     """Return a middleware that checks permissions for the HTTP pages outside the REST API.
 
-    Bookies and the metadata server use this middleware too. `control` returns None while a broker
-    is starting. The pages then need no credentials, because they have no data yet.
+    Bookies and the metadata server use this middleware too. `control` is a function that returns
+    the access control, or None while a broker is starting. During the start, the pages need no
+    credentials, because they have no data yet.
     """
 
     @web.middleware
@@ -81,7 +82,7 @@ def authorize_pages(control: Callable[[], AccessControl | None]) -> Any:
 async def add_challenges(request: web.Request, response: web.StreamResponse) -> None:
     """Add `WWW-Authenticate` headers to a 401 response, as an `on_response_prepare` hook.
 
-    Some clients send their password only after such a challenge.
+    Some clients send their password only after they have received one of these headers.
     """
     if response.status == 401:
         response.headers["WWW-Authenticate"] = 'Bearer realm="magnetar"'

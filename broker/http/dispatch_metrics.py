@@ -1,4 +1,4 @@
-"""Metrics about the messages that a broker's subscriptions have in flight or waiting."""
+"""Metrics about the in-flight and waiting messages of a broker's subscriptions."""
 
 from __future__ import annotations
 

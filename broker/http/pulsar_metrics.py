@@ -112,9 +112,9 @@ def _last_minute(meters: Meters, now_s: float) -> Iterator[tuple[str, float]]:
 def _ranges(
     histogram: Histogram, bounds: Mapping[str, float], now_s: float
 ) -> Iterator[tuple[str, float]]:
-    """Yield the last minute's count for each bucket.
+    """Yield the name of each Pulsar histogram bucket, with its count over the last minute.
 
-    Pulsar's buckets are not cumulative, despite the `le` in their names.
+    The counts are not cumulative, although Pulsar's bucket names contain `le`.
     """
     counts, start = histogram.last_minute(now_s), 0
     for name, bound in bounds.items():

@@ -1,8 +1,9 @@
 """The broker's HTTP server.
 
 - ``/healthz``: 200 while the process is running
-- ``/readyz``: 200 while the broker serves and reaches the metadata store, otherwise 503. If
-  messages cannot be stored, the text says so, but the status stays 200 for the consumers.
+- ``/readyz``: 200 while the broker is serving and can reach the metadata store, otherwise 503. If
+  messages cannot be stored, the body says so. The status stays 200, because consumers can still use
+  the broker.
 - ``/metrics``: metrics in the Prometheus text format
 - ``/v1/broker``: the broker's state as JSON
 - ``/admin/v2``, ``/lookup/v2``, ``/openapi.json``, ``/docs``: see `broker.http.rest`
@@ -92,7 +93,10 @@ class BrokerHttp:
 
     @web.middleware
     async def _identify(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        """Run the request under its request id, or a new one, and add the id to the response."""
+        """Handle a request with its request id set, and add the id to the response.
+
+        A new id is generated if the client sent none.
+        """
         if self._context is None:
             return await handler(request)
         chosen = request_id.given_or_new(

@@ -193,7 +193,7 @@ TOPIC_METRICS: Final = MetricTable(
 
 
 class TopicSnapshot:
-    """The series of one scrape, and the values of `TOPIC_METRICS`."""
+    """The topic metrics of one scrape: the series, and the values of `TOPIC_METRICS`."""
 
     def __init__(self, topics: Iterable[Topic], max_subscriptions: int) -> None:
         self.series: dict[Labels, Series] = {}
@@ -217,8 +217,9 @@ class TopicSnapshot:
         self.values |= self._replication()
 
     def discarded(self, counts: Mapping[tuple[str, str], int]) -> dict[str, Value]:
-        """Return the metric of discarded messages, with 0 for replication links that discarded
-        none.
+        """Return the metric that counts discarded messages.
+
+        A replication link that has discarded no messages is reported with the value 0.
         """
         series: dict[Labels, float | Histogram] = dict.fromkeys(self._linked, 0)
         series.update(counts.items())

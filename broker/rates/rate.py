@@ -8,9 +8,11 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Limit:
-    """A rate limit, read from the policies `<policy>_messages` and `<policy>_bytes`.
+    """A rate limit on messages and bytes.
 
-    A value below 1 means no limit. `bool(limit)` is false if both values are unlimited.
+    `policy` is the common prefix of the two policies that set the limit, `<policy>_messages` and
+    `<policy>_bytes`. A value below 1 means no limit. The object is falsy if neither messages nor
+    bytes are limited.
     """
 
     policy: str
@@ -48,7 +50,7 @@ class Bucket:
         self._filled_s = now_s
 
     def wait_s(self, tokens: int, now_s: float) -> float:
-        """Refill, and return the time until the bucket holds this many tokens."""
+        """Refill the bucket, and return the seconds until it holds the given number of tokens."""
         self.tokens = min(self._capacity, self.tokens + (now_s - self._filled_s) * self._per_s)
         self._filled_s = now_s
         return max(0.0, (tokens - self.tokens) / self._per_s)
@@ -65,7 +67,7 @@ class Rate:
         self._bytes = Bucket(limit.size_bytes, limit.period_s, now_s)
 
     def wait_s(self, tokens: int, now_s: float) -> float:
-        """Refill, and return the time until both buckets hold this many tokens."""
+        """Refill both buckets, and return the seconds until each holds this many tokens."""
         return max(self._messages.wait_s(tokens, now_s), self._bytes.wait_s(tokens, now_s))
 
     def take(self, messages: int, size_bytes: int, now_s: float) -> None:
@@ -75,5 +77,8 @@ class Rate:
         self._bytes.tokens -= size_bytes
 
     def affordable(self, messages: int, each_bytes: float) -> int:
-        """Return how many messages of size `each_bytes` the rate allows now, up to `messages`."""
+        """Return how many messages the rate limit allows now.
+
+        `each_bytes` is the size of one message, and `messages` is the largest result wanted.
+        """
         return int(min(messages, self._messages.tokens, self._bytes.tokens / each_bytes))

@@ -10,7 +10,10 @@ from broker.rates.rate import Limit, Rate
 from magnetar.runtime.clock import Clock
 
 MIN_PAUSE_S: Final = 0.02
-"""The minimum wait for tokens, so that a high rate is not delivered as one message per frame."""
+"""The minimum time that a throttled dispatcher waits for tokens.
+
+With shorter waits, a high rate would be delivered in frames of only one message each.
+"""
 
 Turn = Callable[[], None]
 
@@ -36,8 +39,8 @@ class RateQueue:
     def follow(self, limit: Limit) -> None:
         """Change the rate limit.
 
-        If the limit differs from the current one, the queue is emptied, so the caller must wake the
-        dispatchers.
+        A change empties the queue of waiting dispatchers, so the caller must wake the dispatchers.
+        Passing the current limit leaves the queue as it is.
         """
         if limit != self.rate.limit:
             self.rate = Rate(limit, self._clock.monotonic_s())
@@ -45,7 +48,10 @@ class RateQueue:
                 self.leave(turn)
 
     def admits(self, turn: Turn) -> bool:
-        """Return whether the dispatcher may run now. If not, queue `turn` to be called later."""
+        """Return whether a dispatcher may run now.
+
+        If it may not, the dispatcher's callback `turn` is queued to be called later.
+        """
         if (turn == self._running or not self._waiting) and not self._wait_s():
             return True
         self._join(turn)
@@ -54,7 +60,7 @@ class RateQueue:
     def spend(self, turn: Turn, messages: int, size_bytes: int) -> bool:
         """Take the tokens for a delivery, and return whether the dispatcher may continue.
 
-        If the tokens are used up, `turn` is queued to be called later.
+        If the tokens are used up, the dispatcher's callback `turn` is queued to be called later.
         """
         now_s = self._clock.monotonic_s()
         exhausted = self.rate.affordable(messages + 1, size_bytes / messages) <= messages

@@ -18,10 +18,10 @@ Truncating it bounds that memory.
 
 
 class SubscribeRate:
-    """Keeps a token bucket for each consumer of a topic.
+    """Limits how often each consumer of a topic may connect, with one token bucket per consumer.
 
-    A consumer is identified by its host, subscription and name. Beyond `max_consumers`, the
-    consumer that connected least recently is forgotten.
+    A consumer is identified by its host, subscription and name. If there are more than
+    `max_consumers` buckets, the bucket of the least recently connected consumer is dropped.
     """
 
     def __init__(self, policies: TopicPolicies, max_consumers: int) -> None:

@@ -1,4 +1,4 @@
-"""Translates between the registered addresses of brokers and those that a client can use."""
+"""Translates between the registered addresses of brokers and their addresses for clients."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from metadata.brokers import BrokerRegistration, broker_at
 class ClientAddresses:
     """The broker addresses as one client sees them.
 
-    A client that names a `listener` gets that listener's addresses. Other clients get the TLS or
-    plaintext addresses, matching their own connection.
+    If the client names a listener, it gets the addresses of that listener. Otherwise it gets TLS
+    addresses if it connected with TLS, and plaintext addresses if it did not.
     """
 
     brokers: Sequence[BrokerRegistration]
@@ -31,7 +31,8 @@ class ClientAddresses:
     def outward(self, registered: str) -> str | None:
         """Convert a broker's registered address to the address that this client should use.
 
-        Return None if there is none, in which case the client's streams must be relayed.
+        Return None if the client has no direct address for that broker. The client's streams must
+        then be relayed.
         """
         broker = broker_at(self.brokers, registered)
         if broker is None:

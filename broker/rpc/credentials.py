@@ -26,7 +26,10 @@ async def principal_of(access: AccessControl, context: Context) -> Principal:
 
 
 def presented(context: Context) -> tuple[str, bytes]:
-    """Return the call's `authorization` header or, without one, its client certificate."""
+    """Return the credentials of a call as (`authorization` header, client certificate).
+
+    If the call has the header, the returned certificate is empty.
+    """
     for name, value in context.invocation_metadata() or ():
         if name == AUTHORIZATION and isinstance(value, str):
             return value, b""

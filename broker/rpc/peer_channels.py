@@ -21,7 +21,10 @@ def plain_channel(address: str) -> grpc.aio.Channel:
 
 
 def tls_channels(tls: Tls, brokers: Callable[[], Iterable[BrokerRegistration]]) -> OpenChannel:
-    """Return a function that opens channels with TLS if the peer supports it or TLS is required."""
+    """Return a function that opens a channel to another broker.
+
+    The channel uses TLS if the other broker supports TLS, or if this broker requires TLS.
+    """
 
     def open_channel(address: str) -> grpc.aio.Channel:
         peer = broker_at(brokers(), address)

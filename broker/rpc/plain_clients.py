@@ -1,4 +1,4 @@
-"""Logs the clients that still call without TLS, so that operators know when to require it."""
+"""Logs the clients that still connect without TLS, so that operators know when to require TLS."""
 
 from __future__ import annotations
 

@@ -17,7 +17,7 @@ from magnetar.errors import InvalidFrame, MagnetarError
 from magnetar.wire import broker_pb2 as pb
 
 RELAY_SLACK_S = 5.0
-"""The time that a relayed call may take in addition to the wait that the client requested."""
+"""The time added to the client's requested wait to get the timeout of a relayed call."""
 
 Request = TypeVar("Request", bound=Message)
 
@@ -27,7 +27,7 @@ _log = logging.getLogger(__name__)
 class PullService:
     """Handles the Receive and Settle calls of pull consumers.
 
-    If the client asks for it, the call is relayed to the topic's owner.
+    A client can ask for its call to be relayed to the topic's owner.
     """
 
     def __init__(self, broker: Broker, relay: Relay) -> None:

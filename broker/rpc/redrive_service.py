@@ -25,7 +25,10 @@ _log = logging.getLogger(__name__)
 
 
 class RedriveService:
-    """Handles Redrive, and relays it to the topic's owner on request."""
+    """Handles the Redrive call.
+
+    A client can ask for the call to be relayed to the topic's owner.
+    """
 
     def __init__(self, broker: Broker, relay: Relay, renewals: RenewalService) -> None:
         self._broker = broker

@@ -49,9 +49,10 @@ class Relay:
         principal: Principal,
         context: Context,
     ) -> None:
-        """Send `first`, then forward frames in both directions until either side ends.
+        """Relay frames between a client and a topic's owner until either side ends the stream.
 
-        Raises ConnectionFailed if the owner is unreachable or the connection is lost.
+        `first` is the client's first frame, and `frames` yields the rest. Raises ConnectionFailed
+        if the owner is unreachable or the connection is lost.
         """
         login = principal.login or Login(principal)
         async with self._channel(owner) as channel:
@@ -69,7 +70,10 @@ class Relay:
     async def stream(
         self, owner: Address, method: str, request: bytes, principal: Principal, context: Context
     ) -> None:
-        """Forward one request and all its replies. Raises ConnectionFailed like `run`."""
+        """Forward one request to a topic's owner, and pass all replies back to the client.
+
+        Raises ConnectionFailed if the owner is unreachable or the connection is lost.
+        """
         async with self._channel(owner) as channel:
             begin: Any = channel.unary_stream(f"/{SERVICE}/{method}")
             call = begin(request, metadata=forwarding_metadata(self._access, principal.current))
@@ -139,7 +143,10 @@ class Relay:
     async def call(
         self, owner: Address, method: str, request: bytes, timeout_s: float, context: Context
     ) -> bytes:
-        """Forward one request, and return its reply. Raises ConnectionFailed like `run`."""
+        """Forward one request to a topic's owner, and return the reply.
+
+        Raises ConnectionFailed if the owner is unreachable or the connection is lost.
+        """
         async with self._channel(owner) as channel:
             call: Any = channel.unary_unary(f"/{SERVICE}/{method}")
             reply: bytes = await call(
@@ -156,7 +163,7 @@ async def renew_at(
 ) -> dict[str, str]:
     """Call RenewCredentials at another broker.
 
-    Return the reason for each stream whose renewal was refused, keyed by stream id.
+    Return the refused renewals, as a map from stream id to reason.
     """
     try:
         call: Any = channel.unary_unary(RENEW_CREDENTIALS)

@@ -121,9 +121,10 @@ class RenewalService:
         context: Context | None,
         reply: pb.RenewCredentialsReply,
     ) -> None:
-        """Forward a renewal to the broker that has the streams.
+        """Forward a renewal of credentials to the broker that serves the streams.
 
-        The request includes the client's credentials, because that broker rechecks them later.
+        The request includes the client's credentials, because the other broker must recheck them
+        later.
         """
         other = next(
             (one for one in self._broker.directory.all() if _prefix(one.broker_id) == prefix), None
@@ -152,10 +153,10 @@ def _prefix(broker_id: BrokerId) -> str:
 
 
 def _refusal(login: Login, caller: Principal) -> str:
-    """Return why the caller cannot renew this stream's credentials, or "" if it can.
+    """Return why the caller cannot renew this stream's credentials, or "" if the caller can.
 
-    The new credentials must have the same roles as the old ones, because the stream was authorized
-    for those roles.
+    The new credentials must have the same roles as the old credentials, because the stream was
+    authorized for those roles.
     """
     if login.ended:
         return _ENDED

@@ -21,9 +21,9 @@ class ReplicationStream:
         self._context = context
 
     async def run(self, opening: pb.OpenReplication, frames: AsyncIterator[bytes]) -> None:
-        """Serve the stream, and raise the error that ends it.
+        """Serve the stream until an error ends it, and raise that error.
 
-        No write is in progress afterwards, so the caller can send a final frame.
+        No write is in progress when this method exits, so the caller can send a final frame.
         """
         link = _Link(frames, self._context)
         try:

@@ -1,4 +1,4 @@
-"""Runs each gRPC call under the request id that its client sent, or a new one."""
+"""Sets a request id for each gRPC call. The id comes from the client, or is generated."""
 
 from __future__ import annotations
 

@@ -24,7 +24,8 @@ from metadata.brokers import GRPC
 class GrpcHandler:
     """The gRPC protocol handler.
 
-    In permissive TLS mode it has two ports, because gRPC cannot serve TLS and plaintext on one.
+    In permissive TLS mode it opens two ports, because gRPC cannot serve TLS and plaintext on the
+    same port.
     """
 
     protocol: Final = GRPC

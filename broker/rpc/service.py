@@ -51,7 +51,7 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class _StreamKind:
-    """The parts in which Produce, Consume and Replicate streams differ."""
+    """Holds what differs between the Produce, Consume and Replicate streams."""
 
     method: str
     endpoint: str
@@ -170,7 +170,7 @@ class BrokerService:
     async def _serve_stream(
         self, kind: _StreamKind, frames: AsyncIterator[bytes], context: Context
     ) -> None:
-        """Open a stream from its first frame, and serve it here or relay it to the owner."""
+        """Read a stream's first frame, then serve the stream or relay it to the topic's owner."""
         self.streams += 1
         try:
             request = kind.request(await anext(frames, b""))

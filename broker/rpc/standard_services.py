@@ -37,8 +37,8 @@ def add_standard_services(server: grpc.aio.Server, broker: Broker) -> None:
 class _Health(health_pb2_grpc.HealthServicer):  # type: ignore[misc]
     """The standard gRPC health service, which reports whether the broker is ready.
 
-    The gRPC library's implementation is not used, because it must be told of each status change.
-    This one polls the broker's readiness.
+    The gRPC library's own implementation must be notified of each status change. This class polls
+    the broker's readiness instead.
     """
 
     def __init__(self, broker: Broker) -> None:

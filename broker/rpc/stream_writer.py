@@ -24,7 +24,10 @@ def keep_alive_interval_ms(wanted_ms: int) -> int:
 
 
 async def repeat(clock: Clock, interval_ms: int, action: Callable[[], object]) -> None:
-    """Call `action` every `interval_ms` until cancelled. An interval of 0 returns at once."""
+    """Call `action` every `interval_ms` milliseconds until cancelled.
+
+    If `interval_ms` is 0, return at once.
+    """
     while interval_ms:
         await clock.sleep(interval_ms / 1000)
         action()
@@ -33,7 +36,8 @@ async def repeat(clock: Clock, interval_ms: int, action: Callable[[], object]) -
 class StreamWriter:
     """A queue of outgoing frames, which one task writes in order.
 
-    `drained` is called when the queue becomes empty or falls below `low_bytes`.
+    The callback `drained` is called when the queue becomes empty, or when its size falls below
+    `low_bytes`.
     """
 
     def __init__(
@@ -57,14 +61,15 @@ class StreamWriter:
         self._wakeup.set()
 
     def put_later(self, make: Callable[[], bytes]) -> None:
-        """Queue a function that builds its frame just before the frame is written."""
+        """Queue a frame that is built later: `make` is called just before the frame is written."""
         self._frames.append(make)
         self._wakeup.set()
 
     def keep_alive(self, clock: Clock, wanted_ms: int, frame: Callable[[], bytes | None]) -> int:
-        """Start sending `frame()` periodically, whenever no other frame is queued.
+        """Start sending keep-alive frames periodically, and return the interval in use, in ms.
 
-        Nothing is sent when `frame` returns None. Returns the interval in use, in ms.
+        The function `frame` builds each keep-alive frame. A keep-alive is skipped if other frames
+        are queued, or if `frame` returns None.
         """
 
         def send() -> None:
@@ -76,7 +81,10 @@ class StreamWriter:
         return interval_ms
 
     def finish(self, frame: bytes | None = None) -> None:
-        """End the stream after writing the queued frames and then `frame`, if given."""
+        """End the stream after the queued frames are written.
+
+        If `frame` is given, it is written last.
+        """
         if not self._finished:
             if frame is not None:
                 self.put(frame)
@@ -90,9 +98,9 @@ class StreamWriter:
             self.finish()
 
     async def run_beside(self, reading: Coroutine[Any, Any, None]) -> None:
-        """Write frames while `reading` runs, until either ends.
+        """Write the queued frames while the coroutine `reading` runs, until the stream ends.
 
-        Raises the error of `reading`, or the error that was passed to `fail`.
+        Raises any error from `reading`, or the error that was passed to `fail`.
         """
         tasks = writing, reader = asyncio.ensure_future(self._run()), asyncio.ensure_future(reading)
         try:

@@ -16,7 +16,7 @@ _UNCHANGED = pb.WatchTopicsReply(unchanged=True).SerializeToString()
 
 
 class TopicWatchStream:
-    """One WatchTopics stream. A slow client skips outdated lists and receives the latest one."""
+    """One WatchTopics stream. If the client is slow, only the latest list of topics is sent."""
 
     def __init__(self, broker: Broker, principal: Principal, context: Context) -> None:
         self._broker = broker

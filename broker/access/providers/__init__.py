@@ -11,12 +11,21 @@
 from typing import Final, Protocol, runtime_checkable
 
 WRONG_PASSWORD: Final = "the user name or the password is wrong"
-"""One text for a wrong name and a wrong password, so that it does not reveal which users exist."""
+"""The error text for both an unknown user name and a wrong password.
+
+Using the same text hides which users exist.
+"""
 
 
 @runtime_checkable
 class Versioned(Protocol):
-    """A provider that reports when its passwords change, which invalidates cached rejections."""
+    """An authentication provider that can tell whether its stored passwords have changed.
+
+    After a change, the broker ignores its cache of rejected passwords.
+    """
 
     def version(self) -> object:
-        """Return a value whose `repr` changes with the passwords. Must be quick."""
+        """Return a value whose `repr` changes whenever the stored passwords change.
+
+        This method must be quick.
+        """

@@ -18,7 +18,10 @@ ALTERNATIVE_NAMES: Final[dict[str, Any]] = {
 
 
 class CertificateProvider:
-    """Uses the certificate's first name of the given `kind` (cn, dns, uri or email) as the role."""
+    """Takes a client's role from a name in the client's certificate.
+
+    `kind` selects the type of name: cn, dns, uri or email. The first name of that type is used.
+    """
 
     def __init__(self, kind: str) -> None:
         self._kind = kind.lower()

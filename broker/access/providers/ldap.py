@@ -30,8 +30,9 @@ with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # p
     from ldap3.utils.dn import parse_dn
 
 ROLE_PREFIX: Final = "ldap:"
-"""The prefix of roles from LDAP. It keeps an LDAP user named `root` from getting the cluster's role
-`root`.
+"""The prefix of every role that comes from LDAP.
+
+Without the prefix, an LDAP user named `root` would get the cluster's own `root` role.
 """
 _ACCOUNT_REFUSED: Final = (
     exceptions.LDAPUnwillingToPerformResult,
@@ -43,7 +44,10 @@ _log = logging.getLogger(__name__)
 
 
 class LdapProvider:
-    """Tries the LDAP servers in turn, starting with the last one that responded."""
+    """Checks passwords against an LDAP directory.
+
+    It tries the servers in turn, starting with the server that responded most recently.
+    """
 
     def __init__(self, settings: LdapSettings, limits: AuthenticationLimits) -> None:
         if bool(settings.bind_dn) != bool(settings.bind_password_file):

@@ -23,17 +23,20 @@ from magnetar.runtime.tls import TlsSettings, client_context
 from magnetar.tokens import Key, Verifier, WrongKey
 
 PAUSE_S: Final = 1.0
-"""Minimum time between two key downloads, however many tokens with unknown keys arrive."""
+"""The minimum time between two downloads of the issuer's keys.
+
+Without this limit, every token with an unknown key would trigger a download.
+"""
 MAX_KEYS: Final = 32
 
 _log = logging.getLogger(__name__)
 
 
 class OidcProvider:
-    """Verifies the tokens of one issuer.
+    """Verifies the OpenID Connect tokens of one issuer.
 
-    The keys are downloaded again when they are stale or none of them matches a token. If a download
-    fails, the previous keys stay in use.
+    The issuer's keys are downloaded again when they are stale, or when no key matches a token. If a
+    download fails, the previous keys stay in use.
     """
 
     def __init__(
@@ -66,7 +69,10 @@ class OidcProvider:
         self._download: asyncio.Future[None] | None = None
 
     def accepts(self, credentials: Credentials) -> bool:
-        """Return whether the token names this issuer. `identify` verifies the signature."""
+        """Return whether the token claims to come from this provider's issuer.
+
+        The signature is not checked until `identify` is called.
+        """
         try:
             claims = jwt.decode(credentials.token, options={"verify_signature": False})
         except jwt.InvalidTokenError:

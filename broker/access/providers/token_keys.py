@@ -24,7 +24,10 @@ otherwise be trusted as one.
 """
 MAX_FORMER_KEYS: Final = 64
 REWRITE_S: Final = 1.0
-"""How long to wait for a key that has just disappeared, in case its file is being rewritten."""
+"""How long to wait for a token key to reappear after it has vanished from its file.
+
+The key may be missing only because the file is being rewritten.
+"""
 _MISNAMED: Final = f"is not named like a key ({', '.join(SUFFIXES)}); rename or remove it"
 
 _log = logging.getLogger(__name__)
@@ -79,7 +82,10 @@ class TokenKeysProvider:
             ) from error
 
     def _keys(self) -> tuple[list[Key], InvalidArgument | None]:
-        """Return the keys that are readable now, and an error if any key is not."""
+        """Return the readable token keys and an error.
+
+        The error is None if all keys could be read.
+        """
         if self._fixed is not None:
             return [self._fixed], None
         paths = self._key_files() if self._path.is_dir() else [self._path]

@@ -1,7 +1,7 @@
 """Adds the REST API to the broker's HTTP server.
 
-Importing pydantic and building the routes is slow. The first request does both in a thread, so that
-neither the broker's start nor its messages are delayed.
+Importing pydantic and building the routes is slow. Both steps therefore run in a thread when the
+first request arrives, so that they delay neither the broker's start nor message traffic.
 """
 
 from __future__ import annotations
@@ -22,7 +22,10 @@ if TYPE_CHECKING:
 
 
 class RestApi:
-    """Serves all REST routes. `context` returns None while the broker is starting."""
+    """Serves all REST routes.
+
+    `context` is a function that returns the `HandlerContext`, or None while the broker is starting.
+    """
 
     def __init__(self, context: Callable[[], HandlerContext | None]) -> None:
         self._context = context

@@ -25,7 +25,10 @@ async def _topics(call: Call) -> AsyncIterator[str]:
 
 
 async def _subscriptions(call: Call) -> AsyncIterator[tuple[str, str]]:
-    """Yield the namespace's (topic, subscription) pairs, filtered by the path's subscription."""
+    """Yield the (topic, subscription) pairs of the namespace.
+
+    If the request path names a subscription, yield only the pairs with that subscription name.
+    """
     wanted = call.path.get("subscription")
     async for topic in _topics(call):
         try:

@@ -57,8 +57,8 @@ class FailoverTarget(Model):
 class FailoverStep(Model):
     """The progress of a failover. Repeat the call until `waiting` is empty.
 
-    `completeUntil` maps each origin cluster to the time in ms up to which its messages have
-    arrived, or to 0 if that is unknown.
+    `completeUntil` maps each origin cluster to a time in ms. All messages from that cluster have
+    arrived up to that time. A time of 0 means unknown.
     """
 
     waiting: str

@@ -51,7 +51,7 @@ class Oldest(Model):
 class Letter(Model):
     """The origin and failure reason of a dead letter.
 
-    `position` is its position in the dead-letter topic.
+    `position` says where the message is stored in the dead-letter topic.
     """
 
     position: Position

@@ -18,15 +18,18 @@ The limit exists because finding a spelling suggestion for each name is slow.
 _EMPTY: Final[tuple[object, ...]] = (None, "", [], {})
 
 Defaults = Mapping[str, tuple[object, ...] | None]
-"""Maps each Pulsar field that Magnetar does not support to the values that are safe to ignore.
+"""Maps each unsupported Pulsar field to the values that Magnetar can safely ignore.
 
-Empty values are always ignored. A field that maps to `ANY_VALUE` is ignored whatever its value.
+An empty value is always ignored. If a field maps to `ANY_VALUE`, every value is ignored.
 """
 ANY_VALUE: Final = None
 
 
 class Intent(Enum):
-    """Whether a request reads or changes something. It is passed to pydantic as the context."""
+    """Whether a request only reads or makes a change.
+
+    Pydantic receives it as the validation context.
+    """
 
     READ = "read"
     CHANGE = "change"
@@ -35,10 +38,10 @@ class Intent(Enum):
 def check_fields(
     given: Mapping[str, object], known: Collection[str], defaults: Defaults, intent: Intent
 ) -> None:
-    """Raise 501 for an unsupported Pulsar feature, and 400 for an unknown name.
+    """Raise 501 for an unsupported Pulsar feature, or 400 for an unknown field name.
 
-    An unknown name is ignored if its value is empty or the request only reads, unless it looks like
-    a misspelling of a known name.
+    A name that resembles a known name is always rejected as a misspelling. Any other unknown name
+    is rejected only if it has a non-empty value and the request makes a change.
     """
     unknown = [name for name in given if name not in known and name not in defaults]
     if len(unknown) > MAX_UNKNOWN:

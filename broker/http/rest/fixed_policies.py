@@ -1,7 +1,7 @@
 """Routes for Pulsar namespace policies that Magnetar does not implement.
 
-Tools read these policies and write them back, so the default value is accepted. Any other value
-returns 501.
+Tools read these policies and write them back, so the routes accept each policy's default value.
+Writing any other value fails with status 501.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ async def _check_namespace(call: Call) -> None:
 def _routes(
     name: str, method: Literal["POST", "PUT"], body: Any, default: object, *, is_set: bool = True
 ) -> Iterator[Route]:
-    """Yield the routes of a Pulsar policy for which Magnetar accepts only the value `default`.
+    """Yield the routes of a Pulsar policy that Magnetar fixes at its default value.
 
-    With `is_set=False`, the policy appears unset: GET returns no content, and DELETE is accepted.
+    If `is_set` is false, the policy appears unset: GET returns no content, and DELETE is accepted.
     """
     path, shown = f"{NAMESPACE}/{name}", json.dumps(default)
 

@@ -52,8 +52,8 @@ def message_response(message: StoredMessage) -> web.Response:
 def _property_headers(properties: Mapping[str, str]) -> dict[str, str]:
     """Return the HTTP headers for a message's properties.
 
-    One header holds as many properties as fit, as JSON. If any are left out, a second header gives
-    their number.
+    One header holds the properties as JSON. If some properties do not fit, a second header says how
+    many were left out.
     """
     shown, remaining = {}, MAX_HEADER_BYTES
     for name, value in properties.items():
@@ -91,7 +91,10 @@ def position_of(message_id: MessageId | None) -> Position:
 
 
 def place_of(position: Position | None, topic: str) -> MessageId | InitialPosition:
-    """Convert a position to a message id or an initial position. None means the latest."""
+    """Convert a REST position to a message id or an `InitialPosition`.
+
+    None means the end of the topic.
+    """
     if position is None or position.ledger_id == END:
         return InitialPosition.Latest
     if position.ledger_id < 0:

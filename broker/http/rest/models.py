@@ -175,8 +175,8 @@ Actions = Annotated[ListOf[Literal["produce", "consume"]], Field(min_length=1)]
 class Grants(Checked):
     """The actions that each role may do in a namespace and on its individual topics.
 
-    `subscription_prefixes` restricts `consume` to subscriptions with a prefix. It is keyed by topic
-    ("" for the namespace), then by role.
+    `subscription_prefixes` maps a topic to a role to a prefix. The role may consume only from
+    subscriptions whose names start with the prefix. The topic "" stands for the whole namespace.
     """
 
     pulsar_defaults = {"subscription_auth_roles": ()}

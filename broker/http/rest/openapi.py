@@ -125,7 +125,7 @@ def _may_be_null(schema: Json) -> bool:
 
 
 def _name_of(route: Route) -> str:
-    """Return a unique operation id that is readable in generated clients."""
+    """Return a unique, readable OpenAPI operation id for a route."""
     _, _, rest = route.path.partition("/v2/")
     return "_".join([route.method.lower(), *rest.replace("{", "").replace("}", "").split("/")])
 

@@ -17,7 +17,10 @@ class Listed(NamedTuple):
 
 
 def next_part(query: Page, page: str) -> str:
-    """Return the `Link` header for the next `page` of a query, or "" if `page` is empty."""
+    """Return the `Link` header that points to the next page of a list.
+
+    `page` is the token of the next page. Return "" if the token is empty.
+    """
     if not page:
         return ""
     wanted = query.model_copy(update={"page": page}).model_dump(by_alias=True)
@@ -25,7 +28,7 @@ def next_part(query: Page, page: str) -> str:
 
 
 def page_of(names: Iterable[str], query: Page) -> Listed:
-    """Return the page of sorted names that starts after `query.page`."""
+    """Return one page of the sorted names, starting after the name in `query.page`."""
     rest = sorted(name for name in names if name > query.page)
     part = rest[: query.page_size]
     return Listed(part, next_part(query, part[-1] if len(rest) > len(part) else ""))

@@ -20,7 +20,7 @@ PLACEHOLDER: Final = re.compile(r"{(\w+)}")
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """The type and description of a path parameter. The rules for names are checked elsewhere."""
+    """The type and description of a path parameter."""
 
     type: Any
     meaning: str

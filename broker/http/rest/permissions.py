@@ -38,10 +38,10 @@ async def grants_of(call: Call) -> Grants:
 
 
 def wanted_grants(namespace: str, wanted: Grants | None) -> list[Permission]:
-    """Validate and convert the grants for a new namespace.
+    """Validate the grants requested for a new namespace, and convert them to permissions.
 
-    Raises InvalidArgument. Call this before creating the namespace, so that an invalid grant
-    creates nothing.
+    Raises InvalidArgument. Call this function before creating the namespace, so that a request with
+    an invalid grant creates nothing.
     """
     wanted = wanted or Grants()
     by_topic = wanted.destination_auth or {}
@@ -86,7 +86,7 @@ async def _grants_of_role(call: Call) -> dict[str, Permission]:
 
 
 async def _list(call: Call) -> dict[str, list[str]]:
-    """Return each role's actions, including those that a topic inherits from its namespace."""
+    """Return each role's actions. For a topic, include the actions granted on its namespace."""
     places = ("", _topic(call))
     granted: dict[str, set[str]] = {}
     for one in await call.administration.permissions.list(namespace=call.namespace):
@@ -96,10 +96,10 @@ async def _list(call: Call) -> dict[str, list[str]]:
 
 
 async def _grant(call: Call) -> None:
-    """Grant actions to a role, keeping any subscription prefix to which the role is restricted.
+    """Grant actions to a role. If the role is restricted to a subscription prefix, keep the prefix.
 
-    Pulsar's request format has no prefix. A tool that reads a grant and writes it back would
-    otherwise remove the restriction.
+    Pulsar's request format has no field for the prefix. If the prefix were not kept, a tool could
+    remove the restriction just by reading a grant and writing it back.
     """
     held, prefix = await _grants_of_role(call), ""
     if "consume" in {action.strip().lower() for action in call.body}:

@@ -44,7 +44,7 @@ class Quota(Model):
 
 
 class Applied(Model):
-    """Whether to return the effective value, including an inherited one."""
+    """Whether to return the policy's effective value, which may be inherited."""
 
     applied: bool = False
 

@@ -28,7 +28,7 @@ LoadedTopics = dict[str, dict[str, dict[str, dict[str, Topic]]]]
 
 
 class ShortPage(Page):
-    """A page with a smaller maximum size, for large items such as statistics."""
+    """A `Page` with a lower size limit, for lists of large items such as statistics."""
 
     page_size: int = Field(1_000, ge=1, le=1_000)
 
@@ -47,9 +47,9 @@ async def _brokers(call: Call) -> list[str]:
 
 
 async def _leader(call: Call) -> Leader:
-    """Return the leader, or another broker if the leader does not serve HTTP.
+    """Return the leader broker, or another broker if the leader does not serve HTTP.
 
-    Tools send their calls to this address, and any broker can handle them.
+    Tools ask for the leader only to send their calls there, and any broker can handle those calls.
     """
     found = await _with_http(call)
     if not found:

@@ -1,7 +1,7 @@
-"""Converts between Pulsar's policy names and units and Magnetar's.
+"""Converts policy names and units between Pulsar's format and Magnetar's format.
 
-Conversion to Pulsar's format gives None for a policy that is not set on the namespace or topic
-itself. Conversion from Pulsar's format gives policy changes, which `tenants.administration`
+When converting to Pulsar's format, a policy becomes None unless it is set directly on the namespace
+or topic. Converting from Pulsar's format produces policy changes, which `tenants.administration`
 validates.
 """
 
@@ -37,9 +37,9 @@ Changes = dict[str, object]
 class PulsarPolicy:
     """One Pulsar policy and its conversion to and from Magnetar's policies.
 
-    `path` is the last URL segment of the policy's namespace route, and `topic_path` that of its
-    topic route. None means that there is no such route. `settings` names the corresponding Magnetar
-    policies.
+    `path` is the last URL segment of the policy's route for namespaces. `topic_path` is the same
+    for topics. Either field is None if its route does not exist. `settings` names the corresponding
+    Magnetar policies.
     """
 
     path: str | None
@@ -69,7 +69,10 @@ def _units(amount: PolicyValue, unit: int) -> int:
 
 
 def _retention(found: PolicyValues) -> Retention:
-    """Convert the retention policies. With only a size limit, the time is unlimited."""
+    """Convert the retention policies to Pulsar's format.
+
+    If only a size limit is set, the retention time is reported as unlimited.
+    """
     by_size = int(found.get("retention_bytes", -1)) > 0
     minutes = int(found.get("retention_minutes", -1 if by_size else 0))
     size = _units(found.get("retention_bytes", -1), MIB)
@@ -81,9 +84,10 @@ def _retention(found: PolicyValues) -> Retention:
 
 
 def _is_void(minutes: int, size: int) -> bool:
-    """Return whether one retention limit is 0 and the other is not, so that nothing is kept.
+    """Return whether exactly one of the two retention limits is 0, so that no message is retained.
 
-    The default, 0 minutes with a size of -1, is an exception and returns False.
+    The default retention (0 minutes and a size of -1) is an exception, for which the result is
+    False.
     """
     return (minutes == 0 and size > 0) or (size == 0 and minutes != 0)
 
@@ -99,7 +103,7 @@ def _retention_changes(wanted: Retention) -> Changes:
 
 
 def _persistence(found: PolicyValues) -> Persistence:
-    """Convert the quorum policies. An inherited value is shown as 0."""
+    """Convert the quorum policies to Pulsar's format. An inherited value is shown as 0."""
     return Persistence.model_validate(
         {
             "bookkeeper_ensemble": found.get("ensemble_size", 0),
@@ -280,7 +284,10 @@ REPLICATION: Final = PulsarPolicy(
     lambda names: {"replication_clusters": names},
     HTTPStatus.FORBIDDEN,
 )
-"""A topic's replication clusters. The namespace routes are in `broker.http.rest.tenants`."""
+"""The policy for a topic's replication clusters.
+
+The routes for a namespace's replication clusters are in `broker.http.rest.tenants`.
+"""
 MAX_MESSAGE_SIZE: Final = replace(
     _plain(None, "maxMessageSize", "max_message_size_bytes", Count),
     write=lambda size: {"max_message_size_bytes": size or None},
@@ -289,7 +296,7 @@ PULSAR_POLICIES: Final = (REPLICATION, *OF_NAMESPACE.values(), MAX_MESSAGE_SIZE)
 
 
 def namespace_policies(found: PolicyValues, cluster: str) -> NamespacePolicies:
-    """Convert a namespace's policies to Pulsar's format, omitting those that Pulsar lacks."""
+    """Convert a namespace's policies to Pulsar's format, omitting Magnetar-only policies."""
     fields = {
         field: {cluster: value} if field in RATES else value
         for field, policy in OF_NAMESPACE.items()

@@ -1,7 +1,7 @@
 """Converts backlog quotas between Pulsar's format and Magnetar's policies.
 
-Pulsar has a size quota and an age quota, each with its own action for when it is exceeded. Magnetar
-has the same two limits, but one action for both.
+Pulsar has a size quota and an age quota. Each quota has its own action, which is taken when the
+backlog exceeds the quota. Magnetar has the same two quotas, but they share one action.
 """
 
 from __future__ import annotations
@@ -96,11 +96,14 @@ def check_eviction(
     own: PolicyValues,
     below: Sequence[PolicyValues] = (),
 ) -> None:
-    """Raise InvalidArgument if changing one backlog quota turns eviction on or off for another.
+    """Raise InvalidArgument if changing one backlog quota would affect another quota.
 
-    A topic's size quota and age quota share one policy, which says whether messages are evicted.
+    The change must not turn eviction on or off for the other quota. This can happen because a
+    topic's size quota and age quota share one policy, which says whether messages are evicted.
+
     `own` holds the policies of the namespace or topic being changed. `above` holds the inherited
-    policies, most general first. For a namespace, `below` holds the policies of its topics.
+    policies, most general first. If a namespace is being changed, `below` holds the policies of its
+    topics.
     """
     after = {name: value for name, value in {**own, **changes}.items() if value is not None}
     other = _OTHER[kind]

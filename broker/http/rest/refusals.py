@@ -94,7 +94,7 @@ def _describe(errors: Sequence[Mapping[str, Any]]) -> str:
 def no_route(method: str, path: str, allowed: Collection[str]) -> web.Response:
     """Build the response for a request that matches no route.
 
-    `allowed` holds the HTTP methods that have a route at this path.
+    `allowed` holds the HTTP methods that the path does support.
     """
     if allowed:
         methods = ", ".join(sorted(allowed))

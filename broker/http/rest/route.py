@@ -60,4 +60,4 @@ class Route:
     bad_value: HTTPStatus = HTTPStatus.PRECONDITION_FAILED
     """The status code for an invalid value. Pulsar uses different codes for different calls."""
     subscription: Callable[[Any, Any], str] | None = None
-    """A function of the query and the body that returns the subscription to authorize."""
+    """A function that returns the subscription to authorize, given the query and the body."""

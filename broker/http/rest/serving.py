@@ -69,7 +69,10 @@ class _Endpoint:
 
 
 class _RequestParser:
-    """Parses a request in two steps, so that the body is read after authorization if possible."""
+    """Parses a request in two steps, one before and one after authorization.
+
+    The body is read in the second step, unless authorization needs the body.
+    """
 
     def __init__(
         self,
@@ -90,7 +93,7 @@ class _RequestParser:
         self.body: object = None
 
     async def resource(self) -> Resource:
-        """Parse as much of the request as authorization needs, and return its resource."""
+        """Return the resource that the request targets, parsing only what authorization needs."""
         self.path = parsed_path(self._parts)
         resource = resource_of(self.path)
         # Never read the body of an unauthenticated client before it is authorized.
@@ -122,7 +125,7 @@ class _RequestParser:
 
 
 class Router:
-    """Finds the route of a request, and turns every error into a status with a reason."""
+    """Finds the route of a request, and converts every error to an HTTP error response."""
 
     def __init__(self, routes: Iterable[Route]) -> None:
         self._endpoints = [(path_pattern(route.path), _Endpoint(route)) for route in routes]
@@ -163,7 +166,7 @@ def _parsed_query(request: web.Request, route: Route) -> object:
 async def _parsed_body(
     request: web.Request, route: Route, expected: TypeAdapter[Any] | None
 ) -> object:
-    """Read and validate the body; an empty one counts as null.
+    """Read and validate the request body. An empty body is treated as JSON null.
 
     Raises ValidationError or HTTPException.
     """
@@ -192,7 +195,7 @@ async def _parsed_body(
 
 
 def _check_size(text: str) -> None:
-    """Raise HTTPBadRequest if a JSON text has too many values, without parsing it."""
+    """Raise HTTPBadRequest if a JSON text has too many values. The text is not parsed."""
     if sum(map(_JSON_TEXT.sub("", text).count, ",[{")) > REQUEST_ITEMS:
         raise web.HTTPBadRequest(
             text=f"the body has more than {REQUEST_ITEMS:,} values; send fewer"

@@ -198,7 +198,10 @@ def topic_statistics(found: TopicStats, details: Details) -> Topic:
 
 
 def partitioned_statistics(found: TopicStats, details: Details, *, each: bool) -> Partitioned:
-    """Convert the statistics of a partitioned topic. `each` adds those of every partition."""
+    """Convert the statistics of a partitioned topic to Pulsar's format.
+
+    If `each` is true, the result also includes the statistics of every partition.
+    """
     return Partitioned.model_validate(
         {
             **dict(topic_statistics(found, details)),

@@ -77,7 +77,7 @@ def _names(topic: TopicSummary) -> list[str]:
 
 
 async def _listed(call: Call, schemes: tuple[str, ...], *, partitioned: bool = False) -> Listed:
-    """Return one page of topic names. A topic's partitions are never split across pages."""
+    """Return one page of topic names. All partitions of a topic appear on the same page."""
     page = await call.administration.topics.topics.list(
         call.namespace, page_size=call.query.page_size, page=call.query.page
     )
@@ -176,7 +176,7 @@ async def _partitioned_statistics(call: Call) -> Partitioned:
 
 
 async def _refuse_partitioned(call: Call) -> None:
-    """Raise NotSupported if the topic is partitioned, for calls that need a single partition."""
+    """Raise NotSupported if the topic is partitioned."""
     name = TopicName.parse(call.topic)
     if name.persistent and name.partition < 0:
         found = await call.administration.topics.topics.get(call.topic)

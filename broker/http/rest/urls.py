@@ -1,4 +1,8 @@
-"""Builds the URLs of brokers. A URL lists all brokers that serve its scheme, or is empty."""
+"""Builds the service URLs of brokers.
+
+There is one URL per scheme, and it lists every broker that serves the scheme. The URL is empty if
+no broker does.
+"""
 
 from __future__ import annotations
 

@@ -22,13 +22,14 @@ from magnetar.admin.transport import SERVICE, Transport
 from magnetar.errors import ConnectionFailed, OperationTimeout
 
 MAX_CHANNELS: Final = 64
-"""Number of open channels above which the least recently used idle ones are closed."""
+"""The limit on open channels. Above it, idle channels are closed, least recently used first."""
 
 
 class Peers:
-    """A pool of channels to other brokers. `peers(address)` returns that broker's administration.
+    """A pool of gRPC channels to other brokers.
 
-    Addresses must come from broker registrations, never from a client.
+    Calling the pool with a broker's address returns that broker's administration. Addresses must
+    come from broker registrations, never from a client.
     """
 
     def __init__(
@@ -58,14 +59,14 @@ class Peers:
         return found
 
     def metadata(self) -> Metadata:
-        """Return the gRPC metadata for the current task's principal.
+        """Return the gRPC metadata for a call on behalf of the current task's principal.
 
-        Raises Unauthorized without one.
+        Raises Unauthorized if the task has no principal.
         """
         return forwarding_metadata(self._access(), require_principal())
 
     async def close_idle(self) -> None:
-        """Close the least recently used idle channels above `MAX_CHANNELS`."""
+        """Close the least recently used idle channels while over `MAX_CHANNELS` are open."""
         idle = [name for name, peer in self._channels.items() if not peer.calls]
         for name in idle[: max(len(self._channels) - MAX_CHANNELS, 0)]:
             await self._channels.pop(name).channel.close()

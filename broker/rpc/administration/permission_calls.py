@@ -57,7 +57,8 @@ def _check_one_place(
 ) -> None:
     """Raise InvalidArgument unless the request names exactly one of tenant, namespace and topic.
 
-    A request that named several could be authorized for one resource and then change another.
+    With several names, a request could be authorized for one resource and then change another
+    resource.
     """
     if sum(bool(getattr(request, part, "")) for part in ("tenant", "namespace", "topic")) != 1:
         raise InvalidArgument("exactly one of tenant, namespace and topic must be given")

@@ -50,17 +50,18 @@ SHOWN_CHARACTERS = 500
 UNAUDITED = frozenset({"ShareSettings", "PrepareOperation", "ApplyOperation"})
 """The methods that change state but get no entry of their own in the audit log.
 
-ShareSettings logs its changes itself. The others are steps of calls that are already audited.
+ShareSettings logs its changes itself. PrepareOperation and ApplyOperation are steps of calls that
+are already audited.
 """
 SHOWN_ITEMS = 100
-"""The number of items of a list that are formatted for the log.
+"""The maximum number of items of a request's list to format for the log.
 
-More would never be visible, because the text is then truncated to `SHOWN_CHARACTERS`.
+Further items would never be visible, because the logged text is truncated to `SHOWN_CHARACTERS`.
 """
 LONG_LISTS = UNAUDITED | {"AdoptLedgers", "DropLedgers"}
-"""The methods whose requests may have lists of any length, within the request size limit.
+"""The methods that are exempt from the limit on the length of lists in a request.
 
-Their lists grow with the size of the cluster.
+Their lists grow with the size of the cluster. The limit on the request's size still applies.
 """
 
 _log = logging.getLogger(__name__)
@@ -132,7 +133,10 @@ class _Call:
         return _resource_of(self.request)
 
     async def check_and_describe(self) -> AuditEntry | None:
-        """Check the lengths of the request's lists, and return its audit entry, if it needs one."""
+        """Check the lengths of the request's lists, and return the request's audit entry.
+
+        Return None if the method is not audited.
+        """
         if self._method not in LONG_LISTS:
             _check_lengths(self.request)
         if self._method in READS or self._method in UNAUDITED:
@@ -141,9 +145,10 @@ class _Call:
 
 
 def _resource_of(request: Any) -> Resource:
-    """Return the resource to authorize a request for.
+    """Return the resource that a request targets, for authorization.
 
-    This works for any request type, because all use the same field names for their resource.
+    All request types use the same field names for their resource, so this function handles any
+    type.
     """
     if isinstance(request, admin_pb2.ShareSettingsRequest):
         return Resource.parse(request.name)

@@ -105,9 +105,10 @@ class TenantCalls:
 def _level(
     request: pb.SetPoliciesRequest | pb.GetPoliciesRequest,
 ) -> tuple[tuple[str, str] | None, TopicName | None]:
-    """Return the request's (namespace, topic). Both are None for the cluster level.
+    """Return the (namespace, topic) whose policies the request refers to.
 
-    Raises InvalidArgument if the request names both.
+    Both values are None for the cluster's policies. Raises InvalidArgument if the request names
+    both a namespace and a topic.
     """
     if request.namespace and request.topic:
         raise InvalidArgument(
