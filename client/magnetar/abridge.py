@@ -6,7 +6,7 @@ from typing import Final
 
 MAX_VALUE_CHARACTERS: Final = 600
 MAX_ERROR_CHARACTERS: Final = 10_000
-"""The length above which an error message is shortened. Ordinary messages are much shorter."""
+"""The length, in characters, above which an error message is shortened."""
 KEPT_CHARACTERS: Final = 250
 """The number of characters kept at each end of a shortened text.
 

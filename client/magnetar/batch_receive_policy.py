@@ -9,7 +9,7 @@ from magnetar.errors import InvalidArgument
 
 @dataclass(frozen=True, slots=True)
 class BatchReceivePolicy:
-    """The limits of a batch. `Consumer.batch_receive` returns when the first one is reached.
+    """The limits of a batch. `Consumer.batch_receive` returns as soon as any limit is reached.
 
     Args:
         max_num_message: The maximum number of messages. 0 means no limit.

@@ -100,8 +100,9 @@ class Client(Handling, Closable):
     `close` or `async with`.
 
     In addition to the exceptions that a method lists, any call that needs a broker can raise
-    `ConnectionFailed` or `OperationTimeout` after `operation_timeout_seconds`, and `Unauthorized`.
-    A closed client raises `AlreadyClosed`, and use in another event loop raises `WrongEventLoop`.
+    `Unauthorized`. It can also raise `ConnectionFailed` or `OperationTimeout` once the operation
+    timeout has passed. A closed client raises `AlreadyClosed`. Using the client in another event
+    loop raises `WrongEventLoop`.
 
     Example::
 
@@ -114,14 +115,12 @@ class Client(Handling, Closable):
         service_url: One or more brokers, as in `magnetar://host1:6650,host2:6650`. Use
             `magnetar+tls://` for TLS. A semicolon separates sites (clusters that replicate to each
             other), as in `magnetar://a1,a2;b1,b2`. Each namespace then uses one site at a time. The
-            default is `MAGNETAR_SERVICE_URL`, or
-            else `magnetar://127.0.0.1:6650`.
+            default is `MAGNETAR_SERVICE_URL`, or else `magnetar://127.0.0.1:6650`.
         operation_timeout_seconds: The time limit of an operation, including its retries.
         connection_timeout_ms: The time limit of one attempt at one broker.
         keep_alive_interval_seconds: How often the client and the broker send a keep-alive on an
             idle connection, so that proxies do not close it. At least 0.05. The client reconnects
-            if a broker is silent for
-            three intervals and then does not respond.
+            if a broker is silent for three intervals and then does not respond.
         initial_backoff_interval_ms: The pause after the first failed attempt. It doubles after each
             failure, and jitter shortens it by up to half.
         max_backoff_interval_ms: The longest pause between attempts.
@@ -137,11 +136,11 @@ class Client(Handling, Closable):
             `MAGNETAR_TOKEN`, `MAGNETAR_OAUTH2_FILE`, or `MAGNETAR_USERNAME` with
             `MAGNETAR_PASSWORD`.
         site_switch_seconds: How long a site must be failing before the client switches a namespace
-            to another site. The client also leaves a site that is on standby. This is also the
-            minimum time between two switches.
+            to another site. This is also the minimum time between two switches. A site that is on
+            standby, and so refuses producers, causes a switch too.
         site_provider: A function that replaces the automatic choice of site. It is called every
-            second with
-            `tenant/namespace`, returns the site's index in the URL (from 0), and must not block.
+            second with a namespace, as `tenant/namespace`. It must return the index of a site in
+            the URL, counted from 0, and must not block.
         interceptors: Interceptors for all producers and consumers of this client.
         clock: Replaces the system clock, for tests.
         random: Replaces the random number generator, for tests.
@@ -242,8 +241,9 @@ class Client(Handling, Closable):
             producer_name: The name under which the broker detects duplicates. Sequence ids continue
                 from the last one stored under this name. By default the broker assigns a name.
             initial_sequence_id: Makes sequence ids continue after this number (-1 or more), instead
-                of after the last stored one. If a restarted program sends the same messages again,
-                they go to the same partitions and are recognised as duplicates.
+                of after the last stored sequence id. If a restarted program gives the same number
+                and sends the same messages again, they go to the same partitions and are recognised
+                as duplicates.
             send_timeout_millis: A message that is not durable within this time fails with
                 `OperationTimeout`. 0 means no limit. The timeout does not run while the topic's
                 publish rate throttles the producer.
@@ -253,15 +253,14 @@ class Client(Handling, Closable):
             batching_max_allowed_size_in_bytes: The maximum size of a batch. A larger message is
                 sent alone.
             max_pending_bytes: The maximum size of all unacknowledged messages, over all partitions.
-                Beyond it, `Producer.send` raises `ProducerQueueFull`.
+                Beyond this size, `Producer.send` raises `ProducerQueueFull`.
             properties: Properties that describe the producer. They are not added to messages.
             access_mode: Whether other producers may publish to the topic. `WaitForExclusive` waits
                 without a time limit; cancel the call to give up.
             message_routing_mode: How messages without a key are spread over partitions.
             hashing_scheme: The hash that maps a partition key to a partition.
             message_router: A function that replaces the built-in routing for every message. It
-                takes
-                an `OutgoingMessage` and the number of partitions, and returns the partition's
+                takes an `OutgoingMessage` and the number of partitions, and returns the partition's
                 index.
             interceptors: Interceptors for this producer. They run after those of the client.
 
@@ -357,8 +356,8 @@ class Client(Handling, Closable):
     ) -> Consumer:
         """Create a consumer of a durable subscription. Await the result, or use it in `async with`.
 
-        A missing subscription is created. With several topics, each has its own subscription of
-        this name, which covers all its partitions.
+        A missing subscription is created. If several topics are given, each topic has its own
+        subscription with this name. A subscription covers all partitions of its topic.
 
         Args:
             topic: A topic name, a list of names, or a compiled pattern. Give either this or
@@ -391,8 +390,8 @@ class Client(Handling, Closable):
             filter: An SQL condition on message properties, such as
                 `price > 100 AND region IN ('eu', 'us')`. The broker treats messages that do not
                 match as acknowledged. The default selects all messages.
-            tags: Selects messages by tag in the same way, such as `A || B`. The default selects all
-                messages.
+            tags: The tags to select, such as `A || B`. Messages that do not match are treated as
+                acknowledged. The default selects all messages.
             interceptors: Interceptors for this consumer. They run after those of the client.
             replicate_subscription_state_enabled: Whether the subscription's position is replicated
                 to the other clusters.
@@ -486,11 +485,11 @@ class Client(Handling, Closable):
             A `Reader`, or for a partitioned topic an object with the same reading methods.
 
         Raises:
-            InvalidArgument: An argument is invalid, or the start does not fit the topic's
+            InvalidArgument: An argument is invalid, or the start ids do not match the topic's
                 partitions.
             TopicNotFound: The topic does not exist and is not created automatically.
-            SiteChanged: The start id comes from another cluster than the one that serves the topic
-                now.
+            SiteChanged: The start id was issued by a cluster that the client no longer uses for
+                this topic.
         """
         name = self._topic(topic)
 
@@ -588,7 +587,8 @@ class Client(Handling, Closable):
     def admin(self) -> Admin:
         """The administration client.
 
-        If the service URL lists several sites (clusters), it always uses the first one.
+        If the service URL lists several sites (clusters), administration calls always go to the
+        first site.
         """
         if self._admin is None:
             from magnetar.admin.admin import Admin
@@ -620,14 +620,14 @@ class Client(Handling, Closable):
             subscription: The subscription of that topic in which moved messages are acknowledged.
             to: The target topic. By default each message returns to the topic where it failed.
             max_messages: The maximum number of messages to move. None or 0 means all.
-            filter: Selects the messages to move, as in `dead_letter.reason LIKE '%timeout%'`. The
-                others stay.
+            filter: Selects the messages to move, as in `dead_letter.reason LIKE '%timeout%'`. Other
+                messages stay in the dead-letter topic.
             tags: Selects the messages to move by tag, as for `subscribe`.
             patience_millis: The call fails if no message is moved for this long.
             on_progress: Called with the totals so far whenever the broker reports progress.
 
         Returns:
-            A `RedriveReport` with the numbers of messages that were moved and that were not.
+            A `RedriveReport`, which counts the moved messages and the messages left behind.
 
         Raises:
             InvalidArgument: An argument is invalid, or `to` is the dead-letter topic itself.
@@ -663,13 +663,13 @@ class Client(Handling, Closable):
     async def close(self) -> None:
         """Stop all handlers, then close all producers, consumers, readers and connections.
 
-        It is safe to call this twice. Inside a handler it returns at once, and the client closes
-        when the handler has finished. A later `close` outside a handler waits until the client is
-        closed.
+        It is safe to call this twice. If a message handler calls `close`, the call returns at once,
+        and the client closes when the handler has finished. A later `close` outside a handler waits
+        until the client is closed.
 
         Raises:
-            MagnetarError: A message could not be sent, and no earlier call raised its error. This
-                includes producers that have already ended. See `Producer.flush`.
+            MagnetarError: A message could not be sent, and no earlier call raised its error. Errors
+                of producers that have already ended are raised too. See `Producer.flush`.
         """
         first, self._closing = not self._closing, True
         if self._in_handler:
@@ -710,7 +710,8 @@ class Client(Handling, Closable):
     async def _partitions(self, name: TopicName, *, must_exist: bool = False) -> int:
         """Return the topic's number of partitions, or 0 if it is not partitioned.
 
-        A missing topic is created, unless `must_exist` is set; then TopicNotFound is raised.
+        A missing topic is normally created. If `must_exist` is true, TopicNotFound is raised
+        instead.
         """
         if name.partition >= 0 or not name.persistent:
             return 0

@@ -9,7 +9,7 @@ from typing import Final
 from magnetar.errors import InvalidArgument
 
 DEFAULT_CLUSTER: Final = "standalone"
-"""A cluster's name until it is renamed, as in a standalone Pulsar."""
+"""The name of a cluster that has not been renamed. A standalone Pulsar uses the same name."""
 CLUSTERS_PROPERTY: Final = "magnetar.replication_clusters"
 """The message property that restricts replication to the listed clusters."""
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
@@ -36,9 +36,10 @@ def cluster_names(given: object) -> tuple[str, ...]:
 def with_clusters(
     properties: Mapping[str, str] | None, clusters: Iterable[str] | None
 ) -> Mapping[str, str] | None:
-    """Return the properties with the replication clusters added. None means all clusters.
+    """Return a message's properties, plus the property that lists its replication clusters.
 
-    Raises InvalidArgument if a name is invalid.
+    If `clusters` is None, the message is replicated to all clusters and no property is added.
+    Raises InvalidArgument if a cluster name is invalid.
     """
     if clusters is None:
         return properties

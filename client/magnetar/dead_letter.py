@@ -1,8 +1,8 @@
 """The `dead_letter.*` message properties, which record where and why a message failed.
 
 They are added when a message is dead-lettered, and removed when it is redriven (moved back) to its
-original topic. A message that is dead-lettered several times has one set of these properties,
-called a level, for each time. The names in the older sets have the prefixes `dead_letter.before.`,
+original topic. A message gains a new set of these properties each time it is dead-lettered. Each
+set is called a level. The names in the older sets have the prefixes `dead_letter.before.`,
 `dead_letter.before.before.` and so on.
 """
 
@@ -39,12 +39,12 @@ REDRIVEN_FROM: Final = "redriven.from"
 REDRIVE: Final = "redrive"
 """The name of the subscription that retains dead letters until they are moved back (redriven).
 
-The subscription is created when the first dead letter arrives. Once deleted, it is not created
-again.
+The subscription is created when the first dead letter arrives. If the subscription is deleted
+later, it is not created again.
 """
 
 MAX_REASON_BYTES: Final = 1024
-"""Longer failure reasons are truncated."""
+"""The maximum size of a failure reason. Longer reasons are truncated."""
 DEAD_SUFFIX: Final = "-dead"
 
 
@@ -55,7 +55,7 @@ class DeadLetter:
     topic: str
     subscription: str
     message_id: str
-    """The message's id in `topic`, formatted as by `str(MessageId)`."""
+    """The message's id in its original topic, formatted as by `str(MessageId)`."""
     attempts: int
     """The number of times the message was delivered."""
     reason: str
@@ -99,9 +99,10 @@ class DeadLetter:
 
 
 def with_dead_letter(properties: Mapping[str, str], letter: DeadLetter) -> dict[str, str]:
-    """Return a message's properties with the `dead_letter.*` properties of `letter` added.
+    """Return a message's properties, plus `dead_letter.*` properties that describe a new failure.
 
-    Existing `dead_letter.*` properties are kept, with one more `before.` in their names.
+    Properties from earlier failures are kept but renamed. For example, `dead_letter.reason` becomes
+    `dead_letter.before.reason`.
     """
     own, levels = _levels(properties)
     if len(levels) >= MAX_LEVELS:
@@ -110,10 +111,10 @@ def with_dead_letter(properties: Mapping[str, str], letter: DeadLetter) -> dict[
 
 
 def without_dead_letter(properties: Mapping[str, str], topic: str) -> dict[str, str]:
-    """Return the properties for a dead letter that is moved back to `topic`.
+    """Return the properties that a dead letter gets when it is moved to the given topic.
 
-    If the message once failed in `topic`, the result is the properties that the message had in that
-    topic. Otherwise all `dead_letter.*` properties are removed.
+    If the message failed in that topic earlier, it gets back the properties that it had there.
+    Otherwise all `dead_letter.*` properties are removed.
     """
     own, levels = _levels(properties)
     base = TopicName.parse(topic).base
@@ -127,10 +128,10 @@ def without_dead_letter(properties: Mapping[str, str], topic: str) -> dict[str, 
 
 
 def _levels(properties: Mapping[str, str]) -> tuple[dict[str, str], list[dict[str, str]]]:
-    """Split a message's properties into ordinary ones and `dead_letter.*` ones.
+    """Separate a message's ordinary properties from its `dead_letter.*` properties.
 
-    The second result has one dict (level) for each time the message was dead-lettered, newest
-    first. The `before.` parts are removed from the names.
+    The `dead_letter.*` properties are returned as a list, newest first. The list has one dict for
+    each time the message was dead-lettered. The `before.` parts are removed from the names.
     """
     own: dict[str, str] = {}
     levels: list[dict[str, str]] = [{} for _ in range(MAX_LEVELS)]
@@ -169,11 +170,11 @@ def short_reason(reason: str) -> str:
 
 
 def default_dead_letter_topic(topic: str, subscription: str) -> str:
-    """Return the name TOPIC-SUBSCRIPTION-dead in the topic's namespace.
+    """Return the default dead-letter topic, TOPIC-SUBSCRIPTION-dead in the same namespace.
 
-    All partitions share this dead-letter topic, and it is persistent even if `topic` is not.
-    Invalid characters become `_` and an overlong name is truncated. In both cases, a hash is
-    appended to keep names distinct.
+    All partitions share this dead-letter topic, and it is always persistent. Invalid characters
+    become `_` and an overlong name is truncated. In both cases, a hash is appended to keep names
+    distinct.
     """
     base = TopicName.parse(topic).base
     wanted = f"{base.local}-{subscription}"

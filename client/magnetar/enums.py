@@ -28,11 +28,13 @@ class ProducerAccessMode(Enum):
     Shared = "shared"
     """Any number of producers may publish."""
     Exclusive = "exclusive"
-    """Only this producer may publish. Creating it raises `ProducerBusy` if others are connected."""
+    """Only this producer may publish. Creating it raises `ProducerBusy` if the topic has
+    producers.
+    """
     WaitForExclusive = "wait_for_exclusive"
-    """Only this producer may publish. Creating it waits until the others have left."""
+    """Only this producer may publish. Creating it waits until all other producers have left."""
     ExclusiveWithFencing = "exclusive_with_fencing"
-    """Only this producer may publish. Connected producers fail with `ProducerFenced`."""
+    """Only this producer may publish. Other connected producers fail with `ProducerFenced`."""
 
 
 class InitialPosition(Enum):
@@ -61,7 +63,11 @@ class PartitionsRoutingMode(Enum):
     RoundRobinDistribution = "round_robin"
     """The producer sends several consecutive messages to one partition, then moves to the next."""
     UseSinglePartition = "single_partition"
-    """The producer uses one partition, derived from the producer's name, or else random."""
+    """The producer sends all messages without a key to one partition.
+
+    The partition is derived from the producer's name. A producer without a name picks a random
+    partition.
+    """
 
 
 class HashingScheme(Enum):

@@ -61,15 +61,21 @@ class MagnetarError(Exception):
 
 
 class InvalidArgument(MagnetarError):
-    """The call can never succeed as written; change the argument that the message names."""
+    """An argument is invalid, so retrying cannot help. The error message names the argument."""
 
 
 class InvalidTopicName(InvalidArgument):
-    """The name is neither of the form `persistent://tenant/namespace/topic` nor a valid variant."""
+    """A topic, tenant or namespace name is malformed.
+
+    A full topic name has the form `persistent://tenant/namespace/topic`.
+    """
 
 
 class MessageTooLarge(InvalidArgument):
-    """The message exceeds the topic's size limit; send less, or raise `max_message_size_bytes`."""
+    """The message exceeds the topic's size limit.
+
+    Send a smaller message, or increase the policy `max_message_size_bytes`.
+    """
 
 
 class InvalidFrame(InvalidArgument):
@@ -81,7 +87,7 @@ class NotSupported(MagnetarError):
 
 
 class RequestFailed(MagnetarError):
-    """The handler of a request raised an exception, whose text is this error's message."""
+    """The handler of a request raised an exception. This error carries that exception's text."""
 
 
 class OperationTimeout(MagnetarError):
@@ -104,7 +110,7 @@ class WrongEventLoop(MagnetarError):
 
 
 def made_before_fork(process: int) -> str:
-    """Return the message for a `WrongEventLoop` in a child forked from `process`.
+    """Return the error message for using an object that a parent process created before a fork.
 
     :meta private:
     """
@@ -119,7 +125,10 @@ class ProducerQueueFull(MagnetarError):
 
 
 class ProducerFenced(MagnetarError):
-    """A newer producer took over this name or the topic; stop, or choose another name."""
+    """A newer producer took over this producer's name or its topic.
+
+    Stop publishing, or create a producer with another name.
+    """
 
 
 class ProducerBusy(MagnetarError):
@@ -133,7 +142,7 @@ class ProducerBusy(MagnetarError):
 class BacklogQuotaExceeded(MagnetarError):
     """The topic's consumers are too far behind.
 
-    Consume the backlog, raise `backlog_quota_bytes`, or delete the subscription that holds the
+    Consume the backlog, increase `backlog_quota_bytes`, or delete the subscription that holds the
     backlog.
     """
 
@@ -159,11 +168,14 @@ class SequenceOverlap(MagnetarError):
 
 
 class ConsumerBusy(MagnetarError):
-    """The subscription has a conflicting consumer; close that one, or use the same options."""
+    """The subscription already has a consumer that conflicts with the new consumer.
+
+    Close the existing consumer, or subscribe with the same options.
+    """
 
 
 class TopicNotFound(MagnetarError):
-    """The topic does not exist, and is not created on first use."""
+    """The topic does not exist and was not created automatically."""
 
 
 class SubscriptionNotFound(MagnetarError):
@@ -183,11 +195,14 @@ class ResourceNotFound(MagnetarError):
 
 
 class ResourceInUse(MagnetarError):
-    """The resource is in use or not empty; remove its users or contents first, or use `force`."""
+    """The resource is in use or is not empty.
+
+    Disconnect its clients or delete its contents first, or repeat the call with `force`.
+    """
 
 
 class NotOwner(MagnetarError):
-    """Another broker owns the topic; look it up again."""
+    """Another broker owns the topic. Look up the topic's owner again."""
 
 
 class SiteChanged(MagnetarError):
@@ -231,7 +246,10 @@ class NotEmpty(MetadataError):
 
 
 class ConnectionLoss(MetadataError):
-    """The connection was lost, and the operation may have been applied; read to find out."""
+    """The connection to the metadata store was lost during an operation.
+
+    The operation may have been applied. Read the node to find out.
+    """
 
 
 class SessionExpired(MetadataError):
@@ -262,8 +280,10 @@ class EntryNotFound(LedgerError):
 
 
 class EntryUnknown(LedgerError):
-    """The bookies could not confirm whether the entry exists; retry, and never treat it as
-    absent."""
+    """The bookies could not confirm whether the entry exists.
+
+    Retry the read. Never treat the entry as absent.
+    """
 
 
 class EntryDamaged(EntryUnknown):
@@ -275,7 +295,7 @@ class NotEnoughBookies(LedgerError):
 
 
 class RecoveryAborted(LedgerError):
-    """Too few bookies responded to find the end of the ledger; retry when more are running."""
+    """Too few bookies responded to find the end of the ledger. Retry when more bookies are up."""
 
 
 class StorageError(LedgerError):

@@ -1,4 +1,4 @@
-"""The interface between a broker and its authentication providers, including your own.
+"""The interface between a broker and its authentication providers, built-in or custom.
 
 A Python distribution registers a provider as an entry point in the group `magnetar.authentication`.
 With `--authentication-provider NAME=ARGUMENT`, the broker calls that entry point with the argument.
@@ -42,7 +42,8 @@ class Identity:
 class Provider(Protocol):
     """An authentication provider.
 
-    The broker caches the identities that it returns, and limits the number and duration of calls.
+    The broker caches the identities that a provider returns. It also limits the number and the
+    duration of calls to the provider.
     """
 
     def accepts(self, credentials: Credentials) -> bool:
@@ -55,7 +56,8 @@ class Provider(Protocol):
     async def identify(self, credentials: Credentials) -> Identity | None:
         """Verify credentials. This runs in the broker's event loop and must not block.
 
-        After any exception other than `Unauthorized`, the client gets an error that makes it retry.
+        If this method raises any exception other than `Unauthorized`, the client gets a retryable
+        error.
 
         Args:
             credentials: Credentials for which `accepts` returned True.

@@ -1,6 +1,6 @@
 """Hooks that inspect or change each message that a program sends or receives.
 
-If an interceptor raises an exception, it is logged and the message continues unchanged.
+If an interceptor raises an exception, the exception is logged and the message continues unchanged.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ _log = logging.getLogger(__name__)
 class ProducerInterceptor:
     """The base class of hooks for sent messages. Override the methods that you need.
 
-    The methods run in the client's event loop, so they must not block. An exception is logged, and
-    the message continues unchanged.
+    The methods run in the client's event loop, so they must not block. If a method raises an
+    exception, the exception is logged and the message continues unchanged.
     """
 
     def before_send(self, topic: str, message: OutgoingMessage) -> OutgoingMessage:
@@ -52,17 +52,17 @@ class ProducerInterceptor:
         Args:
             topic: The topic's full name.
             message: The message that was sent.
-            message_id: Its id, or None if it failed.
-            error: The error, or None if it is durable. After some errors, such as a timeout, the
-                message may still have been stored.
+            message_id: The message's id, or None if sending failed.
+            error: The error, or None if the message is durable. After some errors, such as a
+                timeout, the message may still have been stored.
         """
 
 
 class ConsumerInterceptor:
     """The base class of hooks for received messages. Override the methods that you need.
 
-    The methods run in the client's event loop, so they must not block. An exception is logged, and
-    the message continues unchanged.
+    The methods run in the client's event loop, so they must not block. If a method raises an
+    exception, the exception is logged and the message continues unchanged.
     """
 
     def before_receive(self, consumer: Consumer, message: Message) -> Message:
@@ -73,8 +73,8 @@ class ConsumerInterceptor:
             message: The message, as returned by the previous interceptor.
 
         Returns:
-            The same message, or an instance of your own subclass of `Message` that was created from
-            `message.entry` and `message.index`.
+            The same message, or an instance of your own subclass of `Message`. Create that instance
+            from `message.entry` and `message.index`.
         """
         return message
 
@@ -182,8 +182,9 @@ Kind = TypeVar("Kind", ProducerInterceptor, ConsumerInterceptor)
 def select_interceptors(
     kind: type[Kind], general: Iterable[Interceptor], own: Iterable[Interceptor]
 ) -> tuple[Kind, ...]:
-    """Return the interceptors of one kind: first the client's (`general`), then `own`.
+    """Return the interceptors of the given kind for one producer or consumer.
 
+    The client's interceptors (`general`) come before those of the producer or consumer (`own`).
     Raises InvalidArgument if an item of `own` is not an interceptor.
     """
     return tuple(one for one in (*general, *check_interceptors(own)) if isinstance(one, kind))

@@ -9,7 +9,7 @@ from magnetar.scheduled_id import ScheduledId
 
 
 class ReceivedEntry:
-    """A delivered entry, and the messages in it that the application has yet to receive."""
+    """An entry (a batch) from the broker. It tracks which messages the application has received."""
 
     __slots__ = (
         "appended_ms",
@@ -43,11 +43,11 @@ class ReceivedEntry:
         cluster: int = 0,
     ) -> None:
         self.cluster = cluster
-        """The number of times the client had switched clusters for this namespace when the entry
-        arrived.
+        """A number that identifies the cluster that delivered this entry.
 
-        A message id is valid only in the cluster that issued it. This number reveals ids that were
-        received before the latest switch.
+        The client counts its cluster switches for each namespace, and this is the count when the
+        entry arrived. A message id is valid only in the cluster that issued it, so the client uses
+        this number to detect ids from before the latest switch.
         """
         self.topic_name = topic_name
         self.partition = partition
@@ -63,8 +63,8 @@ class ReceivedEntry:
         self.suspects = suspects
         """A bitmap of the batch indexes of messages that may have crashed an earlier consumer."""
         self.last_chance = last_chance
-        """Whether one more consumer crash sends the messages in `suspects` to the dead-letter
-        topic.
+        """Whether the messages in `suspects` become dead letters if a consumer crashes on them
+        again.
         """
         self.appended_ms = self.received_ms = 0
         """The times when the entry was stored (broker's clock) and received (client's clock)."""
@@ -168,8 +168,8 @@ class Message:
 def cluster_of(message: Message | MessageId) -> int:
     """Return a number that identifies the cluster from which a message was received.
 
-    The number counts how often the client had switched clusters for the namespace by then. It is 0
-    for an id that did not come from a received message.
+    The client counts its cluster switches for each namespace. The result is that count at the time
+    when the message arrived. It is 0 for an id that did not come from a received message.
     """
     return (
         message.entry.cluster if isinstance(message, Message) else getattr(message, "_cluster", 0)
@@ -198,7 +198,7 @@ def wrong_topic_error(message: Message, topic: str) -> InvalidArgument:
 
 
 def id_of(message: Message | MessageId) -> MessageId:
-    """Return the id of a message, or the given id.
+    """Return the id of a message. If the argument is already an id, return it unchanged.
 
     Raises InvalidArgument if the id cannot belong to a stored message, such as
     `MessageId.earliest`.

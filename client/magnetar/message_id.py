@@ -27,8 +27,8 @@ class _FromCluster:
 class MessageId(_FromCluster):
     """The position of a message in a topic. Ids of the same partition are totally ordered.
 
-    If a producer sends a duplicate and the broker no longer remembers where it stored the original,
-    the id has an `entry_id` of -1.
+    Sending a duplicate returns the id of the original message. If the broker no longer remembers
+    where it stored the original, the returned id has an `entry_id` of -1.
 
     Attributes:
         partition: The partition's index, or -1 if the topic is not partitioned.

@@ -17,7 +17,7 @@ from magnetar.errors import InvalidArgument
 SPAN_EXAMPLES: Final = "500ms, 90s, 30m, 1.5h or 7d"
 SIZE_EXAMPLES: Final = "500KB, 10MB or 1.5GB"
 MAX_CHARACTERS: Final = 64
-"""Longer quantities are refused, since they would be slow to parse."""
+"""The maximum length of a quantity's text. Longer texts would be slow to parse."""
 
 _PART = re.compile(r"\s*([0-9]+(?:\.[0-9]*)?|\.[0-9]+)\s*([a-z]+)", re.ASCII | re.IGNORECASE)
 _NUMBER = re.compile(r"[+-]?[0-9][0-9_]*(\.[0-9]*)?", re.ASCII)
@@ -83,7 +83,10 @@ def span_or_none_ms(text: str) -> int | None:
 
 
 def span_ms(text: str) -> int:
-    """Parse a duration into milliseconds. Raises InvalidArgument, also if the unit is missing."""
+    """Parse a duration into milliseconds.
+
+    Raises InvalidArgument if the text is not a duration or has no unit.
+    """
     found = _sum(text, _SPANS)
     if found is not None:
         return found

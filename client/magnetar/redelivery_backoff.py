@@ -57,7 +57,7 @@ class RedeliveryBackoff:
 
 @dataclass(frozen=True, slots=True)
 class ListedDelays:
-    """Redelivery delays from a list, whose last item repeats."""
+    """Redelivery delays from a list. Once the list is used up, its last delay repeats."""
 
     delays_ms: tuple[int, ...]
 
@@ -70,9 +70,10 @@ Backoffs = RedeliveryBackoff | ListedDelays
 
 
 def backoff_of(given: RedeliveryBackoff | Sequence[Delay] | None, flat_ms: int) -> Backoffs:
-    """Convert a `redelivery_backoff` argument. None means a constant delay of `flat_ms`.
+    """Convert the `redelivery_backoff` argument of a consumer to an object that computes delays.
 
-    Raises InvalidArgument if the argument or one of its delays is invalid.
+    If the argument is None, every delay is `flat_ms` milliseconds. Raises InvalidArgument if the
+    argument or one of its delays is invalid.
     """
     if isinstance(given, RedeliveryBackoff):
         return given
@@ -86,7 +87,7 @@ def backoff_of(given: RedeliveryBackoff | Sequence[Delay] | None, flat_ms: int) 
 
 
 def delay_ms_of(delay: Delay) -> int:
-    """Convert a delay to milliseconds. Raises InvalidArgument unless it is from 0 to 49 days."""
+    """Convert a delay to milliseconds. Raises InvalidArgument if it is negative or over 49 days."""
     seconds = delay.total_seconds() if isinstance(delay, timedelta) else delay
     if isinstance(seconds, bool) or not isinstance(seconds, int | float):
         raise InvalidArgument(f"a delay must be a timedelta or seconds, not {delay!r}")

@@ -1,8 +1,8 @@
 """Moves dead letters back to their original topics.
 
-The broker that owns the dead-letter topic does the work. It writes each message exactly once and
-only then acknowledges it, even across crashes. This module requests the redrive and reports its
-progress.
+The broker that owns the dead-letter topic does the work. It writes each message to the target topic
+exactly once, even across crashes. Only then does it acknowledge the dead letter. This module
+requests the move, which is called a redrive, and reports its progress.
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ class RedriveReport:
         moved: The number of messages that are durable in their target topics, and acknowledged in
             the dead-letter topic.
         unwanted: The number of messages that did not match `filter` and `tags`.
-        without_target: The number of messages that have no target, because they are not dead
-            letters and `to` was not given.
+        without_target: The number of messages that have no target topic. A message has no target if
+            it lacks the `dead_letter.*` properties and the call had no `to` argument.
         refused: The number of messages that their target topics refused.
         problem: The reason for the latest refusal or failed attempt, or an empty string.
         targets: The number of moved messages for each target topic.
@@ -75,7 +75,7 @@ class RedriveOptions:
     timeout_ms: int = 30_000
 
     def request(self, topic: str, max_messages: int, relay: bool) -> bytes:
-        """Return the serialized request for one topic or partition."""
+        """Return the serialized `RedriveRequest` for one dead-letter topic or partition."""
         return pb.RedriveRequest(
             topic=topic,
             subscription=self.subscription,
@@ -91,7 +91,7 @@ class RedriveOptions:
 async def redrive(
     connections: Connections, topic: TopicName, options: RedriveOptions, on_progress: OnProgress
 ) -> RedriveReport:
-    """Redrive a dead-letter topic at every site; see `Client.redrive`."""
+    """Move a topic's dead letters back at every site (cluster); see `Client.redrive`."""
     if options.to and TopicName.parse(options.to).base == topic.base:
         raise InvalidArgument(
             f"the target {options.to} is the dead-letter topic itself; name another topic"
@@ -118,9 +118,10 @@ async def _redrive_other_sites(
     total: RedriveReport | None,
     on_progress: OnProgress,
 ) -> RedriveReport | None:
-    """Move the dead letters at the service URL's other sites (clusters), and add up the reports.
+    """Move the dead letters at each remaining site (cluster), and return the combined report.
 
-    `total` is the report so far, or None if no site visited so far has the topic.
+    `total` is the report from the site that serves the namespace. It is None if that site does
+    not have the topic. The result is None if no site has the topic.
 
     Messages without `dead_letter.*` properties are skipped. Replication copies such messages to
     every site, so moving them here too would create duplicates. They are moved only at the site
@@ -163,7 +164,7 @@ async def _redrive_site(
     total: RedriveReport,
     on_progress: OnProgress,
 ) -> RedriveReport:
-    """Redrive the topic at one site, partition by partition."""
+    """Move a topic's dead letters back at one site (cluster), partition by partition."""
     partitions = 0
     if topic.partition < 0 and topic.persistent:
         deadline_s = connections.clock.monotonic_s() + connections.settings.operation_timeout_s
@@ -184,7 +185,7 @@ async def _redrive_topic(
     before: RedriveReport,
     on_progress: OnProgress,
 ) -> RedriveReport:
-    """Redrive one topic or partition.
+    """Move the dead letters of one topic or partition back.
 
     A failed attempt is retried only if the broker has not yet reported any progress.
     """
@@ -204,9 +205,9 @@ async def _redrive_topic(
 
 
 class _Attempt:
-    """One attempt to redrive one topic.
+    """One attempt to move the dead letters of one topic back.
 
-    The attribute `so_far` is the running report, which includes the topics that were redriven
+    The attribute `so_far` holds the running totals, which include the topics that were handled
     earlier.
     """
 

@@ -54,7 +54,7 @@ def using(request_id: str) -> Iterator[None]:
 
 
 def end() -> None:
-    """Clear the current request id before its `using` block ends.
+    """Clear the current request id early, before the enclosing `using` block ends.
 
     For example, a long-lived stream needs the id only until the stream is open.
     """
@@ -69,7 +69,7 @@ def current() -> str:
 
 
 def given_or_new(given: str, random: Random) -> str:
-    """Return the given id if it is safe to log, and otherwise a new one."""
+    """Return the given request id if it is safe to log. Otherwise generate a new id."""
     return given if _VALID.fullmatch(given) else f"{random.getrandbits(64):016x}"
 
 
@@ -82,8 +82,7 @@ def of_batch(batch: Buffer) -> str:
 
 
 def of_entry(body: Buffer) -> str:
-    """Return the request id of the batch in a stored entry, or an empty string if it has no
-    batch."""
+    """Return the request id of a stored entry's batch, or "" if the entry holds no batch."""
     try:
         return of_batch(parse_prefix(body)[1])
     except InvalidFrame:

@@ -16,9 +16,11 @@ _PREFIX = "scheduled:"
 class ScheduledId:
     """The permanent id of a delayed message, for `Producer.cancel` and `Producer.reschedule`.
 
-    It is not a position in the topic. When the message is delivered it gets a `MessageId`, and
-    keeps this id as `Message.scheduled_id`. If a producer sends a duplicate and the broker no
-    longer remembers where it stored the original, the id has an `entry_id` of -1.
+    This id is not a position in the topic. When the message is delivered, it gets a `MessageId` and
+    keeps this id as `Message.scheduled_id`.
+
+    Sending a duplicate returns the id of the original message. If the broker no longer remembers
+    where it stored the original, the returned id has an `entry_id` of -1.
 
     Attributes:
         partition: The partition's index, or -1 if the topic is not partitioned.

@@ -43,8 +43,9 @@ _SIZES: Final = ((1 << 40, "TiB"), (1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10,
 class Setting:
     """The declaration of one setting. Its bounds are inclusive.
 
-    `at_least` names another setting, whose value is a lower bound for this one. If `section` is
-    set, the generated documentation starts a new section with that heading at this setting.
+    If `at_least` names another setting, this setting must not be smaller than the named setting. If
+    `section` is set, it is the heading of a new section in the generated documentation, and that
+    section begins with this setting.
     """
 
     key: str
@@ -91,7 +92,9 @@ class Setting:
         return f"from {self.shown(self.minimum)} to {self.shown(self.maximum)}"
 
     def shown(self, number: Number) -> str:
-        """Format a value with the largest unit that keeps it whole. `read` can parse the result."""
+        """Format a value in the largest unit that gives a whole number. `read` can parse the
+        result.
+        """
         unit = unit_of(self.key)
         if unit is None:
             return f"{number:,}" if isinstance(number, int) else f"{number:,g}"
@@ -127,14 +130,18 @@ def setting(
 ) -> Any:
     """Declare a dataclass field as a setting.
 
-    `at_least` names another field of the same class, whose value is a lower bound for this one.
+    If `at_least` names another field of the same class, this setting must not be smaller than that
+    field.
     """
     line = (minimum, maximum, meaning, at_least, section)
     return dataclasses.field(default=default, metadata={_SETTING: line})
 
 
 def group(kind: type[Any], name: str = "") -> Any:
-    """Declare a field that holds nested settings. With a `name`, their keys begin with `name.`."""
+    """Declare a dataclass field that holds a group of nested settings.
+
+    If a name is given, the keys of the nested settings start with that name and a dot.
+    """
     return dataclasses.field(default_factory=kind, metadata={_GROUP: (kind, name)})
 
 

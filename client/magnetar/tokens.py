@@ -36,7 +36,7 @@ CURVES: Final = {"secp256r1": "ES256", "secp384r1": "ES384", "secp521r1": "ES512
 EDWARDS: Final = "EdDSA"
 ALGORITHMS: Final = (*SECRET_ALGORITHMS, *RSA_ALGORITHMS, *CURVES.values(), EDWARDS)
 _CLOCK_SKEW_S: Final = 30
-"""How far the token issuer's clock may be ahead of this one.
+"""How far the token issuer's clock may be ahead of the local clock.
 
 A token is accepted this long before it becomes valid, but never after it expires.
 """
@@ -92,8 +92,10 @@ class Key:
 
     @classmethod
     def from_jwk(cls, fields: object) -> Key | None:
-        """Convert a JSON Web Key. Return None unless it is a public signature key of a known
-        type."""
+        """Convert a JSON Web Key to a `Key`.
+
+        Return None if it is not a public signature key, or if its type is unknown.
+        """
         if not isinstance(fields, dict) or fields.get("use", "sig") != "sig" or "d" in fields:
             return None
         try:
@@ -120,12 +122,12 @@ class Key:
 
 
 class WrongKey(Unauthorized):
-    """None of the keys has signed the token."""
+    """The token was not signed with any of the verifier's keys."""
 
 
 @dataclass(frozen=True, slots=True)
 class Verifier:
-    """Verifies tokens. If `audience` or `issuer` is set, a token must contain that value."""
+    """Verifies tokens. If an audience or an issuer is configured, a token's claim must match it."""
 
     audience: str = ""
     issuer: str = ""
@@ -136,7 +138,8 @@ class Verifier:
     def identity(self, token: str, keys: Sequence[Key]) -> Identity:
         """Verify a token and return its identity.
 
-        Raises Unauthorized, whose message names a remedy and never contains the token.
+        Raises Unauthorized if the token is invalid. The error message suggests a remedy and never
+        contains the token.
         """
         check_token_size(token)
         try:
@@ -213,8 +216,8 @@ class Verifier:
 def _names(claims: dict[str, Any], path: str) -> list[str]:
     """Return the names in a claim, which holds a string or a list of strings.
 
-    Dots in `path` select nested objects. Keys may contain dots too, so the longest matching key
-    wins.
+    `path` is the claim's name, in which dots select nested objects. A key may itself contain dots.
+    If several keys match the path, the longest key is used.
     """
     found = _claim(claims, path)
     names = found if isinstance(found, list) else [found]
@@ -254,8 +257,8 @@ def _content(where: str) -> bytes:
 def _asymmetric_key(content: bytes, where: str) -> Any:
     """Load a private or public key from PEM, DER (as Pulsar writes it) or Base64.
 
-    Returns None if the content is a secret. A public key must never be mistaken for a secret,
-    because anyone who has it could then sign tokens.
+    Returns None if the content is a shared secret. A public key must never be mistaken for a shared
+    secret, because anyone who has the public key could then sign tokens.
     """
     for load in _LOADERS:
         for unpack in (bytes, b64decode, as_ascii):

@@ -132,6 +132,6 @@ def _check_local(local: str, text: str) -> None:
 
 
 def is_reply_topic(name: TopicName) -> bool:
-    """Return whether this is the name of a topic on which a client receives replies to requests."""
+    """Return whether the name belongs to a reply topic, where a client receives its replies."""
     generated = re.fullmatch(f"{REPLY_PREFIX}[0-9a-f]{{32}}", name.local)
     return not name.persistent and generated is not None

@@ -27,7 +27,7 @@ from magnetar.receiving.consuming import Consumer
 from magnetar.scheduled_id import ScheduledId
 
 MAX_OPEN_SPANS: Final = 20_000
-"""The maximum number of open `send` spans. Above it, the oldest span is dropped.
+"""The maximum number of open `send` spans. Above this limit, the oldest span is dropped.
 
 If `Producer.send` refuses a message, the message's span is never ended. Without this limit, such
 spans would pile up.

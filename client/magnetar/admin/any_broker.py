@@ -14,12 +14,12 @@ from magnetar.wire.errors import to_exception
 
 
 class AnyBroker:
-    """A `Transport` that tries each broker in turn, starting with the last that responded.
+    """A `Transport` that tries each broker in turn. It starts with the broker that responded last.
 
     A call that is not idempotent is retried only if it is certain that no broker executed it.
 
-    The service URL may list several sites (clusters). Calls then go to the site that serves
-    `namespace`. If `namespace` is empty, they go to the first site.
+    The service URL may list several clusters, which are called sites. Calls then go to the site
+    that serves the given namespace. If `namespace` is empty, calls go to the first site.
     """
 
     def __init__(self, connections: Connections, namespace: str = "") -> None:

@@ -18,12 +18,12 @@ class PeerOptions(TypedDict, total=False):
 
     Attributes:
         admin_url: The URL of the peer's REST API, for operators and tools.
-        token: The token with which brokers authenticate to the peer. Its role must be a replication
-            role or a superuser there.
-        tls_trust_certs: The path, on each broker of this cluster, of the certificate authorities
-            for the peer. By default, each broker uses its own.
+        token: The token with which brokers authenticate to the peer. On the peer, the token's role
+            must be a replication role or a superuser.
+        tls_trust_certs: The path of the CA certificates that verify the peer. The file must exist
+            on each broker of this cluster. By default, each broker uses its own CA certificates.
         tls_certificate: The path, on each broker, of the certificate to present to the peer. By
-            default, each broker uses its own.
+            default, each broker presents its own certificate.
         tls_key: The path, on each broker, of the private key for `tls_certificate`.
     """
 
@@ -113,23 +113,24 @@ class Clusters:
         )
 
     async def failover(self, namespace: str, to: str, *, force: bool = False) -> FailoverStatus:
-        """Make one cluster the only one that accepts a namespace's producers.
+        """Switch a namespace's producers to one cluster, which becomes the active cluster.
 
-        The other clusters stop accepting producers and replicate their remaining messages to `to`.
-        This call does not wait for them, so repeat it until `waiting` in the result is empty.
+        The other clusters stop accepting producers and replicate their remaining messages to the
+        active cluster. This call does not wait for that replication. Repeat the call until the
+        result's `waiting` field is empty.
 
         Args:
             namespace: The namespace, as `tenant/namespace`.
             to: The name of the cluster that becomes active.
-            force: Whether to switch immediately, without contacting the other clusters. Use it when
-                one of them is lost.
+            force: Whether to switch immediately, without contacting the other clusters. Use this
+                option when a cluster is lost.
 
         Returns:
             The progress of the failover.
 
         Raises:
-            InvalidArgument: The namespace is not replicated to `to`, or a required cluster is
-                unreachable.
+            InvalidArgument: The namespace is not replicated to the named cluster, or a required
+                cluster is unreachable.
             ResourceNotFound: The namespace does not exist.
         """
         request = pb.FailoverRequest(namespace=namespace, to_cluster=to, force=force)

@@ -1,6 +1,6 @@
-"""Converts between the administration result types and the messages of `admin.proto`.
+"""Converts between the administration result types and the protobuf messages of `admin.proto`.
 
-A type and its message have the same field names, so one generic rule converts all of them. A test
+Each type has the same field names as its message, so the conversion copies fields by name. A test
 checks that the names match.
 """
 

@@ -43,8 +43,8 @@ class Messages:
             from_ms: The time, in milliseconds since the epoch.
 
         Returns:
-            One id for each partition that has such a message. A topic without partitions has at
-            most one.
+            The id of the first matching message in each partition. Partitions without a match are
+            left out. For a topic without partitions, there is at most one id.
 
         Raises:
             TopicNotFound: The topic does not exist.
@@ -60,7 +60,8 @@ class Messages:
             topic: The topic's name.
 
         Returns:
-            One id for each partition that is not empty. A topic without partitions has at most one.
+            One id for each partition that is not empty. For a topic without partitions, there is at
+            most one id.
 
         Raises:
             TopicNotFound: The topic does not exist.

@@ -78,7 +78,8 @@ class Schedule:
             scheduled_id: The id that `send` or `list` returned for the message.
 
         Returns:
-            `CANCELLED`, `DELIVERED` if it is too late, or `UNKNOWN`.
+            `CANCELLED` on success, `DELIVERED` if the message was already delivered, or `UNKNOWN`
+            if the broker has no record of the message.
 
         Raises:
             TopicNotFound: The topic does not exist.
@@ -110,8 +111,8 @@ class Schedule:
                 delay and use `deliver_at_ms`.
 
         Returns:
-            `MOVED`, `DELIVERED` if it is too late, `CANCELLED` if the message was cancelled
-            earlier, or `UNKNOWN`.
+            `MOVED` on success, `DELIVERED` if the message was already delivered, `CANCELLED` if it
+            was cancelled earlier, or `UNKNOWN` if the broker has no record of it.
 
         Raises:
             TopicNotFound: The topic does not exist.

@@ -1,6 +1,6 @@
 """Result types for delayed messages.
 
-The field names match the messages in `admin.proto`, which `codec` relies on.
+The field names must match those in `admin.proto`, because the `codec` module copies fields by name.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ class ScheduleOutcome(Enum):
     MOVED = "moved"
     """The message will be delivered only at the new time."""
     DELIVERED = "delivered"
-    """It is too late, because the message became due and was appended to the topic."""
+    """The message is already in the topic, so it can no longer be cancelled or rescheduled."""
     UNKNOWN = "unknown"
     """The message does not exist, or it was delivered or cancelled long ago."""
 

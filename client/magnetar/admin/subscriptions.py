@@ -25,8 +25,8 @@ class Subscriptions:
     ) -> None:
         """Create a durable subscription.
 
-        Its first consumer decides its type. On a partitioned topic, it is created in the partitions
-        that lack it.
+        The first consumer that connects decides the subscription's type. On a partitioned topic,
+        the subscription is created in each partition that does not have it yet.
 
         Args:
             topic: The topic's name.
@@ -235,9 +235,9 @@ class Subscriptions:
             subscription: The subscription's name.
             max_messages: The maximum number of messages, from 1 to 1,000.
             member: For a broadcast subscription, one consumer's name. It is required if the
-                subscription has several.
-            after: For the next page, the last id seen so far in each partition. Empty means the
-                start of the backlog.
+                subscription has several consumers.
+            after: To get the next page, pass the last id that you received from each partition.
+                Empty means the start of the backlog.
 
         Returns:
             The messages that match the subscription's filter. There are fewer than `max_messages`
@@ -247,8 +247,8 @@ class Subscriptions:
         Raises:
             TopicNotFound: The topic does not exist.
             SubscriptionNotFound: The subscription or member does not exist.
-            InvalidArgument: `max_messages` is out of range, `member` is required, or an id in
-                `after` belongs to another topic.
+            InvalidArgument: `max_messages` is out of range, `member` is required but missing, or an
+                id in `after` belongs to another topic.
             NotSupported: The broker runs an older version that does not support `after`.
         """
         request = pb.PeekMessagesRequest(

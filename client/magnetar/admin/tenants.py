@@ -150,7 +150,9 @@ class Namespaces:
         return read(NamespaceInfo, reply.namespace)
 
     async def delete(self, namespace: str) -> None:
-        """Delete a namespace that has no topics, and any topic policies stored in it.
+        """Delete a namespace, which must have no topics.
+
+        Any topic policies that are stored in the namespace are deleted too.
 
         Args:
             namespace: The namespace, as `tenant/namespace`.
@@ -166,9 +168,9 @@ class Namespaces:
 class Policies:
     """Reads and changes policies, as `client.admin.policies`.
 
-    Each call applies to a namespace, to a topic, or to the cluster if neither is given. A topic's
-    policies override its namespace's, which override the cluster's. `effective` lists all policies
-    and their meanings.
+    Each call applies to the given namespace or topic. If neither is given, the call applies to the
+    cluster. Topic policies override namespace policies, and namespace policies override cluster
+    policies. The `effective` method lists all policies and their meanings.
     """
 
     def __init__(self, transport: Transport) -> None:

@@ -1,6 +1,6 @@
 """Result types for topics, subscriptions and messages.
 
-The field names match the messages in `admin.proto`, which `codec` relies on.
+The field names must match those in `admin.proto`, because the `codec` module copies fields by name.
 """
 
 from __future__ import annotations
@@ -16,7 +16,8 @@ from magnetar.scheduled_id import ScheduledId
 Where = MessageId | InitialPosition | int
 """A position in a topic: a message id, `Earliest`, `Latest`, or a time.
 
-A time is in milliseconds since the epoch, and selects the first message stored at or after it.
+A time is in milliseconds since the epoch. It selects the first message that was stored at or after
+that time.
 """
 
 
@@ -29,8 +30,8 @@ class TopicInfo:
         partitions: The number of partitions. 0 means that the topic is not partitioned.
         created_ms: The creation time, in milliseconds since the epoch.
         terminated: Whether the topic, with all its partitions, no longer accepts messages.
-        owner: The id of the broker that serves the topic. Empty if no broker does, or if the topic
-            is partitioned, because each partition has its own owner.
+        owner: The id of the broker that serves the topic. Empty if the topic has no owner. Also
+            empty for a partitioned topic, because each partition has its own owner.
         properties: The key-value pairs stored with the topic.
     """
 
@@ -144,7 +145,7 @@ class ConsumerStats:
         consumer_id: The id that the broker assigned to the consumer.
         permits: The number of further messages that the consumer is ready to receive.
         delivered_messages: The number of messages delivered to the consumer.
-        unacknowledged_messages: The number of those that it has not yet acknowledged.
+        unacknowledged_messages: The number of delivered messages that are not yet acknowledged.
         active: Whether the consumer receives messages. False only for the standby consumers of a
             failover subscription.
     """
@@ -202,8 +203,9 @@ class QuotaStats:
 class SubscriptionStats:
     """The statistics of a subscription.
 
-    In a broadcast subscription, each named consumer is a member with its own position. The backlog
-    is then that of the member furthest behind, and the other counts are sums over all members.
+    In a broadcast subscription, each named consumer is a member with its own position. Such a
+    subscription reports the backlog of its slowest member. All other counts are sums over the
+    members.
 
     Attributes:
         name: The name of the subscription or member.
@@ -217,19 +219,19 @@ class SubscriptionStats:
         redelivering_messages: The messages in the backlog that wait to be delivered again.
         outgoing: The traffic to consumers.
         consumers: The connected consumers.
-        blocked: The reasons why delivery is blocked. Empty if it is not.
+        blocked: The reasons why delivery is blocked. Empty if delivery is not blocked.
         expired_messages: The number of messages that expired since the broker loaded the topic.
         dead_lettered_messages: The number of messages moved to the dead-letter topic since the
             broker loaded the topic.
         dropped_messages: The number of messages dropped unconsumed since the broker loaded the
             topic.
-        delayed_messages: The redelivering messages whose redelivery delay has not yet passed.
+        delayed_messages: The messages that wait for their redelivery delay to pass.
         dead_lettering_messages: The messages that are being moved to the dead-letter topic.
         set_aside_messages: The messages that wait because their key or consumer is busy.
         held_keys: The number of keys that are blocked by a failed message with that key.
-        draining_keys: The number of keys that moved to another consumer, and are blocked until the
-            previous consumer has finished their messages.
-        hold_failed_keys: Whether later messages of a key wait for a failed one.
+        draining_keys: The number of keys that are moving to another consumer. Each key is blocked
+            until the previous consumer has finished the key's messages.
+        hold_failed_keys: Whether a failed message blocks the later messages with the same key.
         max_deliveries: The number of deliveries after which a message becomes a dead letter. 0
             means no limit.
         dead_letter_topic: The topic that receives the dead letters.
@@ -266,15 +268,15 @@ class SubscriptionStats:
 
 @dataclass(frozen=True, slots=True)
 class SubscriptionLag:
-    """The replication lag of one subscription's acknowledgements to one peer.
+    """How far a peer cluster lags behind the acknowledgements of one subscription.
 
     Attributes:
         name: The subscription's name.
         pending_acknowledgements: The number of acknowledgements that the peer has not confirmed.
         confirmed_acknowledgements: The number of acknowledgements that the peer has confirmed.
         pending_bytes: The estimated size of the stored messages with pending acknowledgements.
-        pending_seconds: The age of the oldest pending acknowledgement, accurate to 5 s. It is at
-            most the time since the topic was loaded.
+        pending_seconds: The age of the oldest pending acknowledgement, accurate to 5 s. The
+            reported age never exceeds the time since the topic was loaded.
     """
 
     name: str
@@ -296,7 +298,7 @@ class ReplicationStats:
         backlog_seconds: The age of the oldest of those messages.
         pending_acknowledgements: The number of acknowledgements that the peer has not confirmed.
         subscriptions: The lag of each replicated subscription.
-        waiting: The reason why replication is blocked. Empty if it is not.
+        waiting: The reason why replication is blocked. Empty if replication is not blocked.
         outgoing: The traffic to the peer.
         dropped_messages: The number of messages that a backlog quota or a truncation removed before
             the peer confirmed them.
@@ -320,9 +322,10 @@ class OriginStats:
 
     Attributes:
         cluster: The name of the cluster in which the messages were published.
-        complete_until_ms: A time on that cluster's clock, in milliseconds since the epoch.
-            Replication is complete for all messages whose publish that cluster had confirmed by
-            this time, except those that were dropped there. 0 if it is unknown.
+        complete_until_ms: The time up to which replication is complete, or 0 if unknown. It is in
+            milliseconds since the epoch, on the origin cluster's clock. Every message that the
+            origin had confirmed to its producer by then has arrived, unless the origin dropped the
+            message.
     """
 
     cluster: str
@@ -352,7 +355,7 @@ class TopicStats:
         producers: The connected producers.
         waiting_producers: The number of producers that wait for exclusive access.
         subscriptions: The statistics of each subscription.
-        blocked: The reasons why the topic is blocked or throttled. Empty if it is not.
+        blocked: The reasons why the topic is blocked or throttled. Empty if there are none.
         scheduled_messages: The number of delayed messages that are not yet delivered.
         next_due_ms: The time when the next delayed message is due, in milliseconds since the epoch.
             0 if there is none.
@@ -360,12 +363,14 @@ class TopicStats:
         dead_lettered_messages: The sum of `dead_lettered_messages` over all subscriptions.
         dropped_messages: The number of messages dropped unconsumed since the broker loaded the
             topic.
-        quota: The backlog quota. None for a partitioned topic, because each partition has its own.
+        quota: The backlog quota. None for a partitioned topic, because each partition has its own
+            quota.
         partitions: The statistics of each partition, in order.
         replication: The replication backlog for each peer.
         origins: The progress of replication from each other cluster.
         standby: The reason why this cluster refuses producers, for example after a failover. Empty
-            while producers are accepted, and until pending publishes have finished.
+            while producers are accepted. When the cluster starts refusing producers, this field
+            stays empty until the pending publishes have finished.
     """
 
     topic: str
@@ -403,14 +408,15 @@ class FailoverStatus:
 
     Attributes:
         active_cluster: The cluster that is or becomes active.
-        waiting: The reason why the failover is not finished, or empty if it is finished. The other
-            fields below are set only when it is finished.
-        origins: For each other cluster, the time up to which the active cluster has its messages.
-        gaps: Up to 100 descriptions of data that could not be replicated. Empty with `force`,
-            because the other clusters are not checked.
-        incomplete_subscriptions: The number of subscriptions, counted per partition, that are
-            missing in the active cluster or lack part of their backlog there. Their descriptions
-            come first in `gaps`.
+        waiting: The reason why the failover is not finished, or empty if it is finished. The fields
+            below are set only after the failover has finished.
+        origins: For each other cluster, the time up to which its messages have reached the active
+            cluster.
+        gaps: Up to 100 descriptions of data that could not be replicated. Empty after a forced
+            failover, which does not check the other clusters.
+        incomplete_subscriptions: The number of subscriptions that are missing in the active cluster
+            or lack part of their backlog there. A subscription counts once per affected partition.
+            These subscriptions are listed first in `gaps`.
     """
 
     active_cluster: str
@@ -520,7 +526,7 @@ class StoredMessage:
 
 
 class PeekedMessages(tuple[StoredMessage, ...]):
-    """The result of a peek, which is a tuple of `StoredMessage`.
+    """The messages that a peek found, as a tuple of `StoredMessage`.
 
     In each partition, one peek reads at most 10,000 entries and returns at most 4 MiB.
 
@@ -529,8 +535,9 @@ class PeekedMessages(tuple[StoredMessage, ...]):
         stopped_at: The initial value of the attribute `stopped_at`.
 
     Attributes:
-        stopped_at: For each partition in which the peek reached a limit, the id of the last message
-            that it examined. Pass these as `after` to continue. Empty if no limit was reached.
+        stopped_at: The id of the last examined message in each partition where the peek reached a
+            limit. To continue, pass these ids as the `after` argument of the next peek. Empty if no
+            limit was reached.
     """
 
     stopped_at: tuple[MessageId, ...]

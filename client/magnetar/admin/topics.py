@@ -171,14 +171,14 @@ class Topics:
     async def terminate(self, topic: str) -> tuple[MessageId, ...]:
         """Stop a topic from accepting messages, permanently.
 
-        Consumers can still read up to its end.
+        Consumers can still read the existing messages.
 
         Args:
             topic: The topic's name.
 
         Returns:
-            The id of the last message of each partition that is not empty. A topic without
-            partitions has at most one.
+            The id of the last message of each partition that is not empty. For a topic without
+            partitions, there is at most one id.
 
         Raises:
             TopicNotFound: The topic does not exist.
@@ -206,16 +206,16 @@ class Topics:
         return (await invoke(self._transport, "TruncateTopic", request, pb.CountReply)).count
 
     async def unload(self, topic: str) -> None:
-        """Close a topic on its owner.
+        """Close a topic on the broker that serves it.
 
-        Clients reconnect automatically, which loads the topic again.
+        The topic is loaded again when its clients reconnect, which they do automatically.
 
         Args:
             topic: The topic's name.
 
         Raises:
             TopicNotFound: The topic does not exist.
-            NotSupported: The topic is non-persistent, because its messages would be lost.
+            NotSupported: The topic is non-persistent, so unloading would lose its messages.
         """
         await invoke(
             self._transport, "UnloadTopic", pb.TopicRequest(topic=full(topic)), pb.DoneReply

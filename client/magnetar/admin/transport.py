@@ -74,7 +74,10 @@ class Transport(Protocol):
 
 
 async def invoke(transport: Transport, method: str, request: Message, kind: type[Reply]) -> Reply:
-    """Call `method` and return its reply as a `kind`. Raises the error in the reply, if any."""
+    """Send an administration request, and parse the reply as the protobuf type `kind`.
+
+    If the reply reports an error, raise the matching exception.
+    """
     frame = await transport.call(method, request)
     try:
         reply = kind.FromString(frame)

@@ -1,6 +1,6 @@
 """Result types for tenants, namespaces, policies, access control, brokers and bookies.
 
-The field names match the messages in `admin.proto`, which `codec` relies on.
+The field names must match those in `admin.proto`, because the `codec` module copies fields by name.
 """
 
 from __future__ import annotations
@@ -119,7 +119,7 @@ class BrokerLoad:
         broker_id: The broker's id.
         load: Messages per second plus KiB per second, in and out, over the last 10 to 20 seconds.
         topics: The number of topics and partitions that the broker serves.
-        movable: The busiest of the topics that load balancing may now move to another broker.
+        movable: The busiest topics that load balancing is currently allowed to move.
     """
 
     broker_id: str

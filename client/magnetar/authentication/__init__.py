@@ -1,7 +1,7 @@
 """Client credentials. The classes have the same names and arguments as in pulsar-client.
 
 The client reads its credentials at the start of every call or stream, and periodically while
-streams are open. They never appear in a `repr` or an error message.
+streams are open. Credentials never appear in a `repr` or an error message.
 
 - `token`: a bearer token.
 - `oauth2`: tokens from an OAuth 2.0 identity provider.
@@ -48,9 +48,10 @@ class Authentication(Protocol):
 
 
 def from_environment() -> Authentication | None:
-    """Create the credentials that a client uses if it is given no `authentication`.
+    """Create a client's default credentials from environment variables.
 
-    The first variable that is set decides: `MAGNETAR_TOKEN_FILE`, `MAGNETAR_TOKEN`,
+    A client uses these credentials if it has no `authentication` argument. The first of these
+    variables that is set selects the method: `MAGNETAR_TOKEN_FILE`, `MAGNETAR_TOKEN`,
     `MAGNETAR_OAUTH2_FILE`, or `MAGNETAR_USERNAME` with `MAGNETAR_PASSWORD_FILE` or
     `MAGNETAR_PASSWORD`.
 
@@ -58,8 +59,8 @@ def from_environment() -> Authentication | None:
         The credentials, or None if none of the variables is set.
 
     Raises:
-        InvalidArgument: A value is invalid, the OAuth2 or password file cannot be read, or a
-            user name has no password.
+        InvalidArgument: A value is invalid, the OAuth2 or password file cannot be read, or a user
+            name has no password.
     """
     if file := os.environ.get(TOKEN_FILE_VARIABLE):
         return AuthenticationToken(Path(file))
@@ -77,16 +78,17 @@ def from_environment() -> Authentication | None:
 def certificate_files(
     authentication: Authentication | None, certificate: str | None, key: str | None
 ) -> tuple[str | None, str | None]:
-    """Choose the client certificate, which may be combined with other credentials.
+    """Choose the files of the client's TLS certificate and private key.
 
     Args:
-        authentication: The client's credentials. An `AuthenticationTLS` takes precedence.
+        authentication: The client's credentials. If they are an `AuthenticationTLS`, its files
+            override the other two arguments.
         certificate: The path of the certificate file, or None.
         key: The path of the private key file, or None.
 
     Returns:
         The paths of the certificate and the key, each of which may be None. If the arguments give
-        neither, they come from `MAGNETAR_TLS_CERTIFICATE` and `MAGNETAR_TLS_KEY`.
+        neither path, the paths come from `MAGNETAR_TLS_CERTIFICATE` and `MAGNETAR_TLS_KEY`.
     """
     if isinstance(authentication, AuthenticationTLS):
         return authentication.certificate_path, authentication.private_key_path

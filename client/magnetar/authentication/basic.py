@@ -11,12 +11,13 @@ from magnetar.errors import InvalidArgument
 class AuthenticationBasic:
     """Authenticates as a user in the brokers' password file or LDAP directory.
 
-    Use it with a `magnetar+tls://` URL, because the password is not otherwise encrypted.
+    Use it with a `magnetar+tls://` URL, because only TLS encrypts the password.
 
     Args:
         username: The user name, which must not contain a colon.
         password: The password.
-        method: Must be `"basic"`, also for LDAP. It exists for compatibility with pulsar-client.
+        method: Must be `"basic"`, even for an LDAP user. This argument exists for compatibility
+            with pulsar-client.
         auth_params_string: A JSON object with the keys `username`, `password` and optionally
             `method`. If it is given, the other arguments are ignored.
 

@@ -1,4 +1,4 @@
-"""Access tokens from an identity provider, by the client credentials grant (RFC 6749, 4.4)."""
+"""Fetches access tokens with the OAuth 2.0 client credentials grant (RFC 6749, section 4.4)."""
 
 from __future__ import annotations
 
@@ -62,8 +62,8 @@ class AuthenticationOauth2:
     async def header(self) -> str:
         """Return the `authorization` header for a new call.
 
-        This waits for the provider only if there is no valid token. Otherwise tokens are renewed in
-        the background.
+        The call waits for the identity provider only if there is no valid token. A token that is
+        still valid is renewed in the background.
 
         Returns:
             `Bearer`, followed by the access token.
@@ -82,8 +82,9 @@ class AuthenticationOauth2:
         return self._token.header
 
     def _renew(self) -> asyncio.Future[None]:
-        """Start fetching a token, or return the fetch that is already running in this event
-        loop.
+        """Start fetching a token unless this event loop is already fetching one.
+
+        Return the future of the fetch.
         """
         renewal = self._renewal
         if not renewal or renewal.done() or renewal.get_loop() is not asyncio.get_running_loop():

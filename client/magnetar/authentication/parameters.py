@@ -12,8 +12,8 @@ from magnetar.errors import InvalidArgument
 def fields_of(text: str | bytes, what: str) -> dict[str, str]:
     """Parse a JSON object, and return its string fields.
 
-    Java-style keys such as `issuerUrl` become `issuer_url`. `what` names the input in errors.
-    Raises InvalidArgument.
+    Java-style keys such as `issuerUrl` become `issuer_url`. The `what` argument names the input in
+    error messages. Raises InvalidArgument if the text is invalid.
     """
     try:
         found = json.loads(text.removeprefix("\ufeff") if isinstance(text, str) else text)

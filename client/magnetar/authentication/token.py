@@ -20,8 +20,8 @@ class AuthenticationToken:
 
     Args:
         token: The token itself, the file that contains it, or a function that returns it. Give a
-            file as a `Path`, or as a string that starts with `file:`. It is read again whenever it
-            changes. A function is called in the event loop, so it must not block.
+            file as a `Path`, or as a string that starts with `file:`. The file is read again
+            whenever it changes. A function is called in the event loop, so it must not block.
 
     Raises:
         InvalidArgument: `token` has another type, or is a string that is not a valid token.

@@ -41,11 +41,11 @@ _KUBERNETES_VARIABLE: Final = re.compile(
 class Commands(TyperGroup):
     """The root command group.
 
-    If the user forgets `admin` before a command, the error suggests adding it.
+    If the user forgets `admin` before a command, the error message suggests the full command.
     """
 
     def main(self, *args: Any, **options: Any) -> Any:
-        """Run without Typer's expansion of `*`, `~` and `$` in arguments on Windows."""
+        """Run the command, with Typer's expansion of `*`, `~` and `$` on Windows turned off."""
         return super().main(*args, **(options | {"windows_expand_args": False}))
 
     def invoke(self, ctx: Any) -> Any:
@@ -169,7 +169,7 @@ add_plugins(app)
 def _log_retries() -> None:
     """Log retries to stderr, so that the user sees what a command is waiting for.
 
-    Server commands later replace this with their own logging configuration.
+    Server commands later replace this logging configuration with their own.
     """
     logging.getLogger("magnetar.links.attempts").setLevel(logging.INFO)
     if logging.lastResort is not None:
@@ -191,7 +191,10 @@ def _forget_service_links() -> None:
 
 
 def _error_text(error: MagnetarError) -> str:
-    """Format an error with its public class name, and a hint if no server was reached."""
+    """Format an error as its public class name and its message.
+
+    If no server could be reached, a hint is appended.
+    """
     name = next(one.__name__ for one in type(error).__mro__ if one.__module__ == errors.__name__)
     reached = (
         error.from_broker

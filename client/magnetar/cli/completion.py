@@ -1,4 +1,4 @@
-"""Shell completion of names from the cluster that the command would connect to.
+"""Shell completion of names, such as topic names, which are fetched from the cluster.
 
 Completion never prints an error. After a failure it just offers fewer names.
 """
@@ -29,9 +29,10 @@ _PLAIN: Final = re.compile(r"[\w./:=@+-]*")
 def _from_cluster(
     find: Callable[[Admin, str, typer.Context], Iterable[str]],
 ) -> Callable[[typer.Context, str], list[str]]:
-    """Turn `find` into a completion callback that connects to the cluster.
+    """Turn a function that finds names into a completion callback.
 
-    `find` receives the administration API, the incomplete word and the command's context.
+    The callback connects to the cluster. It then calls `find` with the administration API, the
+    incomplete word and the command's context.
     """
 
     def complete(context: typer.Context, incomplete: str) -> list[str]:
@@ -66,10 +67,11 @@ def _children(admin: Admin, typed: str, persistent: bool) -> list[str]:
 
 
 def _descend(admin: Admin, typed: str, parts: int, persistent: bool = True) -> list[str]:
-    """Complete a tenant/namespace/topic name, up to `parts` slash-separated parts.
+    """Complete a name of the form tenant/namespace/topic.
 
-    If only one tenant or namespace matches, the names inside it are returned instead. Otherwise the
-    shell would treat the single match as a finished word and add a space after it.
+    The `parts` argument is the maximum number of slash-separated parts in a result. If only one
+    tenant or namespace matches, the names inside it are returned instead. Otherwise the shell would
+    treat the single match as a finished word and add a space after it.
     """
     found = _children(admin, typed, persistent)
     if len(found) == 1 and typed.count("/") + 1 < parts:

@@ -48,9 +48,10 @@ def connected(url: str) -> Iterator[Client]:
 def warn_of_new_topics(
     client: Client, topics: Iterable[str], since_ms: int, *, may_be_patterns: bool = False
 ) -> None:
-    """Warn if this command created a topic whose name looks like a typo or a pattern.
+    """Warn if this command created a topic and the topic's name looks like a typo or a pattern.
 
-    The warning is printed only if stderr is a terminal.
+    A topic counts as new if it was created at or after `since_ms`. The warning is printed only if
+    stderr is a terminal.
     """
     if not sys.stderr.isatty():
         return
@@ -80,7 +81,8 @@ def now_ms() -> int:
 def similar_topic_hint(admin: Admin, name: TopicName) -> str:
     """Return a "did you mean" hint for a misspelt topic, or "" if no name is similar.
 
-    Names that differ only in case are suggested. Names that differ only in digits are not.
+    The comparison ignores case. A topic is not suggested if its name differs only in digits, as
+    `orders-2` does from `orders-1`.
     """
     from difflib import get_close_matches
 

@@ -35,7 +35,10 @@ _TYPED: Final = f"{__name__}.typed"
 
 
 def _connection_options(command: Any) -> list[Any]:
-    """Return the global options that reach the SDK's client through environment variables."""
+    """Return the global connection options, such as `--token-file`.
+
+    Their values are passed to the SDK's client in environment variables.
+    """
     return [
         option
         for option in command.find_root().command.params
@@ -142,7 +145,7 @@ def use(
     name: Annotated[str, _NAME] = "",
     none: Annotated[bool, typer.Option("--none", help="Use no context.")] = False,
 ) -> None:
-    """Choose the context for commands that have no URL."""
+    """Choose the context that commands use when no URL is given."""
     if bool(name) == none:
         raise InvalidArgument("give the name of a context, or --none")
     saved = SavedContexts.read()

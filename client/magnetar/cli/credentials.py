@@ -1,4 +1,4 @@
-"""The global authentication options, which reach clients through environment variables."""
+"""The global authentication options. Their values are passed to clients in the environment."""
 
 from __future__ import annotations
 
@@ -67,8 +67,9 @@ Key = Annotated[
 def export(context: typer.Context) -> None:
     """Copy the authentication options from the command line into the environment.
 
-    `--token-file`, `--oauth2-file` and `--username` each replace any authentication method that the
-    environment selects. Raises InvalidArgument if more than one of the three is given.
+    The options `--token-file`, `--oauth2-file` and `--username` each select an authentication
+    method, which overrides any method set in the environment. Raises InvalidArgument if more than
+    one of these options is given.
     """
     ours = (*VARIABLES, PASSWORD_FILE_VARIABLE, CERTIFICATE_VARIABLE, KEY_VARIABLE)
     typed = {

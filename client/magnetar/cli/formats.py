@@ -46,7 +46,10 @@ _CONTEXT = inspect.Parameter("context", inspect.Parameter.KEYWORD_ONLY, annotati
 
 
 def with_json_switch(command: Callable[..., None]) -> Callable[..., None]:
-    """Add `--json` to a command that has an `output` parameter. An explicit `-o` overrides it."""
+    """Add a `--json` option to a command that has an `output` parameter.
+
+    If the user gives both `--json` and `-o`, then `-o` takes precedence.
+    """
     own = inspect.signature(command, eval_str=True).parameters
 
     @wraps(command)

@@ -52,7 +52,7 @@ Count = Annotated[
 ]
 DEFAULT_URL = "magnetar://127.0.0.1:6650"
 TIMEOUT_S = 10.0
-"""The operation timeout of commands. It is shorter than the SDK's, because a user is waiting."""
+"""The operation timeout of commands. It is shorter than the SDK's default because a user waits."""
 
 
 class LogFormat(StrEnum):

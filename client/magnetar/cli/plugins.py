@@ -13,7 +13,7 @@ FORMER_SERVERS: Final = "magnetar-server"
 
 
 def add_plugins(app: typer.Typer) -> None:
-    """Let each plug-in register its commands. A plug-in that fails is reported and skipped."""
+    """Let each plug-in register its commands. If a plug-in fails, report it and continue."""
     for entry_point in entry_points(group=GROUP):
         if _distribution(entry_point) == FORMER_SERVERS:
             continue

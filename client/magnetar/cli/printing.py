@@ -64,8 +64,8 @@ def dump(output: Format, value: Any) -> None:
 def table(rows: Iterable[Mapping[str, Any]], none: str) -> None:
     """Print the rows as a table, with the first row's keys as headings.
 
-    Numbers are right-aligned. If there are no rows, the text in `none` is printed on stderr and
-    stdout stays empty.
+    Numbers are right-aligned. If there are no rows, nothing is printed on stdout, and the `none`
+    argument is printed on stderr as a notice.
     """
     found = [{key: cell(value) for key, value in row.items()} for row in rows]
     if not found:

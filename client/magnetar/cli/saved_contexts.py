@@ -27,7 +27,10 @@ VERSION: Final = 1
 
 
 def contexts_path() -> Path:
-    """Return the path in MAGNETAR_CONTEXTS_FILE, or else one in the user's settings folder."""
+    """Return the path of the contexts file.
+
+    The file is in the user's settings folder, unless MAGNETAR_CONTEXTS_FILE gives another path.
+    """
     named = os.environ.get(FILE_VARIABLE)
     return Path(named) if named else Path(typer.get_app_dir("magnetar"), "contexts.json")
 
@@ -62,7 +65,7 @@ class SavedContexts:
         )
 
     def write(self) -> None:
-        """Replace the file atomically with one that only its owner can read."""
+        """Write the contexts file atomically. Only the file's owner can read it."""
         path = contexts_path().resolve()
         try:
             path.parent.mkdir(0o700, parents=True, exist_ok=True)
@@ -95,11 +98,13 @@ def _is_context(value: object) -> bool:
 
 
 def apply_context(command: typer.Context, url: str) -> str:
-    """Return the service URL to use, and export the other variables of the saved context in use.
+    """Return the service URL to use, and apply the selected saved context.
 
-    This is the callback of `--url`. If `--url` is on the command line, a saved context is used only
-    if `--context` is given too. Otherwise the context's credentials could be sent to another
-    cluster by accident.
+    This is the callback of `--url`. Applying a context copies its credentials and TLS settings into
+    the environment.
+
+    If `--url` is on the command line, a saved context is used only if `--context` is given too.
+    Otherwise the context's credentials could be sent to another cluster by accident.
     """
     root, source = command.find_root(), source_of(command, "url")
     name = root.params.get("context_name")

@@ -1,8 +1,9 @@
 """Makes the server packages importable, in server processes only.
 
 These packages have generic names (`broker`, `metadata`, `server`) that applications also use for
-their own modules. They are therefore installed in a folder inside `magnetar`, which only a server
-process puts on its import path. In a checkout, they are at the root.
+their own modules. They are therefore installed in a folder inside `magnetar`, and only a server
+process puts that folder on its import path. In a source checkout, the packages are in the
+repository's root.
 """
 
 from __future__ import annotations
@@ -51,7 +52,10 @@ def load_server_packages() -> None:
 
 
 def require_libraries(*names: str) -> None:
-    """Raise `NotSupported` unless these server libraries, by default all, are installed."""
+    """Raise `NotSupported` unless the named server libraries are installed.
+
+    If no names are given, all server libraries are checked.
+    """
     missing = [text for text in missing_libraries() if not names or _name_in(text) in names]
     if missing:
         command = shlex.join([sys.executable, "-m", "pip", "install", *missing])

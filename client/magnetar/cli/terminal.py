@@ -92,7 +92,7 @@ def write_exactly(content: bytes) -> None:
 
 
 def show_progress(text: str) -> None:
-    """Replace the last line of stderr, if that is a terminal."""
+    """Overwrite the last line of stderr with the text, if stderr is a terminal."""
     if sys.stderr.isatty():
         sys.stderr.buffer.write(f"\r{escaped(text)}\033[K".encode(errors="backslashreplace"))
         sys.stderr.buffer.flush()

@@ -115,9 +115,10 @@ class Client(Closable):
 
     @property
     def _created_before_fork(self) -> bool:
-        """Whether this client was inherited from a parent process that had already connected it.
+        """Whether a parent process connected this client and then forked the current process.
 
-        Such a client is unusable. A client that never connected still works in the forked child.
+        In that case the client is unusable. A client that had not connected before the fork still
+        works in the child process.
         """
         return super()._created_before_fork and self._client._connections.used
 
@@ -125,7 +126,8 @@ class Client(Closable):
     def admin(self) -> Admin:
         """The blocking administration client.
 
-        If the service URL lists several sites (clusters), it always uses the first one.
+        If the service URL lists several sites (clusters), administration calls always go to the
+        first site.
         """
         if self._admin is None:
             from magnetar.admin.sync import Admin
@@ -135,8 +137,9 @@ class Client(Closable):
 
     @property
     def late_replies(self) -> int:
-        """The number of replies that arrived after their requests had timed out, or as
-        duplicates."""
+        """The number of replies that were duplicates or arrived after their requests had
+        timed out.
+        """
         return self._client.late_replies
 
     def partitions_of(self, topic: str) -> int:
@@ -359,12 +362,14 @@ class Client(Closable):
         stop_timeout_s: float = STOP_TIMEOUT_S,
         **options: Any,
     ) -> Callable[[Function], Function]:
-        """Return a decorator that binds a function `handler(message)` to a subscription.
+        """Return a decorator that registers a function as a subscription's message handler.
 
-        See `magnetar.Client.on` for the arguments and exceptions. A plain function runs in one of
-        `concurrency` threads, and an `async def` in the SDK's thread. A plain function cannot be
-        cancelled: if it outlasts `stop_timeout_s`, it keeps running while its message is
-        redelivered. `sys.exit()` in a handler only fails its message.
+        See `magnetar.Client.on` for the arguments and exceptions. A plain function runs in a thread
+        pool whose size is `concurrency`. An `async def` function runs in the SDK's thread.
+
+        A plain function cannot be cancelled. If it is still running `stop_timeout_s` seconds after
+        a stop, its message is redelivered while the function keeps running. Calling `sys.exit()` in
+        a handler fails the message, but does not end the program.
         """
 
         def bind(handler: Function) -> Function:
@@ -407,10 +412,10 @@ class Client(Closable):
         concurrency: int = 1,
         **options: Any,
     ) -> Callable[[Function], Function]:
-        """Return a decorator that binds a function `handler(message)` which replies to requests.
+        """Return a decorator that registers a function to reply to requests.
 
-        See `magnetar.Client.reply` for the arguments and exceptions. A plain function runs in one
-        of `concurrency` threads.
+        See `magnetar.Client.reply` for the arguments and exceptions. A plain function runs in a
+        thread pool whose size is `concurrency`.
         """
 
         def bind(handler: Function) -> Function:
@@ -424,16 +429,17 @@ class Client(Closable):
     def reply_to(
         self, request: Message, content: bytes, properties: Mapping[str, str] | None = None
     ) -> None:
-        """Reply to a request that was received as an ordinary message, and wait until it is sent.
+        """Reply to a request that a consumer received, and wait until the reply is sent.
 
         See `magnetar.Client.reply_to` for the arguments and exceptions.
         """
         self._run(self._client.reply_to(request, content, properties))
 
     def run(self) -> None:
-        """Run all handlers until `stop_listeners`, Ctrl-C, SIGTERM or the end of their topics.
+        """Run all message handlers, and block until they stop.
 
-        See `magnetar.Client.run` for the exceptions.
+        They stop on `stop_listeners`, Ctrl-C or SIGTERM, or at the end of their topics. See
+        `magnetar.Client.run` for the exceptions.
         """
 
         async def run(stop: asyncio.Event) -> None:
@@ -443,8 +449,10 @@ class Client(Closable):
             self._run(run(stop))
 
     def start_listeners(self) -> None:
-        """Start the handlers bound so far in the background; see
-        `magnetar.Client.start_listeners`."""
+        """Start the registered message handlers in the background.
+
+        See `magnetar.Client.start_listeners`.
+        """
         self._run(self._client.start_listeners())
 
     def stop_listeners(self) -> None:

@@ -9,7 +9,7 @@ from magnetar.sync.loop_thread import Blocking
 
 
 class Closable(Blocking, ABC):
-    """An object that `with` returns and closes at the end."""
+    """A context manager that closes itself at the end of the `with` block."""
 
     @abstractmethod
     def close(self) -> None:

@@ -27,7 +27,9 @@ class Consumer(Closable):
 
     @property
     def topic(self) -> str:
-        """The topic's full name; for several topics, the names or the pattern."""
+        """The topic's full name. A consumer of several topics returns their names or its
+        pattern.
+        """
         return self._consumer.topic
 
     @property
@@ -52,7 +54,7 @@ class Consumer(Closable):
 
     @property
     def is_active(self) -> bool:
-        """Whether the consumer is connected and, in a failover subscription, the active one."""
+        """Whether the consumer is connected and is not a standby in a failover subscription."""
         return self._consumer.is_active
 
     @property
@@ -102,23 +104,24 @@ class Consumer(Closable):
         self._call(self._consumer.resume)
 
     def acknowledge(self, message: Message | MessageId) -> None:
-        """Acknowledge a message, and wait until this is durable.
+        """Acknowledge a message, and wait until the acknowledgement is durable.
 
         See `magnetar.Consumer.acknowledge` for the arguments and exceptions.
         """
         self._wait(lambda: self._consumer.acknowledge(message))
 
     def acknowledge_many(self, messages: Iterable[Message | MessageId]) -> None:
-        """Acknowledge several messages together, and wait until this is durable.
+        """Acknowledge several messages, and wait until the acknowledgements are durable.
 
         See `magnetar.Consumer.acknowledge_many` for the arguments and exceptions.
         """
         self._wait(lambda: self._consumer.acknowledge_many(messages))
 
     def acknowledge_cumulative(self, message: Message | MessageId) -> None:
-        """Acknowledge a message and all earlier ones in its partition. Wait until this is durable.
+        """Acknowledge a message and all earlier messages in its partition.
 
-        See `magnetar.Consumer.acknowledge_cumulative` for the arguments and exceptions.
+        The call waits until the acknowledgement is durable. See
+        `magnetar.Consumer.acknowledge_cumulative` for the arguments and exceptions.
         """
         self._wait(lambda: self._consumer.acknowledge_cumulative(message))
 

@@ -72,7 +72,10 @@ class LoopThread:
             asyncio.run_coroutine_threadsafe(_cancel_all(), self._loop).result(LAST_CHANCE_S + 1.0)
 
     def run(self, work: Coroutine[Any, Any, Result]) -> Result:
-        """Run a coroutine in the loop and wait for its result. An interrupt cancels it."""
+        """Run a coroutine in the event loop, and wait for its result.
+
+        If the wait is interrupted, for example by Ctrl-C, the coroutine is cancelled.
+        """
         if self._loop is not None and _get_running_loop() is self._loop:
             work.close()
             raise InvalidArgument(
@@ -133,8 +136,10 @@ THREAD = LoopThread()
 
 
 class Blocking:
-    """The base class of objects that any thread may use, but only in the process that created
-    them."""
+    """The base class of the blocking SDK's objects.
+
+    Any thread may use these objects, but only in the process that created them.
+    """
 
     __slots__ = ("_process",)
 
@@ -147,7 +152,7 @@ class Blocking:
         return self._process != THREAD.process
 
     def _run_close(self, closing: Coroutine[Any, Any, None]) -> None:
-        """Run a `close` coroutine. Skip it in a forked child, and while the interpreter exits."""
+        """Run a `close` coroutine, unless this is a forked child or the interpreter is exiting."""
         if self._created_before_fork or sys.is_finalizing():
             closing.close()
         else:

@@ -214,8 +214,8 @@ class Producer(Closable):
         See `magnetar.Producer.send_many` for the arguments and exceptions.
 
         Returns:
-            `Tickets`. Call their `result` method, or `flush`, to wait until the messages are
-            durable.
+            A `Tickets` object. To wait until the messages are durable, call its `result` method or
+            the producer's `flush`.
         """
         properties = with_clusters(properties, replication_clusters)
         return Tickets(

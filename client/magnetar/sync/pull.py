@@ -44,23 +44,25 @@ class PullConsumer(Closable):
     def pull(
         self, max_messages: int = 100, wait_millis: int = 0, max_bytes: int = 0
     ) -> list[Message]:
-        """Lease and return the available messages, or an empty list after `wait_millis`.
+        """Lease the available messages to this consumer, and return them.
 
-        See `magnetar.PullConsumer.pull` for the arguments and exceptions.
+        The list is empty if no message arrives within `wait_millis`. See
+        `magnetar.PullConsumer.pull` for the arguments and exceptions.
         """
         return self._run(self._puller.pull(max_messages, wait_millis, max_bytes))
 
     def acknowledge(self, messages: Messages) -> None:
-        """Acknowledge one or more messages, and wait until this is durable.
+        """Acknowledge one or more messages, and wait until the acknowledgements are durable.
 
         See `magnetar.PullConsumer.acknowledge` for the arguments and exceptions.
         """
         self._run(self._puller.acknowledge(messages))
 
     def acknowledge_cumulative(self, message: Message | MessageId) -> None:
-        """Acknowledge a message and all earlier ones in its partition. Wait until this is durable.
+        """Acknowledge a message and all earlier messages in its partition.
 
-        See `magnetar.PullConsumer.acknowledge_cumulative` for the arguments and exceptions.
+        The call waits until the acknowledgement is durable. See
+        `magnetar.PullConsumer.acknowledge_cumulative` for the arguments and exceptions.
         """
         self._run(self._puller.acknowledge_cumulative(message))
 
@@ -88,8 +90,9 @@ class PullConsumer(Closable):
         self._run(self._puller.extend_lease(messages, lease_millis))
 
     def close(self) -> None:
-        """Cancel waiting pulls, and return the messages that are still leased to the broker.
+        """Close the consumer, and cancel any pulls that are waiting.
 
-        They are redelivered without counting a failure.
+        Messages that are still leased go back to the broker. They are redelivered without counting
+        a failure.
         """
         self._run_close(self._puller.close())

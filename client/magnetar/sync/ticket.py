@@ -13,7 +13,7 @@ from magnetar.sync.loop_thread import Blocking
 
 
 class Ticket(Blocking):
-    """The pending result of one message. Iterating over `Tickets` yields these."""
+    """The pending result of sending one message. A `Tickets` object holds one per message."""
 
     __slots__ = ("_ticket",)
 
@@ -29,7 +29,7 @@ class Ticket(Blocking):
     def error(self) -> MagnetarError | None:
         """The error if the message failed, or None.
 
-        `flush` still raises the error after you read this property.
+        Reading this property does not stop `Producer.flush` from raising the error.
         """
         return self._ticket.error
 
@@ -69,7 +69,7 @@ class Tickets(Blocking):
     def error(self) -> MagnetarError | None:
         """The first error so far, or None.
 
-        `flush` still raises the error after you read this property.
+        Reading this property does not stop `Producer.flush` from raising the error.
         """
         return self._tickets.error
 

@@ -4,7 +4,7 @@ Its schema is in `proto/magnetar/wire`.
 
 - `broker_pb2`, `broker_pb2_grpc`: generated from `broker.proto`, the messaging API.
 - `admin_pb2`, `admin_pb2_grpc`: generated from `admin.proto`, the administration API.
-- `frames`: hand-written codecs for the frames that carry messages, byte for byte the same.
+- `frames`: hand-written codecs for the frames that carry messages, in the same wire format.
 - `errors`: converts between exceptions and wire errors.
 - `options`: gRPC options of clients and servers.
 - `listener_name`: the header that selects one of a broker's addresses.

@@ -81,7 +81,7 @@ def _fields_2(frame: bytes) -> list[memoryview] | None:
 
 
 def decode_batches(frame: bytes) -> list[memoryview] | None:
-    """Return views of a `ProduceRequest`'s batches, or None unless it has only batches."""
+    """Return views of the batches in a `ProduceRequest`, or None if it has any other field."""
     return _fields_2(frame) if frame else None
 
 
@@ -121,7 +121,7 @@ def encode_deliveries(deliveries: Sequence[Delivered]) -> bytes:
 
 
 def decode_deliveries(frame: bytes) -> list[Delivered] | None:
-    """Return a `ConsumeReply`'s deliveries, or None unless it has only deliveries."""
+    """Return the deliveries in a `ConsumeReply`, or None if it has any other field."""
     bodies = _fields_2(frame) if frame else None
     return None if bodies is None else [_delivery(body) for body in bodies]
 
@@ -153,7 +153,10 @@ def _delivery(body: memoryview) -> Delivered:
 
 
 def _generated_delivery(body: bytes) -> Delivered:
-    """Decode a delivery with the generated code, for fields that the fast path does not know."""
+    """Decode a delivery with the generated protobuf code.
+
+    This is the fallback if the delivery has a field that the hand-written decoder does not know.
+    """
     try:
         delivery = pb.Delivery.FromString(body)
     except Exception as error:

@@ -44,7 +44,7 @@ CLIENT_OPTIONS: Final[ChannelOptions] = (
 
 
 def through_proxy(proxy: str) -> ChannelOptions:
-    """Return CLIENT_OPTIONS for connecting through an HTTP proxy that allows CONNECT.
+    """Return the gRPC channel options for connecting through an HTTP CONNECT proxy.
 
     `proxy` is `http://host:port` or `host:port`. Raises InvalidArgument for another scheme.
     """

@@ -88,9 +88,11 @@ def refused(output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL) 
 def _id_and_expiry(file: str, id: str) -> tuple[str, int]:
     """Return the id and the expiry (ms since the epoch) of the token to revoke or restore.
 
-    Exactly one of `file` and `id` must be given. The expiry is 0 if it is unknown, which is always
-    the case with `id`. The token is parsed locally and is never sent to a broker. It is parsed by
-    hand because the JWT library is installed only on servers.
+    The caller must give either a token file or a token id. The expiry is 0 if it is unknown, for
+    example if only the id is given.
+
+    The token is parsed locally and is never sent to a broker. The parsing does not use the JWT
+    library, which is installed only on servers.
     """
     if bool(file) == bool(id):
         raise InvalidArgument("give either a token file or --id")

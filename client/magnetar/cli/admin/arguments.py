@@ -52,16 +52,16 @@ TopicOption = Annotated[
 
 @contextmanager
 def administration(url: str) -> Iterator[Admin]:
-    """Yield the administration API of a client that lasts for one command."""
+    """Create a client for one command, and yield the client's administration API."""
     with connected(url) as client:
         yield client.admin
 
 
 def confirm(yes: bool, what: str, name: str) -> None:
-    """Ask the user to confirm an action by typing `name`, unless `yes` is set.
+    """Ask the user to confirm an action by typing the given name.
 
-    `what` describes the action. Raises InvalidArgument if the answer is wrong or stdin is not a
-    terminal.
+    If `yes` is true, nothing is asked. The `what` argument describes the action. Raises
+    InvalidArgument if the answer is wrong or stdin is not a terminal.
     """
     if yes:
         return

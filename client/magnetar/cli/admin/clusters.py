@@ -150,10 +150,10 @@ def failover(
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Make one cluster active for a namespace.
+    """Switch a namespace's producers to one cluster.
 
-    Without --force, the other clusters first replicate all their messages to that cluster. The exit
-    status is 1 if a subscription lacks part of its backlog in the newly active cluster.
+    Without --force, the other clusters first replicate all their messages to the chosen cluster.
+    The exit status is 1 if a subscription lacks part of its backlog in the chosen cluster.
     """
     deadline_s, shown = time.monotonic() + wait_s, ""
     with administration(url) as admin:

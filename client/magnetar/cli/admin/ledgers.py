@@ -24,7 +24,7 @@ LedgerIds = Annotated[list[int], typer.Argument(metavar="LEDGER...", min=0, help
 def unclaimed(output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL) -> None:
     """List the ledgers missing from restored metadata.
 
-    Bookies keep them until you recover them with `adopt` or delete them with `drop`.
+    Bookies keep these ledgers until you recover them with `adopt` or delete them with `drop`.
     """
     with administration(url) as admin:
         found = admin.ledgers.unclaimed()

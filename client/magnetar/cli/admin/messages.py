@@ -91,7 +91,8 @@ def get(
 def _whole(client: Client, found: StoredMessage) -> StoredMessage:
     """Return the message with its full payload.
 
-    If the administration API truncated the payload, the message is read again with a reader.
+    If the administration API truncated the payload, the message is fetched again through a
+    `Reader`.
     """
     if len(found.data) == found.data_bytes:
         return found

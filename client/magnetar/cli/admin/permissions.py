@@ -50,7 +50,8 @@ def grant(
 ) -> None:
     """Replace a role's permissions on one resource.
 
-    Give one of --tenant, --namespace and --topic. Permissions that the role loses are reported.
+    Give one of --tenant, --namespace and --topic. If the role loses any of its earlier permissions,
+    they are listed on stderr.
 
     \b
     magnetar admin permissions grant billing produce,consume --namespace shop/orders
@@ -112,9 +113,10 @@ def list_permissions(
 
 
 def _listing(tenant: str, namespace: str, topic: str) -> dict[str, str]:
-    """Return the arguments for `permissions.list` that cover a tenant, namespace or topic.
+    """Return the `permissions.list` arguments that list the grants on the given resource.
 
-    A topic's grants are listed with its namespace. Returns {} unless exactly one resource is given.
+    For a topic, the arguments name the topic's namespace. The result is empty unless exactly one of
+    the tenant, the namespace and the topic is given.
     """
     if sum(map(bool, (tenant, namespace, topic))) != 1:
         return {}

@@ -45,7 +45,7 @@ def set_policies(
 ) -> None:
     """Set policies on the cluster, a namespace or a topic.
 
-    Afterwards, prints all policies that are set there.
+    The command then prints all policies of that cluster, namespace or topic.
 
     \b
     magnetar admin policies set retention_minutes=60 --namespace shop/orders
@@ -70,7 +70,10 @@ def set_policies(
 
 
 def _warn_if_missing(admin: Admin, topic: str) -> None:
-    """Warn on stderr if the topic does not exist, which is allowed but may be a typo."""
+    """Warn on stderr if the topic does not exist.
+
+    Policies may be set before a topic is created, but the name may also be a typo.
+    """
     if not topic:
         return
     name = TopicName.parse(topic).base
@@ -100,7 +103,7 @@ def get(
 
 
 def _show(found: Mapping[str, object], output: Format) -> None:
-    """Print policies under the names that `set` accepts."""
+    """Print policies, using the names that the `policies set` command accepts."""
     if output.structured:
         dump(output, found)
         return

@@ -80,7 +80,7 @@ def stats(
 
 @app.command()
 def replicate(topic: Topic, subscription: Subscription, url: ServiceUrl = DEFAULT_URL) -> None:
-    """Replicate acknowledgements to the other clusters."""
+    """Replicate a subscription's acknowledgements to peer clusters."""
     with administration(url) as admin:
         admin.subscriptions.replicate(topic, subscription)
 

@@ -136,7 +136,8 @@ def get(topic: Topic, output: OutputFormat = Format.TABLE, url: ServiceUrl = DEF
 def stats(topic: Topic, output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL) -> None:
     """Show the statistics of a topic.
 
-    They include rates, storage, producers, subscriptions, and the reasons why any are blocked.
+    They include rates, storage, producers and subscriptions. If publishing or delivery is blocked,
+    the reasons are shown too.
     """
     with administration(url) as admin:
         found = admin.topics.stats(topic)
@@ -192,7 +193,7 @@ def truncate(
 
 @app.command()
 def unload(topic: Topic, url: ServiceUrl = DEFAULT_URL) -> None:
-    """Close a topic on its broker. Clients reconnect automatically, which loads it again."""
+    """Close a topic on its broker. The topic is loaded again when its clients reconnect."""
     with administration(url) as admin:
         admin.topics.unload(topic)
 

@@ -65,7 +65,7 @@ def list_(
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """List the dead letters that are not yet redriven. They are not consumed."""
+    """List the dead letters that are not yet moved back, without consuming them."""
     rows = []
     for message in _waiting(url, topic, subscription, count, after):
         letter = DeadLetter.of(message.properties)
@@ -92,7 +92,7 @@ def peek(
 ) -> None:
     """Show dead letters with their payloads.
 
-    Only those that are not yet redriven are shown, and they are not consumed.
+    Dead letters that were already moved back are left out. Nothing is consumed.
     """
     message = None
     for message in _waiting(url, topic, subscription, count, after):
@@ -147,7 +147,7 @@ def redrive(
 ) -> None:
     """Move dead letters back to their original topics.
 
-    Each is moved once. The exit status is 1 if some could not be moved.
+    Each dead letter is moved only once. The exit status is 1 if any could not be moved.
     """
     with connected(url) as client:
         report = client.redrive(

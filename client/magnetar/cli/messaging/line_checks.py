@@ -18,7 +18,7 @@ class LineChecks:
         self._blank_lines = 0
 
     def messages(self, lines: list[bytes]) -> list[bytes]:
-        """Check the next lines, and return those that should be sent."""
+        """Check the next lines of the file, and return the lines to send as messages."""
         if lines and not self._began:
             self._began = True
             self._check_first(lines[0])

@@ -1,8 +1,8 @@
 """Reads the lines of files and pipes as messages.
 
 Files from Windows may have CRLF line endings, a byte-order mark, or UTF-16 encoding. Their lines
-become plain UTF-8 messages. Other encodings cannot be detected reliably, so other files are
-converted only if the user names their encoding.
+become plain UTF-8 messages. Other encodings cannot be detected reliably. A file in another encoding
+is therefore converted only if the user names the encoding.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _UNMARKED: Final = (
 
 
 def read_text(file: Path) -> str:
-    """Read a small text file, in UTF-8 or the encoding of its byte-order mark.
+    """Read a small text file, which is UTF-8 unless a byte-order mark says otherwise.
 
     Raises OSError and ValueError.
     """
@@ -57,12 +57,13 @@ def check_encoding(name: str) -> None:
 
 
 def lines_of(file: str, encoding: str, raw: bool, limit_bytes: int) -> Iterator[list[bytes]]:
-    """Yield the lines of a file, or of stdin for `-`, in lists as they become available.
+    """Yield the lines of a file in batches, as they become available.
 
-    An empty list signals that the next read may block. Raises InvalidArgument.
+    The file name `-` means stdin. An empty batch signals that the next read may block. Raises
+    InvalidArgument.
 
-    `encoding` is the encoding of a file without a byte-order mark. If `encoding` is empty, such a
-    file is not converted. With `raw`, the bytes are split at newlines and otherwise unchanged.
+    A file without a byte-order mark is converted from the given encoding, or is left unconverted if
+    `encoding` is empty. If `raw` is true, the bytes are only split at newlines.
 
     A line longer than `limit_bytes` may be yielded in pieces. The first piece is still longer than
     the limit, so the caller can detect the oversized line.
@@ -88,9 +89,10 @@ def lines_of(file: str, encoding: str, raw: bool, limit_bytes: int) -> Iterator[
 
 
 def whole_of(file: str, encoding: str, limit_bytes: int) -> Iterator[list[bytes]]:
-    """Yield a whole file as one message, unchanged unless `encoding` is given.
+    """Yield a whole file as one message.
 
-    An empty stdin yields nothing.
+    The content is converted only if an encoding is given. If the file is stdin and is empty,
+    nothing is yielded.
     """
     content = bytearray()
     try:

@@ -1,8 +1,8 @@
 """The load generator of `magnetar perf`, with one producer and one consumer.
 
-The load is open-loop: messages are sent on a schedule, without waiting for earlier ones. Each
-payload starts with its intended send time. Publish latency and end-to-end latency are both measured
-from that time, so they include any delay in the sender.
+The load is open-loop: messages are sent on a schedule, without waiting for earlier sends to finish.
+Each payload starts with its intended send time. Publish latency and end-to-end latency are both
+measured from that time, so they include any delay in the sender.
 """
 
 from __future__ import annotations
@@ -26,10 +26,11 @@ SUBSCRIPTION = "magnetar-perf"
 STAMP_BYTES = 8
 CHUNK_MESSAGES = 512
 SAMPLED = 64
-"""Without a fixed rate, the consumer records the latency of one in this many messages."""
+"""If the send rate is not fixed, the consumer records only one latency per this many messages.
+"""
 MAX_LATENCY_US = 600_000_000
 EXACT_BITS = 11
-"""The number of significant bits kept of each latency. Rounding keeps the histogram small."""
+"""Each latency is rounded to this many significant bits, which keeps the histogram small."""
 PERCENTILES = (50, 90, 99, 99.9, 100)
 
 
@@ -230,8 +231,8 @@ def run_load(
 ) -> dict[str, object]:
     """Run the load, and return its rates and latencies.
 
-    A `rate` of 0 means as fast as possible. Raises MagnetarError, also if some published messages
-    are not received in time.
+    If `rate` is 0, messages are sent as fast as possible. Raises MagnetarError if an operation
+    fails or if some published messages are not received in time.
     """
     run: Any = asyncio.run
     try:

@@ -1,4 +1,4 @@
-"""Writes lines to stdout, and tracks how many of them the other end of a pipe has read.
+"""Writes lines to stdout. If stdout is a pipe, tracks how many lines its reader has read.
 
 Lines that are still in a pipe when its reader exits are lost, so their messages must not be
 acknowledged. For example, `consume … | head -3` must acknowledge exactly three messages.
@@ -40,11 +40,13 @@ class Output:
         self._pipe = _small_pipe()
         self._is_terminal = sys.stdout.isatty()
         self.lines = 0
-        """The number of lines written or, for a pipe, the number that its reader has read."""
+        """The number of lines written. If stdout is a pipe, a line counts only once it has been
+        read.
+        """
 
     @property
     def piped(self) -> bool:
-        """Whether stdout is a pipe for which this object can track how many lines were read."""
+        """Whether stdout is a pipe and this object can track how many lines were read from it."""
         return self._pipe is not None
 
     @property
@@ -55,9 +57,10 @@ class Output:
         )
 
     def write(self, lines: Sequence[bytes]) -> None:
-        """Write the lines with newlines, and add their number to `self.lines`.
+        """Write each line followed by a newline, and count the lines in `self.lines`.
 
-        For a pipe, this may stop early after MAX_WRITE_S, or if the reader has exited.
+        If stdout is a pipe, some lines may remain unwritten. Writing stops after MAX_WRITE_S, or
+        when the pipe's reader exits.
         """
         if self._pipe is None:
             text = b"".join([line + b"\n" for line in lines])

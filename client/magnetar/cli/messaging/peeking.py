@@ -21,7 +21,10 @@ PAGE_MESSAGES: Final = 1_000
 def peeked(
     admin: Admin, topic: str, subscription: str, count: int, after: Sequence[MessageId]
 ) -> Iterator[StoredMessage]:
-    """Yield up to `count` messages. If there are more, explain on stderr how to continue."""
+    """Yield a subscription's next messages without consuming them.
+
+    At most `count` messages are yielded. If more remain, a note on stderr says how to see them.
+    """
     last = {one.partition: one for one in sorted(after)}
     while True:
         wanted = min(count + 1, PAGE_MESSAGES)

@@ -43,7 +43,7 @@ def produce(
     seconds: Seconds = 10,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Publish, and print the rate and latencies as JSON."""
+    """Publish messages, and print the rate and latencies as JSON."""
     from magnetar.cli.messaging.load import run_load
 
     _report(run_load(url, topic, rate, size, seconds, publish=True, consume=False))
@@ -65,7 +65,7 @@ def end_to_end(
     seconds: Seconds = 10,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Publish and consume, and print the publish and end-to-end latencies as JSON."""
+    """Publish and consume messages, and print the publish and end-to-end latencies as JSON."""
     from magnetar.cli.messaging.load import run_load
 
     _report(run_load(url, topic, rate, size, seconds, publish=True, consume=True))

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from magnetar.sync.ticket import Tickets
 
 MAX_LINE_BYTES: Final = 8 << 20
-"""The maximum number of bytes read of one line. No topic accepts a larger message."""
+"""The maximum number of bytes to read from one line. No topic accepts a larger message."""
 
 Files = Annotated[
     list[str] | None,
@@ -163,8 +163,8 @@ def produce(
 ) -> None:
     """Publish messages.
 
-    Prints the number of durable messages on stderr. The command stops at the first message that
-    fails, and the exit status is 0 only if all messages are durable.
+    The number of durably stored messages is printed on stderr. The command stops at the first
+    message that fails. The exit status is 0 only if all messages were stored.
     """
     _refuse_extra_arguments(context, topic)
     from magnetar.enums import CompressionType, ProducerAccessMode
@@ -231,10 +231,10 @@ def _sources(
 
 
 def _piped(lines: Iterator[list[bytes]], whole: bool) -> Iterator[list[bytes]]:
-    """Return the lines of stdin, for a command that has neither `-m` nor `-f`.
+    """Return the lines of stdin, which is the source if neither `-m` nor `-f` is given.
 
     Unless stdin is a terminal, this waits for the first input and raises InvalidArgument if stdin
-    is empty. The command then fails before it connects.
+    is empty. Empty input thus fails the command before it connects to a broker.
     """
     if sys.stdin is not None and sys.stdin.isatty():
         what = "the message" if whole else "one message per line"
@@ -249,10 +249,10 @@ def _piped(lines: Iterator[list[bytes]], whole: bool) -> Iterator[list[bytes]]:
 
 
 def _send(producer: Producer, sources: Iterable[Source], options: dict[str, Any]) -> None:
-    """Send the messages of all sources, and report how many are durable.
+    """Send the messages of all sources, and report how many were stored durably.
 
-    Reading stops at the first failure. A program that pipes lines to this command takes continued
-    reading as a sign that its lines are being delivered.
+    Reading stops at the first failure. Otherwise a program that pipes lines to this command would
+    assume that its lines are still being delivered.
     """
     pending: deque[Tickets] = deque()
     try:
@@ -290,7 +290,7 @@ def _send_source(
 
 
 def _split_before_oversized(lines: list[bytes], max_bytes: int) -> Iterator[list[bytes]]:
-    """Split the lines into lists, with each line above `max_bytes` in a list of its own.
+    """Split the lines into lists, so that each line longer than `max_bytes` is alone in its list.
 
     The producer rejects a whole list if one line in it is too large. Splitting lets the earlier
     lines be sent.
@@ -305,7 +305,7 @@ def _split_before_oversized(lines: list[bytes], max_bytes: int) -> Iterator[list
 
 
 def _any_failed(pending: deque[Tickets]) -> bool:
-    """Remove completed send results from the front of `pending`, and return whether one failed."""
+    """Remove completed sends from the front of the queue, and return whether any of them failed."""
     while pending and pending[0].done():
         if pending.popleft().error is not None:
             return True

@@ -83,9 +83,10 @@ def pull(
 
 
 def _print(puller: PullConsumer, count: int, wait_ms: int, printer: Printer) -> int:
-    """Pull and print messages until none are left or `count` is reached, and return their number.
+    """Pull and print the available messages, and return how many were printed.
 
-    One pull may return only some of the available messages, such as those of one partition.
+    At most `count` messages are printed. This may take several pulls, because one pull may cover
+    only one partition.
     """
     from magnetar.errors import EndOfTopic
 

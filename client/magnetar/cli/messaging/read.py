@@ -88,9 +88,10 @@ def _reader(client: Client, topic: str, place: Where, filter: str, tags: str) ->
 
 
 def _ends(client: Client, topic: str, place: Where) -> Ends:
-    """Return the last message id of each partition that has messages at or after `place`.
+    """Return the id of the last message in each partition.
 
-    Raises TopicNotFound.
+    A partition is left out if it has no message at or after the start position `place`. Raises
+    TopicNotFound.
     """
     from magnetar import InitialPosition, MessageId
 
@@ -111,9 +112,10 @@ def _position(message_id: MessageId) -> tuple[int, int, int]:
 
 
 def _print(reader: Reader, ends: Ends | None, count: int, wait_ms: int, printer: Printer) -> None:
-    """Print messages until each partition reaches its last message id in `ends`.
+    """Print messages until the end of every partition is reached.
 
-    If `ends` is None, keep printing new messages.
+    `ends` maps each partition to the id of its last message to print. If `ends` is None, keep
+    printing new messages.
     """
     timeout_ms = wait_ms or (None if ends is None else READ_TIMEOUT_MS)
     printed = 0
@@ -138,9 +140,10 @@ def _print(reader: Reader, ends: Ends | None, count: int, wait_ms: int, printer:
 
 
 def up_to(ends: Ends, messages: Iterable[Message]) -> list[Message]:
-    """Return the messages that are not past their partition's last message id in `ends`.
+    """Return the messages that are at or before the end of their partition.
 
-    A partition is removed from `ends` once that id is reached.
+    `ends` maps each partition to the id of its last message to read. When a partition's end is
+    reached, the partition is removed from that mapping.
     """
     kept = []
     for message in messages:

@@ -20,7 +20,9 @@ if TYPE_CHECKING:
 
 MESSAGES_PER_CALL = 1000
 PIPE_CHECK_MS = 500
-"""The interval for checking that the output is still being read while no message arrives."""
+"""How often to check, while no message arrives, whether the reader of the stdout pipe has
+exited.
+"""
 
 Details = Annotated[
     bool | None,
@@ -55,10 +57,11 @@ class Printer:
         settle: Settle | None = None,
         give_back: Settle | None = None,
     ) -> int:
-        """Print the messages, and return how many were read before the pipe's reader exited.
+        """Print the messages, and return how many of them reached the reader of stdout.
 
-        `settle` is called to acknowledge the messages that were read. `give_back` is called to
-        return the others for redelivery. Both are called even if writing fails.
+        If stdout is a pipe, its reader may exit early. The `settle` callback acknowledges the
+        messages that were read. The `give_back` callback requests redelivery of the unread
+        messages. Both callbacks run even if writing fails.
         """
         before = self._output.lines
         try:
@@ -85,9 +88,11 @@ class Printer:
     def wait(
         self, receive: Callable[[int | None], list[Message]], wait_ms: int | None
     ) -> list[Message]:
-        """Return the result of `receive`, or an empty list if the pipe's reader exits first.
+        """Wait for messages by calling `receive`, and return them.
 
-        Raises OperationTimeout after `wait_ms`, where None means no limit.
+        If stdout is a pipe and its reader exits first, return an empty list. Raises
+        OperationTimeout if nothing arrives within `wait_ms`. If `wait_ms` is None, there is no time
+        limit.
         """
         if not self._output.piped:
             return receive(wait_ms)
@@ -105,7 +110,10 @@ class Printer:
 
 
 def messages_wanted(count: int, printed: int) -> int:
-    """Return how many messages to request next, or 0 if done. A `count` of 0 means no limit."""
+    """Return how many messages to request next, or 0 if enough were printed.
+
+    `count` is the total number of messages to print, and 0 means no limit.
+    """
     return min(MESSAGES_PER_CALL, count - printed) if count else MESSAGES_PER_CALL
 
 

@@ -68,7 +68,10 @@ DeadLetterTopic = Annotated[
 
 
 def dead_letter_policy(max_deliveries: int, topic: str) -> DeadLetterPolicy | None:
-    """Build the dead-letter policy from the options, if any. Raises BadParameter."""
+    """Build the dead-letter policy, or return None if the options set no policy.
+
+    Raises BadParameter.
+    """
     from magnetar import DeadLetterPolicy
 
     if topic and not max_deliveries:

@@ -13,7 +13,7 @@ from magnetar.enums import AccessControlMode
 
 
 def _whole_group_roles(context: typer.Context, values: list[str] | None) -> list[str] | None:
-    """Repair the ROLE=DN values of `--ldap-group-role` if they come from the environment.
+    """Rejoin the ROLE=DN values of `--ldap-group-role` if they come from the environment.
 
     Click splits an environment variable at spaces, but an LDAP distinguished name (DN) may contain
     spaces.

@@ -105,7 +105,7 @@ def decommission(
     ] = False,
     output: OutputFormat = Format.TABLE,
 ) -> None:
-    """Move a bookie's data to others, and remove it.
+    """Move a bookie's data away, then remove the bookie.
 
     Copying continues if you interrupt this command.
     """

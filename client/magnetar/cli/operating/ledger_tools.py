@@ -83,9 +83,9 @@ def read(
         typer.Option(min=0, help="Id of the last entry to read. Default: the end of the ledger."),
     ] = None,
 ) -> None:
-    """Print each message as a line of JSON.
+    """Print each message of a ledger as a line of JSON.
 
-    An entry without messages is printed as one line. An open ledger is read up to the last entry
+    An entry that holds no messages also gets one line. An open ledger is read up to the last entry
     that its bookies know to be confirmed.
     """
     if last is not None and last < first:

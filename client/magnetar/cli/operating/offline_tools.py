@@ -84,7 +84,7 @@ def import_(
         ),
     ] = 1,
 ) -> None:
-    """Load exported metadata into an empty store. Run it again if it was interrupted."""
+    """Load exported metadata into an empty store. If interrupted, run the command again."""
     load_server_packages()
     import asyncio
 
@@ -104,8 +104,8 @@ def import_(
 def add_offline_tools(app: typer.Typer) -> None:
     """Register `bookie scan`, `metadata export` and `metadata import`.
 
-    Each is a single command with a space in its name. They cannot be subcommands, because `bookie`
-    and `metadata` are already commands that run servers.
+    Each is registered as a single command with a space in its name. Real subcommands are not
+    possible, because `bookie` and `metadata` are already commands that run servers.
     """
     tools = {"bookie scan": scan, "metadata export": export, "metadata import": import_}
     for name, tool in tools.items():

@@ -151,8 +151,8 @@ cluster_commands = typer.Typer(help="Prepare, check and change a cluster.", no_a
 def _prepare_process(log_level: LogLevel, log_format: LogFormat) -> None:
     """Load the server packages, configure logging and disable garbage collection.
 
-    Collecting during start-up would waste time, because the objects created then live as long as
-    the process. `server.process` enables collection again once the server is running.
+    Garbage collection during start-up would waste time, because the objects created then live as
+    long as the process. `server.process` enables collection again once the server is running.
     """
     load_server_packages()
     from server.logs import configure_logging
@@ -162,9 +162,9 @@ def _prepare_process(log_level: LogLevel, log_format: LogFormat) -> None:
 
 
 def settings_of(context: typer.Context, process: str, changes: list[str] | None) -> dict[str, Any]:
-    """Return a server's settings with their sources, as `server.configuration` resolves them.
+    """Return a server's resolved settings, each with its source.
 
-    `context` belongs to the server's command. Raises InvalidArgument.
+    `context` must be the Click context of the server's command. Raises InvalidArgument.
     """
     from server.configuration import configured, from_environment, from_flags
 
@@ -351,7 +351,7 @@ def initialize(
     policy: Policies = None,
     output: OutputFormat = Format.TABLE,
 ) -> None:
-    """Create a new cluster's metadata. Running it again changes only the given policies."""
+    """Create a new cluster's metadata. If the cluster exists, only set the given policies."""
     load_server_packages()
     import asyncio
 
@@ -379,7 +379,7 @@ def rotate_key(
         ),
     ] = 30.0,
 ) -> None:
-    """Replace the cluster key without a restart."""
+    """Replace the cluster's secret key without restarting servers."""
     load_server_packages()
     import asyncio
 

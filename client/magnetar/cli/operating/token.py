@@ -146,7 +146,10 @@ def show(
 
 
 def token_in(file: str) -> str:
-    """Read the token from a file, from stdin for `-`, or from the environment for ""."""
+    """Read a token from a file.
+
+    The file name `-` means stdin. If the name is empty, the token comes from the environment.
+    """
     if file == "-":
         return AuthenticationToken(sys.stdin.read()).token()
     found = AuthenticationToken(Path(file)) if file else from_environment()
@@ -166,7 +169,11 @@ def _time(seconds: object) -> str:
 
 
 def _write(path: Path, content: bytes, mode: int) -> None:
-    """Create a key file. Never overwrite one, because the old key's tokens would become invalid."""
+    """Create a key file.
+
+    An existing file is never overwritten, because tokens signed with the old key would become
+    invalid.
+    """
     try:
         with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
             file.write(content)

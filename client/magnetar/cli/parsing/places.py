@@ -40,7 +40,10 @@ def message_id(text: str) -> MessageId:
 
 
 def where(text: str) -> Where:
-    """Parse a position in one of the formats that WHERE lists. Raises InvalidArgument."""
+    """Parse a position in a topic. Raises InvalidArgument.
+
+    The constant `WHERE` lists the accepted formats.
+    """
     from magnetar.enums import InitialPosition
 
     text = text.strip()

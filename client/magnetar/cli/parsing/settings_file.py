@@ -60,8 +60,9 @@ class SettingsFile:
         """The option values by command, in the form of Click's `default_map`."""
 
     def settings(self, command: str) -> list[RawSetting]:
-        """Return the server settings in a command's table, which are the keys that are not
-        options.
+        """Return the server settings in a command's table.
+
+        Every key that is not an option of the command counts as a server setting.
         """
         return self._settings.get(command, [])
 
@@ -129,10 +130,10 @@ def _plain(key: str) -> str:
 
 
 def _places(text: str) -> Iterator[tuple[tuple[str, ...], int]]:
-    """Yield each table and key with its line number, which tomllib does not report.
+    """Yield each table and key of a TOML text with its line number.
 
-    A line inside a multi-line string may be mistaken for a key. At worst, an error then shows the
-    wrong line number.
+    `tomllib` does not report line numbers, so this function scans the text itself. It may mistake a
+    line inside a multi-line string for a key. At worst, an error then shows the wrong line number.
     """
     table: tuple[str, ...] = ()
     for number, line in enumerate(text.splitlines(), 1):

@@ -15,7 +15,7 @@ MIN_PLAIN_AGE_MS: Final = 3_600_000
 """The smallest number without a unit that is accepted as an age in milliseconds.
 
 Commands permanently discard the messages that are older than the given age. A smaller number was
-probably meant as seconds, and reading it as milliseconds would discard too many.
+probably meant as seconds, and reading it as milliseconds would discard too many messages.
 """
 
 _SECONDS: Final = range(1_000_000_000, 100_000_000_000)
@@ -35,9 +35,10 @@ def age_ms(text: str) -> int:
 
 
 def point_ms(text: str, meant: str) -> int:
-    """Parse a point in time like `time_ms`, but refuse a number too small to be a timestamp.
+    """Parse an ISO 8601 time or a timestamp, and return milliseconds since the epoch.
 
-    Such a number is probably a duration, so the error asks for its unit.
+    Unlike `time_ms`, this refuses a number that is too small to be a timestamp. The user probably
+    meant a duration, so the error message asks for a unit.
     """
     number = plain_number(text)
     if number is not None and 0 < number < _SECONDS.start:

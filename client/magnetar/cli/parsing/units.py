@@ -15,9 +15,10 @@ from magnetar.quantity import Unit, count_of, unit_of
 def in_unit(
     name: str, minimum: float, maximum: float = math.inf, *, whole: bool = True
 ) -> Callable[[Any], Any]:
-    """Return a parser that converts a value to the unit at the end of `name`.
+    """Return a parser for an option whose name ends in a unit, such as `wait_ms`.
 
-    The bounds are inclusive.
+    The parser converts a value such as `5s` to that unit. The minimum and the maximum are
+    inclusive.
     """
     unit = unit_of(name)
     assert unit is not None, name
