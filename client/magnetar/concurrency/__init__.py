@@ -3,7 +3,7 @@
 - `closable`: the base class of objects that `async with` closes.
 - `opening`: a coroutine wrapper that reports a forgotten `await`.
 - `together`: runs coroutines concurrently and waits for all of them to end.
-- `waiters`: a set of tasks that wait for a change.
+- `waiters`: lets tasks wait until another task wakes them.
 - `after_fork`: makes gRPC work in forked processes.
-- `real_threads`: operating-system threads under gevent.
+- `real_threads`: starts operating-system threads even if gevent has patched `threading`.
 """

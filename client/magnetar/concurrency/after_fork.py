@@ -54,10 +54,10 @@ _inherited: list[Any] = []
 
 
 def use_grpc(user: object) -> None:
-    """Prepare gRPC for use in this process. Call this before the object `user` creates a channel.
+    """Prepare gRPC for use in this process. Call this before creating a gRPC channel.
 
-    In a forked child, this reloads gRPC if necessary, and points the name `grpc` in every SDK
-    module to the new copy. Raises NotSupported if gRPC cannot be reloaded.
+    `user` is the object that will own the channel. A forked child cannot use its parent's gRPC
+    library, so it may have to load a fresh copy. Raises NotSupported if that fails.
     """
     global _used, _stale
     if _stale:

@@ -66,7 +66,10 @@ class Opening(Coroutine[Any, Any, Opened], Generic[Opened]):
     def __getattr__(self, name: str) -> Any:
         if name.startswith(("cr_", "__")):
             return getattr(self._coroutine, name)
-        raise AttributeError(f"a coroutine has no attribute {name!r}: {self._forgotten()}")
+        raise AttributeError(
+            f"cannot use {name!r} because an `await` was forgotten;"
+            f" write `await client.{self._method_name}(...)`"
+        )
 
     def __aiter__(self) -> NoReturn:
         raise InvalidArgument(self._forgotten())

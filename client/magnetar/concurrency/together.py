@@ -9,7 +9,7 @@ from typing import Any, Final, NoReturn
 from magnetar.errors import MagnetarError
 
 LAST_CHANCE_S: Final = 1.0
-"""The time allowed for finishing pending work after all of a program's tasks were cancelled."""
+"""How long a connection may keep sending pending data after its task was cancelled at exit."""
 
 
 async def all_done(work: Iterable[Awaitable[None]]) -> None:

@@ -6,11 +6,7 @@ import asyncio
 
 
 class Waiters:
-    """A set of tasks that wait until `wake` is called.
-
-    A cancelled task is removed from the set immediately, so that the set does not keep growing
-    between calls of `wake`.
-    """
+    """A set of tasks that wait until `wake` is called. A cancelled task leaves the set at once."""
 
     __slots__ = ("_waiting",)
 

@@ -4,7 +4,7 @@
 - `listeners`: starts and stops all handlers of a client.
 - `listener`: runs one handler on one subscription.
 - `key_queues`: keeps messages with the same key in order.
-- `sigterm`: turns SIGTERM into a graceful stop.
+- `sigterm`: stops the handlers gracefully on SIGTERM.
 - `requests`: sends requests and replies.
 - `inbox`: matches replies to their requests.
 """

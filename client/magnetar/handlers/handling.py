@@ -51,8 +51,8 @@ class Handling:
 
         `run` or `start_listeners` starts the handler. A message is acknowledged when the handler
         returns. If the handler raises, the message is negatively acknowledged with the exception's
-        text as the reason. If a new subscription skips stored messages, a warning with their number
-        is logged.
+        text as the reason. By default a new subscription starts at the end of the topic, and a
+        warning is logged if that skips any messages.
 
         Example::
 

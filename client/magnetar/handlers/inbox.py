@@ -1,4 +1,4 @@
-"""The inbox, which consumes the topic on which a client receives the replies to its requests."""
+"""Receives the replies to a client's requests from a reply topic."""
 
 from __future__ import annotations
 

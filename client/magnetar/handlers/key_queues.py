@@ -1,4 +1,4 @@
-"""Orders messages so that several are handled at a time, but only one for each key."""
+"""Lets a handler process several messages at a time, but only one message per key."""
 
 from __future__ import annotations
 
@@ -59,7 +59,11 @@ class KeyQueues:
             del self._queues[key]
 
     def failed(self, message: Message) -> list[Message]:
-        """Record that a message failed. Remove and return the queued messages with the same key."""
+        """Record that a message failed. Remove and return the queued messages with the same key.
+
+        The caller gives those messages back to the broker, so that they cannot overtake the failed
+        one.
+        """
         key = self._key_of(message)
         queue = self._queues.pop(key, None) if key is not None else None
         waiting = list(queue or ())

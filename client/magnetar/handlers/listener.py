@@ -26,10 +26,7 @@ A listener's limit is this number multiplied by its `concurrency`.
 CANCEL_TIMEOUT_S = 5.0
 """The time that a cancelled handler has to finish."""
 ACKNOWLEDGE_TIMEOUT_S = 5.0
-"""How long a stopping listener waits for its acknowledgements to become durable.
-
-After the wait, the listener returns its unhandled messages to the broker.
-"""
+"""How long a stopping listener waits for its acknowledgements to become durable."""
 GENERATOR_ERROR = (
     "the handler is a generator, so calling it runs none of its code; remove the `yield`"
 )
@@ -43,7 +40,7 @@ _CALL: ContextVar[asyncio.Task[Any] | None] = ContextVar("magnetar handler call"
 
 
 class HandlerInterrupted(Exception):
-    """A handler raised an exception that must not reach the event loop, such as SystemExit."""
+    """Replaces a handler's exception that would break the event loop, such as SystemExit."""
 
 
 @dataclass(slots=True)
@@ -59,18 +56,14 @@ class _Call:
 class Listener:
     """Calls a handler for each message of a subscription.
 
-    A message is acknowledged when the handler returns. If the handler raises, the message is
-    negatively acknowledged with the exception's text as the reason.
+    A message is acknowledged when the handler returns, and negatively acknowledged if it raises.
 
-    Up to `concurrency` messages are handled at a time. If `keeps_order` is true, messages with the
-    same key are handled one after the other. If `holds_keys` is true and a message fails, the
-    queued messages with the same key are returned to the broker, so that they cannot overtake the
-    failed message. When the listener stops, running handlers have `stop_timeout_s` seconds to
-    finish.
-
-    Each handler call has its own context variables. A message's acknowledgement timeout starts when
-    its handler is called. If `expiry_clock` is given, a message that expires in the local queue is
-    returned to the broker instead of being handled.
+    Args:
+        concurrency: The maximum number of messages that are handled at a time.
+        keeps_order: Whether messages with the same key are handled one after the other.
+        holds_keys: Whether later messages with a failed message's key wait for its redelivery.
+        stop_timeout_s: How long running handlers may take to finish when the listener stops.
+        expiry_clock: If given, messages that have expired by this clock go back to the broker.
     """
 
     def __init__(
@@ -261,6 +254,7 @@ class Listener:
             and len(self._running) < self._concurrency
             and (message := self._queues.next()) is not None
         ):
+            # Each handler call gets its own context variables.
             call, context = _Call(message), self._context.copy()
             task = loop.create_task(
                 self._handle(call), name=f"handler of {self.name}", context=context
@@ -345,9 +339,9 @@ def failure_text(error: BaseException) -> str:
 def _expired_here(message: Message, now_ms: int) -> bool:
     """Return whether a message's time to live ran out while the message waited in this client.
 
-    If the message seems to have expired before it arrived, the client's clock is probably ahead of
-    the broker's. The time to live is then counted from the message's arrival. The caller returns an
-    expired message to the broker, which makes the final decision.
+    The broker does not deliver expired messages. If a message seems expired on arrival, the
+    client's clock is therefore probably fast, and the time to live is counted from the arrival
+    instead.
     """
     entry = message.entry
     ttl_ms = entry.view.expires_after_ms(message.index)

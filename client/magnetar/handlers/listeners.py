@@ -23,7 +23,7 @@ Subscribe = Callable[..., Coroutine[Any, Any, Consumer]]
 
 
 class Listeners:
-    """The listeners of one client."""
+    """The listeners of one client. Each listener runs one message handler on one subscription."""
 
     def __init__(self, subscribe: Subscribe) -> None:
         self._subscribe = subscribe
@@ -137,7 +137,9 @@ class Listeners:
         or cancellation.
         """
         if not self._bound:
-            raise InvalidArgument("there is no handler; bind one with `@client.on(...)` first")
+            raise InvalidArgument(
+                "there is no handler to run; bind one with `@client.on(...)` first"
+            )
         serving = asyncio.ensure_future(self._serve(self._stop_calls))
         stopped = asyncio.ensure_future(stop.wait())
         try:

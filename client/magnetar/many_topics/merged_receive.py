@@ -53,8 +53,8 @@ class MergedReceive(Generic[Link]):
         self.has_all_links: Callable[[], bool] = lambda: True
         """A function that returns whether every partition has been opened.
 
-        `receive` raises EndOfTopic only if this function returns True. After a result of False, the
-        code that opens the missing partitions must call `wake` once they are open.
+        While it returns False, `receive` waits instead of raising EndOfTopic. Call `wake` after
+        opening the missing partitions.
         """
         self._links: dict[Link, None] = {}
         self._ready: deque[Link] = deque()
@@ -67,7 +67,7 @@ class MergedReceive(Generic[Link]):
         self._pending_errors: deque[MagnetarError] = deque(maxlen=MAX_PENDING_ERRORS)
         self._receivers = Waiters()
         self.end: MagnetarError | None = None
-        """The error that ended the merged stream. It is raised when no message is left."""
+        """The error that ended all receiving. `receive` raises it once no message is left."""
 
     def add(self, link: Link) -> None:
         self._links[link] = None
@@ -96,7 +96,7 @@ class MergedReceive(Generic[Link]):
         self._receivers.wake()
 
     def finish(self, error: MagnetarError) -> None:
-        """End the merged stream, so that `receive` raises this error once no message is left."""
+        """End all receiving, so that `receive` raises this error once no message is left."""
         if self.end is None:
             self.end = error
         self._receivers.wake()
@@ -115,8 +115,9 @@ class MergedReceive(Generic[Link]):
     ) -> list[Message]:
         """Wait for at least one message, and return all that are available.
 
-        Returns an empty list if possible poison messages arrive during the wait. The caller must
-        then call `PoisonGuard.receive`, which isolates them. Raises the same errors as `receive`.
+        Returns an empty list if an arriving message may have crashed an earlier consumer. The
+        caller must then use `PoisonGuard.receive`, which handles such messages. Raises the same
+        errors as `receive`.
         """
         check_bounds(max_messages, max_bytes)
         return self._take(max_messages, max_bytes) or await self._wait(
@@ -167,10 +168,10 @@ class MergedReceive(Generic[Link]):
     async def wait_for_batch(
         self, timeout_millis: int | None, enough: int, enough_bytes: int | None
     ) -> None:
-        """Wait until there are enough messages, a topic's receive queue is full, or an error is
-        pending.
+        """Wait until `enough` messages or `enough_bytes` bytes are prefetched.
 
-        Raises OperationTimeout.
+        Returns early if a topic's receive queue is full or an error is pending. Raises
+        OperationTimeout after `timeout_millis`.
         """
         self._enter()
         try:

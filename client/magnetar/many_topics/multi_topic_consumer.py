@@ -31,7 +31,10 @@ from magnetar.redelivery_backoff import Delay
 from magnetar.topic import TopicName
 
 KNOWN_LEDGERS: Final = 10_000
-"""The size of the cache from ledger id to topic, which is needed to acknowledge by message id."""
+"""The maximum number of ledgers whose topic the consumer remembers.
+
+A message id names a ledger but no topic, so acknowledging by id needs this lookup.
+"""
 BATCH_MESSAGES: Final = 1_000
 """The number of messages that `batch_receive` waits for if its policy has no message limit."""
 
@@ -366,7 +369,7 @@ class MultiTopicConsumer(Consumer):
 
 
 class _Topics:
-    """Adapts the consumers of all topics to the `Source` interface of `PoisonGuard`."""
+    """Gives `PoisonGuard` access to the messages of all topics of a `MultiTopicConsumer`."""
 
     def __init__(self, members: TopicMembers[TopicConsumer]) -> None:
         self._members = members
@@ -403,5 +406,5 @@ class _Topics:
 
 
 _DONE: Final = Acknowledgement()
-"""A completed acknowledgement, which is returned for a message whose topic was deleted."""
+"""The result of acknowledging a message whose topic was deleted. It is already complete."""
 _DONE.finish(None)

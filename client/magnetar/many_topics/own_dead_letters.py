@@ -21,10 +21,9 @@ class OwnDeadLetters:
     def left_out(self, topics: dict[str, int], expression: str) -> dict[str, int]:
         """Return the given topics, except for this subscription's dead-letter topics.
 
-        Another subscription may consume such a dead-letter topic and have a dead-letter topic of
-        its own for it. That second dead-letter topic is excluded too. Otherwise two pattern
-        subscriptions could consume each other's dead letters, and pass a message back and forth
-        forever.
+        The dead-letter topics of those dead-letter topics are left out too, whichever subscription
+        they belong to. Otherwise two pattern subscriptions could pass a failing message back and
+        forth forever.
         """
         dead = [name for name in topics if name.endswith(DEAD_SUFFIX)]
         own = {self.named_topic}

@@ -1,8 +1,8 @@
-"""Limits the prefetched messages of a consumer that has more topics than it may prefetch messages.
+"""Limits the total prefetch of a consumer with very many topics.
 
-The consumer cannot know which topics have messages, so it starts by requesting messages from every
-topic. When the limit is reached, it pauses prefetching and returns any excess messages to the
-broker. When there is room again, it first resumes the topics that recently had messages.
+Such a consumer would exceed its receive queue size even with one message per topic. When the queue
+size is reached, the consumer pauses prefetching and returns the excess messages to the broker. When
+there is room again, it first resumes the topics that recently had messages.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Final
 from magnetar.receiving.consumer import TopicConsumer
 
 RESUME_ALL_AFTER_S: Final = 0.02
-"""How long the recently active topics may prefetch alone before all other topics resume too."""
+"""The delay before idle topics resume prefetching. Recently active topics resume at once."""
 
 
 class PrefetchLimiter:

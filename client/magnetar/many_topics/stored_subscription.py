@@ -1,7 +1,7 @@
-"""Requests about a subscription across all its topics or partitions. Any broker can serve them.
+"""Requests that apply to a subscription in all its topics or partitions at once.
 
-Brokers of release 0.2 do not support these requests. With such brokers, the consumer handles each
-topic and partition separately.
+Any broker can serve them. Brokers of release 0.2 lack these requests, so the consumer then sends
+one request per topic or partition.
 """
 
 from __future__ import annotations
@@ -28,11 +28,10 @@ from magnetar.topic import TopicName
 from magnetar.wire import admin_pb2 as pb
 
 NOT_STORED = (NotSupported, ResourceNotFound, Unauthorized)
-"""The errors with which a broker may refuse to store a record of a pattern subscription.
+"""The errors that a consumer ignores when it registers its pattern subscription with a broker.
 
-The consumer ignores these errors and works without the record. Unauthorized is included because
-storing the record needs a permission on the namespace, and a role may have permissions only on
-individual topics.
+The consumer also works unregistered. Unauthorized is included because registering needs a
+permission on the namespace, and a role may have permissions only on individual topics.
 """
 
 
@@ -45,10 +44,9 @@ class StoredSubscription:
         self._checks = asyncio.Semaphore(MAX_CONCURRENT_OPENS)
 
     async def begin(self, pattern: TopicPattern) -> int:
-        """Ask a broker to store a record of the pattern subscription.
+        """Register the pattern subscription with a broker, and return its creation time.
 
-        Returns the subscription's creation time in milliseconds, or 0 if the broker cannot store
-        the record.
+        The time is in milliseconds since the epoch. It is 0 if the broker refuses the registration.
         """
         with suppress(*NOT_STORED):
             reply = await invoke(

@@ -20,7 +20,7 @@ Topics = str | Sequence[str] | re.Pattern[str]
 
 @dataclass(frozen=True, slots=True)
 class TopicPattern:
-    """A regular expression over the full names of one namespace's topics."""
+    """A regular expression that selects topics of one namespace by their full names."""
 
     namespace: str
     expression: str

@@ -64,9 +64,8 @@ class TopicMembers(Generic[Link]):
         self.links: dict[str, Link] = {}
         """The single-topic consumers or readers, by the full name of their topic or partition.
 
-        The blocking API (`magnetar.sync`) reads properties of the multi-topic consumer from other
-        threads, so this dict may change during such a read. A property must therefore iterate over
-        a copy of the dict.
+        Properties must iterate over a copy of this dict, because `magnetar.sync` calls them from
+        other threads while the dict may change.
         """
         self._partitions: dict[str, int] = {}
         self._ended: dict[str, MagnetarError] = {}
@@ -78,11 +77,11 @@ class TopicMembers(Generic[Link]):
         pending.
         """
         self._all_links: set[str] | None = None
-        """The names of the topics and partitions that were open at the last check for new
-        partitions.
+        """The names of the topics and partitions that were open at the last end-of-topic check.
 
-        The check runs when all open topics are terminated and read to their end. A terminated topic
-        cannot gain partitions, so another check is needed only if the set of open topics changes.
+        Before `receive` raises EndOfTopic, that check looks for partitions that are not open yet. A
+        terminated topic cannot gain partitions, so the check is repeated only if these names
+        change.
         """
         self._changed = asyncio.Event()
         self._opening = asyncio.Lock()

@@ -3,15 +3,18 @@
 - `consuming`: the interface of all consumers.
 - `consumer`: the consumer of one topic or partition.
 - `consumer_options`: the options of a subscription.
-- `consumer_link`: the stream, permits and requests that consumers and readers share.
-- `receive_queue`, `keyed_queue`: prefetched messages, without I/O.
-- `picked_view`: an entry from which the broker has filtered out messages.
-- `acknowledgements`, `collecting`: groups of acknowledgements, and when they are sent.
-- `returns`, `negative_acknowledgements`, `failed_keys`: negatively acknowledged messages.
-- `acknowledgement_timeouts`, `acknowledgement_timer`: messages that are not acknowledged in time.
-- `poison_guard`: isolation of messages that may have crashed a worker.
-- `seeking`: seek requests.
+- `consumer_link`: the base class of consumers and readers, which talks to the broker.
+- `receive_queue`, `keyed_queue`: queue prefetched messages.
+- `picked_view`: reads a batch from which the broker's filter has removed some messages.
+- `acknowledgements`: groups acknowledgements into requests.
+- `collecting`: delays acknowledgements so that more fit into one request.
+- `returns`, `negative_acknowledgements`: return messages to the broker for redelivery.
+- `failed_keys`: keeps later messages from overtaking a failed message with the same key.
+- `acknowledgement_timeouts`, `acknowledgement_timer`: find overdue acknowledgements.
+- `poison_guard`: isolates messages that may have crashed an earlier consumer.
+- `seeking`: builds seek requests.
 - `intercepted_consumer`: a consumer that calls interceptors.
-- `reader`: reading without a subscription.
-- `pull`, `pull_log`: the pull consumer, and its calls to one partition.
+- `reader`: reads a topic without a subscription.
+- `pull`: the pull consumer, which fetches messages on demand instead of prefetching them.
+- `pull_log`: sends the pull consumer's requests for one partition.
 """

@@ -67,9 +67,10 @@ class AcknowledgementTimeouts:
             self._settle(position, timed, timed.unsettled if bits is None else bits)
 
     def settled_up_to(self, position: Position, index: int) -> None:
-        """Stop the timeouts of all messages that a cumulative acknowledgement covers.
+        """Stop the timeouts of all messages up to and including the given one.
 
-        An `index` of -1 includes the whole entry at `position`.
+        The message is at batch index `index` of the entry at `position`. An `index` of -1 includes
+        the whole entry.
         """
         for known in [known for known in self._of_position if known <= position]:
             whole = known < position or index < 0

@@ -113,9 +113,8 @@ class Acknowledgement:
 def dropped() -> Acknowledgement:
     """Return a completed acknowledgement that is never sent.
 
-    The consumer returns it when the application acknowledges a message from before a failover to
-    another cluster. That message's id is invalid in the new cluster, so the message cannot be
-    acknowledged there and is redelivered.
+    It is used for a message that was received before a failover to another cluster. The new cluster
+    does not know that message's id, and will redeliver the message.
     """
     group = Acknowledgement()
     group.finish(None)

@@ -29,10 +29,9 @@ class AcknowledgementGrouper:
         return self._timer is not None
 
     def hold(self) -> bool:
-        """Delay acknowledgements until the grouping interval ends, and call the `flush` callback
-        then.
+        """Schedule the `flush` callback for the end of the grouping interval, and return True.
 
-        Returns False if the interval has already ended. The caller must then send the
+        If the interval has already ended, return False. The caller must then send the
         acknowledgements itself.
         """
         if self._timer is None:

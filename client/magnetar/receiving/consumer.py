@@ -46,9 +46,7 @@ from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import to_exception
 
 CLOSE_GRACE_S = 1.0
-"""How long `close` waits for a reconnect in order to tell the broker that the consumer is
-closing.
-"""
+"""How long `close` waits for a lost connection to come back, so that it can notify the broker."""
 TIMED_OUT = "acknowledgement timeout"
 
 _log = logging.getLogger(__name__)
@@ -135,10 +133,10 @@ class TopicConsumer(ConsumerLink, Consumer):
         return await super()._receive_many(max_messages, timeout_millis, max_bytes)
 
     async def begin(self, messages: Iterable[Message]) -> None:
-        """Tell the broker that the application is about to receive these possible poison messages.
+        """Tell the broker that processing of these messages begins, and wait for its response.
 
-        Waits for the broker's response. If this process crashes after that, the broker counts the
-        crash as a failed delivery of these messages.
+        This is used for messages that may have crashed an earlier consumer. If this process crashes
+        too, the broker counts a failed delivery for exactly these messages.
         """
         bits: dict[Position, int] = {}
         for message in messages:
@@ -191,7 +189,7 @@ class TopicConsumer(ConsumerLink, Consumer):
         self._queue.share_window(links, 1 if chosen else MIN_SHARED_WINDOW)
 
     def hold_back(self, held_back: bool) -> None:
-        """Stop or resume requesting messages; see `PrefetchLimiter`."""
+        """Stop requesting messages from the broker if `held_back` is true, and resume otherwise."""
         if held_back is not self._queue.held_back:
             self._queue.held_back = held_back
             self._wake()
@@ -515,7 +513,7 @@ class TopicConsumer(ConsumerLink, Consumer):
 
 
 class _Topic:
-    """Adapts a consumer to the `Source` interface of `PoisonGuard`."""
+    """Gives `PoisonGuard` access to the messages of one `TopicConsumer`."""
 
     def __init__(self, consumer: TopicConsumer) -> None:
         self._consumer = consumer

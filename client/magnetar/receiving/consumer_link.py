@@ -88,7 +88,7 @@ class ConsumerLink(KeptLink):
         :meta private:
         """
         self.on_ready: Callable[[], None] | None = None
-        """Called when a message or an error may have become available from the `take` method.
+        """A callback that runs when `take` may have a new message to return or an error to raise.
 
         :meta private:
         """
@@ -106,7 +106,10 @@ class ConsumerLink(KeptLink):
 
     @abstractmethod
     def _fill(self, request: pb.ConsumeRequest) -> bool:
-        """Add pending data to a frame, and return whether there was any."""
+        """Add pending data, such as acknowledgements, to an outgoing request.
+
+        Returns whether anything was added.
+        """
 
     @abstractmethod
     def _on_request_done(self, done: pb.RequestDone) -> None:
@@ -132,8 +135,8 @@ class ConsumerLink(KeptLink):
 
     @property
     def _more_to_fill(self) -> bool:
-        """Whether `_fill` has more data to send. That data must go out before any queued
-        request.
+        """Return whether `_fill` has more data to add. If so, queued requests such as seeks must
+        wait.
         """
         return False
 
@@ -239,10 +242,9 @@ class ConsumerLink(KeptLink):
         raise error
 
     def share_window(self, links: int) -> None:
-        """Shrink the prefetch window to this topic's equal share of a multi-topic consumer's
-        window.
+        """Reduce this topic's prefetch limit to an equal share of a multi-topic consumer's limit.
 
-        The argument `links` is the consumer's number of topics.
+        `links` is the number of topics that share the limit.
 
         :meta private:
         """

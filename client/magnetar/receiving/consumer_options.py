@@ -60,7 +60,8 @@ class ConsumerOptions:
     reconnecting: bool = False
     """Whether the consumer has already joined the subscription in other partitions.
 
-    If so, the broker only attaches the consumer, and neither creates nor changes the subscription.
+    If so, the broker treats the request like a reconnect: it does not create the subscription or
+    change its settings.
     """
     subscribed_ms: int = 0
     """The creation time of the pattern subscription, or 0 if there is none.

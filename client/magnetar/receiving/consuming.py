@@ -171,8 +171,8 @@ class Consumer(Closable):
     @property
     @abstractmethod
     def _skipped_messages(self) -> int:
-        """The number of existing messages that were skipped when this consumer created the
-        subscription.
+        """The number of messages that a newly created subscription skipped by starting at the
+        topic's end.
         """
 
     # Settling.

@@ -80,7 +80,7 @@ class KeyedQueue(ReceiveQueue):
     def _forget(self, message: Message) -> None:
         """Remove a message from the per-key index after it has left the queue.
 
-        The message must be the oldest indexed message with its key.
+        Call this in queue order, because it always removes the key's oldest message.
         """
         key = key_of(message.entry.view, message.index)
         if key is not None:

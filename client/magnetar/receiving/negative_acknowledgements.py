@@ -13,9 +13,9 @@ from magnetar.wire import broker_pb2 as pb
 
 MAX_REASONS_PER_REQUEST = 1000
 KEPT_ENTRIES = 10_000
-"""The maximum number of entries for which unsent negative acknowledgements survive a reconnect.
+"""The maximum number of entries whose unsent negative acknowledgements are kept across a reconnect.
 
-Beyond this limit, the oldest negative acknowledgements are dropped. Their messages are then
+Beyond this limit, the oldest negative acknowledgements are discarded. Their messages are then
 redelivered at once, without the requested delay.
 """
 
@@ -36,9 +36,9 @@ UNPROCESSED = Terms(uncounted=True)
 class NegativeAcknowledger:
     """Queues one consumer's negative acknowledgements until they are sent.
 
-    Unsent negative acknowledgements are kept if the connection is lost. When the broker redelivers
-    the affected messages, the consumer does not pass them to the application. It sends the kept
-    negative acknowledgements instead, with their original delay and reason.
+    If the connection is lost first, the broker redelivers the failed messages without their delay.
+    The unsent negative acknowledgements are therefore kept, and sent when those messages arrive
+    again. The application does not see that redelivery.
     """
 
     def __init__(self, topic: str) -> None:
@@ -81,14 +81,12 @@ class NegativeAcknowledger:
         return bool(self._groups)
 
     def link_lost(self, not_redelivered: Mapping[Position, int]) -> None:
-        """Decide when to send each unsent negative acknowledgement after a reconnect.
+        """Reschedule the unsent negative acknowledgements after a reconnect.
 
-        `not_redelivered` lists the messages that the broker will not redeliver on the new
-        connection. Negative acknowledgements for these messages are sent right away.
-
-        Every other negative acknowledgement is kept until its message is redelivered. However, one
-        that only gives a message back without counting a failure is dropped, because the broker
-        redelivers the message anyway.
+        The broker redelivers all unacknowledged messages except those in `not_redelivered`.
+        Negative acknowledgements for the exceptions are sent right away. The others are sent when
+        their message arrives again, or discarded if they asked only for a redelivery without
+        counting a failure.
         """
         groups, self._groups = self._groups, {}
         dropped = 0

@@ -1,4 +1,4 @@
-"""A view of an entry from which the broker has filtered out messages."""
+"""Reads an entry (a batch of messages) from which the broker's filter has removed some messages."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from magnetar.errors import InvalidFrame
 
 
 class PickedView(EntryView):
-    """A filtered entry whose messages are accessed by their original batch indexes.
+    """An entry from which the broker's filter has removed some messages.
 
-    Message ids therefore stay valid, and callers need not know that the entry was filtered.
+    The remaining messages keep their original batch indexes, so their message ids stay valid.
     """
 
     __slots__ = ("_places", "indexes")

@@ -22,16 +22,16 @@ from magnetar.message import Message
 from magnetar.runtime.clock import Clock
 
 ISOLATION_TIMEOUT_S: Final = 30.0
-"""The longest wait for the application's acknowledgements while a poison message is isolated.
+"""How long `receive` waits for earlier messages to be acknowledged before it stops isolating.
 
-A possible poison message is processed alone, so `receive` waits until earlier messages are
-acknowledged. That wait would never end if the application receives several messages before it
-acknowledges any. Isolation is therefore turned off after this timeout.
+A possible poison message is isolated by delivering it only after all earlier messages are
+acknowledged. Without a timeout, this would block an application that receives several messages
+before it acknowledges any.
 """
 
 
 class Source(Protocol):
-    """The source of a consumer's messages, from one topic or several."""
+    """The methods through which `PoisonGuard` gets messages from a consumer."""
 
     async def wait_for_message(self) -> None:
         """Wait until a message is queued, or raise the pending error."""
@@ -53,9 +53,9 @@ class Source(Protocol):
     def pop_many(self, max_messages: int, max_bytes: int | None) -> list[Message]: ...
 
     async def begin(self, messages: Iterable[Message]) -> None:
-        """Tell the broker that the application is about to receive these possible poison messages.
+        """Tell the broker that processing of these possible poison messages begins.
 
-        If this process then crashes, the broker counts the crash against these messages.
+        If this process then crashes, the broker counts a failed delivery for each of them.
         """
 
     def give_back(self, messages: Iterable[Message]) -> None: ...
@@ -84,11 +84,10 @@ class PoisonGuard:
         That is the case while a possible poison message is queued, or is being processed alone.
         """
         self.for_handlers = False
-        """Whether the consumer's messages go to a message handler.
+        """Whether the consumer feeds a handler that was registered with `Client.on`.
 
-        If so, `receive` returns possible poison messages one at a time. Also, a message's
-        acknowledgement timeout and interceptors start only when its handler is called (see
-        `Consumer._start_handling`).
+        If so, `receive` returns possible poison messages one at a time. The consumer also postpones
+        each message's acknowledgement timeout and interceptors until the handler is called.
         """
         self.settled = Waiters()
         """The tasks to wake when a message is acknowledged or negatively acknowledged."""

@@ -324,17 +324,14 @@ class PullConsumer(Closable):
     async def _wait_for_any(
         self, logs: list[PullLog], max_messages: int, max_bytes: int, wait_ms: int
     ) -> tuple[list[Message], list[PullLog]]:
-        """Wait until any partition has messages.
+        """Wait until any partition has messages. Return (leased messages, partitions with
+        messages).
 
-        Returns a list of leased messages, and a list of the partitions that have messages
-        available.
+        The first list is normally empty, because the requests only wait and lease nothing. Only an
+        older broker leases messages anyway.
 
-        This method sends one request to each partition, and cancels the remaining requests when the
-        first finds messages. The requests set the `wait_only` flag, so that they lease nothing.
-        Otherwise a cancelled request could lease messages that nobody receives, and the expired
-        leases would count as failures.
-
-        The list of leased messages is therefore empty, unless an older broker ignores the flag.
+        The requests must not lease, because all but the first to respond are cancelled. Nobody
+        would receive their messages, and the expired leases would count as failures.
         """
         waiting = {
             asyncio.ensure_future(

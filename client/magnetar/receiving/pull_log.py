@@ -1,4 +1,8 @@
-"""Sends a pull consumer's Receive and Settle RPCs for one partition or non-partitioned topic."""
+"""Sends a pull consumer's requests for one partition or non-partitioned topic.
+
+The Receive RPC fetches messages. The Settle RPC acknowledges them, returns them or renews their
+leases.
+"""
 
 from __future__ import annotations
 
@@ -50,9 +54,8 @@ class Settlement:
 class Subscribed:
     """Remembers the cluster from which a pull consumer last pulled.
 
-    The cluster is stored as its number from `Sites.cluster_of`. The consumer uses the number to
-    tell the broker whether it is reconnecting to the same cluster or has failed over from another
-    cluster.
+    With this, the consumer can tell the broker whether it is reconnecting or has failed over from
+    another cluster. `cluster` is the number that `Sites.cluster_of` assigns.
     """
 
     cluster: int | None = None
@@ -91,9 +94,8 @@ class PullLog:
     async def subscribe(self) -> None:
         """Create the subscription if it is missing, without pulling any messages.
 
-        An older broker that does not support this request may respond with ConsumerBusy,
-        InvalidArgument or Unauthorized, so these errors are ignored. If such an error has a
-        different cause, the first pull raises it.
+        ConsumerBusy, InvalidArgument and Unauthorized are ignored, because older brokers reject
+        this request with them. A real problem of these kinds is still raised by the first pull.
         """
         opening = self._options.open_request()
         opening.topic = self._topic.full
@@ -214,7 +216,10 @@ class PullLog:
                 raise
 
     def _settle_request(self, settlement: Settlement, relay: bool) -> bytes:
-        """Build the Settle request. Message ids from before a cluster failover are left out."""
+        """Build the Settle request.
+
+        Message ids from before a failover are left out, because the new cluster does not know them.
+        """
         cluster = self._connections.sites.cluster_of(self._topic.full)
 
         def positions(message_ids: list[MessageId]) -> list[pb.Position]:

@@ -166,11 +166,10 @@ class Reader(ConsumerLink, Closable):
         return found >= start if self._start_inclusive else found > start
 
     async def _is_since(self, message_id: MessageId, time_ms: int) -> bool:
-        """Return whether the given message was stored at or after `time_ms`, or any message is
-        prefetched.
+        """Return whether the reader has unread messages after a seek to the time `time_ms`.
 
-        After a seek by time, the reader knows only that time and not its position. It then calls
-        this method with the topic's last message to find out whether there are unread messages.
+        `message_id` is the id of the topic's last message. The result is True if that message was
+        stored at or after `time_ms`, or if any message is prefetched.
         """
         from magnetar.admin.any_broker import AnyBroker
         from magnetar.admin.messages import Messages
@@ -231,11 +230,10 @@ class Reader(ConsumerLink, Closable):
             raise StopAsyncIteration from None
 
     def _begin_after(self, last: MessageId | None) -> None:
-        """Set the reader's start position to just after `last`, the id of the topic's last message.
+        """Record where to resume if the reader reconnects before it has read anything.
 
-        The reader resumes at the start position if it reconnects before it has read anything. If
-        the first message that the broker delivered is not after `last`, that message becomes the
-        start position instead, so that a reconnect does not skip it.
+        This is normally just after `last`, the id of the topic's last message. If the broker has
+        already delivered an entry at or before `last`, the reader resumes at that entry instead.
         """
         first = self._queue.first_delivered
         if first is not None and (last is None or first <= (last.ledger_id, last.entry_id)):

@@ -29,9 +29,9 @@ MAX_WINDOW = 50_000
 SHARED_WINDOW_BYTES = 64 << 10
 """The minimum number of bytes to prefetch per topic when a consumer has several topics."""
 SHARED_WINDOW = 256
-"""A lower bound for each topic's prefetch limit, in messages, when a consumer has several topics.
+"""The smallest cap on one topic's prefetched messages when a consumer has several topics.
 
-`MAX_WINDOW` is divided equally among the topics, but no topic's limit falls below this number.
+Each topic's cap is `MAX_WINDOW` divided by the number of topics, but at least this number.
 """
 HELD_ENTRIES = 100_000
 """The maximum number of unacknowledged entries for which the queue tracks received messages.
@@ -46,7 +46,10 @@ MAX_PERMITS = (1 << 31) - 1
 Indexes = list[int] | range
 """Batch indexes in ascending order."""
 Refuse = Callable[[Position, EntryView, Indexes], Indexes]
-"""A filter for each delivered entry. It returns the batch indexes that the application may get."""
+"""A callback that chooses which messages of a delivered entry the application may receive.
+
+It returns their batch indexes.
+"""
 
 
 @dataclass(slots=True)
@@ -198,10 +201,10 @@ class ReceiveQueue:
         self.queued_bytes += entry.view.header.uncompressed_bytes
 
     def skip_damaged(self, delivered: Delivered) -> None:
-        """Deduct the permits that the broker used to send a damaged entry.
+        """Count the flow permits that the broker used for a damaged entry as spent.
 
-        Each message uses one permit. If the entry's header is unreadable, the number of messages is
-        unknown, and all remaining permits are deducted.
+        Each message uses one permit. If the entry's message count is unreadable, all granted
+        permits count as spent.
         """
         try:
             count = parse_header(parse_prefix(delivered.entry)[1]).count
@@ -337,11 +340,10 @@ class ReceiveQueue:
         return False
 
     def share_window(self, queues: int, min_window: int) -> None:
-        """Shrink the prefetch window to this topic's equal share of a multi-topic consumer's
-        window.
+        """Reduce this queue's prefetch limit to an equal share of a multi-topic consumer's limit.
 
-        The argument `queues` is the consumer's number of topics. The window does not shrink below
-        `min_window` messages.
+        `queues` is the number of topics that share the limit. The share is at least `min_window`
+        messages.
         """
         if self._fixed_window is not None:
             self._window = max(self._fixed_window // queues, min(min_window, self._fixed_window))
@@ -401,7 +403,10 @@ class ReceiveQueue:
             held.given_back |= bits
 
     def begin_epoch(self, epoch: int) -> None:
-        """Start the new delivery epoch that follows a seek, and drop messages of earlier epochs."""
+        """Discard the messages that were delivered before a seek.
+
+        Each seek starts a new epoch, and `epoch` is its number.
+        """
         if epoch > self.epoch or self._new_link:
             self.epoch, self._new_link = epoch, False
             self._drop(lambda entry: entry.epoch < epoch)

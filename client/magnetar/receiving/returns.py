@@ -1,8 +1,8 @@
-"""Tracks the messages that a consumer returns for redelivery, until the broker confirms them.
+"""Tracks the messages that a consumer returns for redelivery, until the broker confirms the return.
 
-Until the broker confirms a negative acknowledgement, it may still deliver later messages with the
-failed message's key. Those messages must not overtake the failed one. The consumer therefore
-returns them too, without passing them to the application.
+Until then, the broker may still deliver later messages with a failed message's key. Those messages
+must not overtake the failed one. The consumer therefore returns them too, without passing them to
+the application.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from magnetar.wire import broker_pb2 as pb
 class Returns:
     """Tracks the messages that one consumer returns to the broker for redelivery. It does no I/O.
 
-    The `add` method calls the `added` callback each time that it records returned messages.
+    The callback `added` is notified whenever messages are returned.
     """
 
     def __init__(
@@ -61,9 +61,10 @@ class Returns:
         self._add_withdrawn(self._queue.withdraw_all())
 
     def hold_key_of(self, message: Message) -> None:
-        """Block the key of a failed message, so that later messages cannot overtake it.
+        """Keep later messages with a failed message's key from overtaking it.
 
-        Prefetched messages with the same key are returned to the broker.
+        Any such messages that are already prefetched go back to the broker, which redelivers them
+        after the failed message.
         """
         if self._keyed_queue is None:
             return

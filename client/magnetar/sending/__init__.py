@@ -1,15 +1,15 @@
 """Producers, which take a message from `send` to the broker's receipt.
 
 - `producer`: the producer of one topic or partition, and its connection.
-- `producer_core`: ordering, resending and limits, without I/O.
-- `batch`: one batch, from its first message to its receipt.
-- `send_options`: validation of the options of a message.
-- `ticket`: the awaitable result of `send`.
-- `failures`: errors that the application has not seen yet.
-- `topic_schedule`: cancelling and rescheduling delayed messages.
+- `producer_core`: a producer's ordering, resending and queue limits, without I/O.
+- `batch`: one batch of messages and its outcome.
+- `send_options`: validates the arguments of `send`.
+- `ticket`: the ticket, which is the awaitable result of `send`.
+- `failures`: keeps send errors until the application has seen them.
+- `topic_schedule`: cancels and reschedules delayed messages.
 - `partitioned_producer`: the producer of a partitioned topic.
-- `routing`: the choice of a message's partition.
-- `partitioned_tickets`: tickets that span several partitions.
+- `routing`: chooses a message's partition.
+- `partitioned_tickets`: the result of a `send_many` that used several partitions.
 - `intercepted_producer`: producers that call interceptors.
-- `producer_cache`: open producers for requests and replies.
+- `producer_cache`: keeps producers open for reuse by `Client.request` and `Client.reply`.
 """

@@ -34,11 +34,10 @@ class Options(NamedTuple):
     ordering_key: str | None = None
     event_time_ms: int | None = None
     deliver_at_ms: int | None = None
-    """The delivery time of a delayed message, in milliseconds.
+    """The delivery time of a delayed message, in milliseconds. The sign says which clock applies.
 
-    A positive value is a time since the epoch, as given in the `deliver_at` argument of `send`. A
-    negative value is a time on the monotonic clock, negated. It is computed from the
-    `deliver_after` argument.
+    A positive value comes from `send(deliver_at=...)`, and is a time since the epoch. A negative
+    value comes from `send(deliver_after=...)`, and is a time on the monotonic clock, negated.
     """
     tag: str | None = None
     time_to_live_ms: int | None = None
@@ -47,9 +46,9 @@ class Options(NamedTuple):
 
 
 class StoredPart(NamedTuple):
-    """The ledger and entry in which the broker had already stored some messages of a resent batch.
+    """The ledger and entry that hold some consecutive messages of a resent batch.
 
-    These messages have consecutive sequence ids.
+    The broker reports this if it had already stored those messages before the resend.
     """
 
     first_sequence_id: int
@@ -59,11 +58,10 @@ class StoredPart(NamedTuple):
 
 
 class Batch:
-    """A batch of a producer's messages, from the first `send` until the outcome is known.
+    """A batch of a producer's messages, from the first `send` until it is durable or has failed.
 
-    The attribute `outcome` is the ledger id and entry id once the batch is durable, or the error
-    once it has failed. The attribute `already_stored` counts the messages at the start of the batch
-    that were duplicates. These duplicates are not part of the entry in `outcome`.
+    `outcome` then holds either (ledger id, entry id) or the error. After a resend, the broker may
+    already have the first messages in an earlier entry. `already_stored` counts those messages.
     """
 
     __slots__ = (
@@ -151,9 +149,9 @@ class Batch:
     ) -> bytes:
         """Return the bytes to send. A resend has the same bytes, except for updated delays.
 
-        If `counts_delays` is true, the broker accepts relative delays, and each `deliver_after`
-        delay is sent as the time that remains. Otherwise the delay is converted to an absolute time
-        with this machine's clock.
+        `counts_delays` says whether the broker accepts relative delays. If so, a `deliver_after`
+        delay is sent as the time that remains. Otherwise it is sent as an absolute time on this
+        machine's clock.
         """
         if self.encoded is None:
             payloads, self.payloads = self.payloads, []
@@ -177,10 +175,10 @@ class Batch:
         return self.encoded
 
     def _delivery_times_ms(self, clock: Clock, counts_delays: bool) -> list[int]:
-        """Return the delivery times to send.
+        """Return each message's delivery time in the protocol's encoding.
 
-        A positive value is a time since the epoch. A negative value is the remaining delay,
-        negated.
+        An absolute time is positive, in milliseconds since the epoch. A relative delay is sent as a
+        negative number of milliseconds.
         """
         assert self.due_ms is not None
         monotonic_ms = clock.monotonic_s() * 1000
@@ -206,9 +204,10 @@ class Batch:
         return bool(kept)
 
     def relabel(self, producer_name: str, sequence_shift: int) -> None:
-        """Change the producer name and shift the sequence ids, for resending to another cluster.
+        """Change the producer name, and add `sequence_shift` to every sequence id.
 
-        The batch's sequence ids must be consecutive.
+        This prepares the batch for resending after a failover to another cluster. The batch's
+        sequence ids must be consecutive.
         """
         self.first_sequence_id += sequence_shift
         self.stored_parts = ()

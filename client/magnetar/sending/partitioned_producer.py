@@ -60,9 +60,8 @@ class Routing:
     exclusive: bool = False
     """Whether the producer asks for exclusive access.
 
-    If so, the producer opens the first partition before any other partition. When several producers
-    compete, only the winner of the first partition continues. This prevents a state in which each
-    producer holds some of the partitions.
+    If so, it opens the first partition before the others, and continues only if it gets that one.
+    Otherwise two competing producers could each hold some of the partitions.
     """
 
 

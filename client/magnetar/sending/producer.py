@@ -81,8 +81,8 @@ class Producer(KeptLink, Closable):
         """The topic's current partition count, and its count when this producer name was first
         used.
 
-        The producer sends the current count when it connects. The broker replies with the count
-        from the name's first use.
+        The broker reports the second count. A resent message is routed with that count, so that it
+        reaches the same partition as before.
         """
         self._busy: ProducerBusy | None = None
         """The error with which the broker refused the last attempt to reconnect."""

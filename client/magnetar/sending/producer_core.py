@@ -63,16 +63,14 @@ class ProducerLimits:
     eager_batches: int = 1
     """A batch that is not full is sent only while fewer than this many batches are in flight.
 
-    On a busy machine, many small batches in flight delay each other. At 1,000 messages/s on 2
-    cores, the median latency was 2.9 ms with a value of 1, and 4.2 ms with a value of 2 (medians of
-    3 alternating runs).
+    The default is 1 because small batches delay each other on a busy machine. At 1,000 messages/s
+    on 2 cores, a value of 2 raised the median latency from 2.9 ms to 4.2 ms.
     """
     eager_bytes: int = 16 * 1024
-    """The size in bytes from which a partly filled batch may be sent early.
+    """The size at which a partly filled batch may exceed the `eager_batches` limit by one batch.
 
-    Normally, a partly filled batch waits while `eager_batches` batches are in flight. At high
-    message rates, that wait would reduce throughput. A batch of at least this size may therefore be
-    sent as one additional batch in flight.
+    A smaller batch waits while `eager_batches` batches are in flight. Making large batches wait too
+    would reduce throughput.
     """
     batching: bool = True
 
@@ -127,25 +125,24 @@ class ProducerCore:
         self._batch_messages = self.limits.batch_messages
         self.publish_rate = 0, 0
         self._throttled_until_s = -math.inf
-        """The time at which the broker last stopped throttling this producer, or infinity during
+        """When the broker last stopped throttling this producer, or infinity while it is
         throttling.
 
-        A message's send timeout starts no earlier than this time, so messages do not time out
-        during throttling.
+        The send timeout is counted from this time at the earliest, so that throttling causes no
+        timeouts.
         """
         self.pending_bytes = 0
         self._refused_bytes = 0
         self._free_bytes = 0
-        """The space in the current batch for the fast path of `add`.
+        """The bytes left in the current batch for messages that `add` may append without further
+        checks.
 
-        A message without options that fits into this space is appended without further checks.
+        This shortcut applies only to messages without options.
         """
         self.joined = False
-        """Whether the last message was just appended to the current batch by the fast path of
-        `add`.
+        """Whether the last `add` only appended its message to the current batch.
 
-        In that case no batch has become ready to send, so the caller need not wake the sending
-        task.
+        If so, no batch has become ready to send, and the caller need not wake the sending task.
         """
         self.acknowledged_messages = 0
         self.last_sequence_id = -1
@@ -461,17 +458,16 @@ class ProducerCore:
         error: MagnetarError | None = None,
         parts: Sequence[StoredPart] = (),
     ) -> Batch | None:
-        """Handle the broker's receipt for a batch.
+        """Handle the broker's receipt for a batch. Return the batch, or None for a repeated
+        receipt.
 
-        Returns the completed batch, or None if the receipt is a duplicate. Raises InvalidFrame if
-        the receipt is neither a duplicate nor for the oldest batch in flight.
+        If the receipt carries an `error`, the batch normally fails with it. The error is raised
+        instead if the caller must act:
 
-        The argument `error` is the error in the receipt, if any. Usually it just fails the batch,
-        but it is raised in two cases:
+        - The batch's outcome is unknown, or it was only partly stored. The caller must reconnect.
+        - The topic is terminated, or the producer is fenced. The caller must end the producer.
 
-        - The batch's outcome is unknown, or the batch was only partly stored. The caller must
-          reconnect.
-        - The topic is terminated, or the producer is fenced. This ends the producer.
+        Raises InvalidFrame if the receipt is out of order.
         """
         if not self._in_flight:
             self._check_duplicate_receipt(first_sequence_id)

@@ -50,13 +50,11 @@ def route(router: MessageRouter, message: OutgoingMessage, partitions: int) -> i
 def first_partitions(stored: Sequence[int]) -> int:
     """Return the number of partitions that the topic had when a producer name was first used.
 
-    Each partition records the topic's partition count when it first sees a producer name. The
-    argument `stored` lists these counts by partition. Normally the result is the count of the first
-    partition.
+    `stored` lists, for each partition, the partition count that it recorded when it first saw the
+    name. The result is normally the first partition's value.
 
-    An older release recorded no count, which appears as 0. Its producers opened every partition
-    that existed, so each of those partitions has a 0. If the first count is 0, the result is
-    therefore the number of partitions up to and including the last 0.
+    Older releases recorded 0 in every partition that existed at the time. In that case the result
+    is the number of partitions up to and including the last 0.
     """
     if stored[0]:
         return min(stored[0], len(stored))
@@ -66,12 +64,9 @@ def first_partitions(stored: Sequence[int]) -> int:
 class RoundRobin:
     """Routes keyless messages round robin, sending several consecutive messages to each partition.
 
-    The router moves to the next partition at a message limit, at a byte limit, or as soon as the
-    current batch has been sent. A slow producer sends each message in its own batch, and so changes
-    the partition with every message.
-
-    If `even` is true, only the message limit applies. Routing is then deterministic, so messages
-    that are sent again reach the same partitions.
+    A partition's turn ends at a message limit, at a byte limit, or when its batch has been sent. If
+    `even` is true, only the message limit applies. Routing then does not depend on timing, so
+    messages that are sent again reach the same partitions.
     """
 
     __slots__ = ("_even", "_left", "_left_bytes", "_number", "_ticket", "run_messages")
@@ -115,8 +110,10 @@ class RoundRobin:
         return share
 
     def run(self, run_messages: int, partitions: int) -> tuple[int, int]:
-        """Return the current partition, and the number of messages left in that partition's
+        """Return the current partition, and how many more messages it gets before the next one's
         turn.
+
+        If the current turn is over, a new turn of `run_messages` messages starts first.
         """
         if self._left <= 0:
             self._begin(run_messages)

@@ -61,9 +61,10 @@ def options_of(
 def _delivery_time_ms(
     clock: Clock, deliver_at: int | None, deliver_after: timedelta | float | None
 ) -> int | None:
-    """Return the value for `Options.deliver_at_ms`.
+    """Convert `deliver_at` or `deliver_after` to the value of `Options.deliver_at_ms`.
 
-    If `deliver_after` is given, the result is the due time on the monotonic clock, negated.
+    A `deliver_after` delay becomes a time on the monotonic clock, which is negated to distinguish
+    it from a time since the epoch.
     """
     by_this_clock_ms = due_ms(clock, deliver_at, deliver_after)
     if deliver_after is None:
