@@ -21,7 +21,8 @@ The SDK, in reading order:
 - `many_topics`: consumers and readers of several topics or partitions.
 - `handlers`: message handlers, and request and reply.
 - `interceptors`, `tracing`: hooks for each message, and OpenTelemetry spans.
-- `dead_letter`, `redrive`: the properties of dead letters, and moving dead letters back.
+- `dead_letter`: the message properties that record why a message was dead-lettered.
+- `redrive`: moves dead letters back to their original topics.
 - `authentication`: client credentials.
 - `admin`: the administration client.
 - `sync`: the blocking SDK.
@@ -33,11 +34,13 @@ Shared with the servers:
 
 - `entry`: the format of messages on the wire and on disk.
 - `wire`: the gRPC protocol.
-- `runtime`: the replaceable interfaces for time, network and disk.
+- `runtime`: interfaces for time, network and disk, which tests replace with simulated ones.
 - `identity`, `tokens`, `users`: authentication providers, JSON Web Tokens and the users file.
 - `setting`, `quantity`: server settings, and the parsing of durations and sizes.
-- `ids`, `request_id`, `cluster_names`: identifiers.
-- `murmur3`: key hashes.
+- `ids`: the types of ledger, entry, bookie and broker ids.
+- `request_id`: ids that correlate the log records of one request.
+- `cluster_names`: parses lists of clusters to replicate to.
+- `murmur3`: the hashes that map a message key to a partition.
 - `abridge`, `argument_range`: helpers for error messages and argument checks.
 """
 

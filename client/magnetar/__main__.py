@@ -1,8 +1,8 @@
 """The entry point of the `magnetar` command and of `python -m magnetar`.
 
-In a container, the kernel drops any signal for which process 1 has no handler. This module
-therefore installs a signal handler before it imports anything else, so that a container can be
-stopped while it is still starting.
+This module installs a SIGTERM handler before it imports the rest, so that a container can be
+stopped while it is still starting. In a container the command is process 1, and the kernel ignores
+a signal to process 1 unless there is a handler.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import signal
 
 
 def main() -> None:
-    """Run the command."""
+    """Run the `magnetar` command with the arguments in `sys.argv`."""
     if os.getpid() == 1:
         signal.signal(signal.SIGTERM, _end)
     gc.disable()  # imported objects live as long as the process

@@ -1,9 +1,10 @@
 """The `dead_letter.*` message properties, which record where and why a message failed.
 
-They are added when a message is dead-lettered, and removed when it is redriven (moved back) to its
-original topic. A message gains a new set of these properties each time it is dead-lettered. Each
-set is called a level. The names in the older sets have the prefixes `dead_letter.before.`,
-`dead_letter.before.before.` and so on.
+They are added when a message is moved to a dead-letter topic, and removed when it is moved back.
+
+A message can be dead-lettered several times, and gains one set of these properties each time. The
+code calls such a set a level. The newest set has the prefix `dead_letter.`, the previous one
+`dead_letter.before.`, and so on.
 """
 
 from __future__ import annotations
@@ -113,8 +114,8 @@ def with_dead_letter(properties: Mapping[str, str], letter: DeadLetter) -> dict[
 def without_dead_letter(properties: Mapping[str, str], topic: str) -> dict[str, str]:
     """Return the properties that a dead letter gets when it is moved to the given topic.
 
-    If the message failed in that topic earlier, it gets back the properties that it had there.
-    Otherwise all `dead_letter.*` properties are removed.
+    If the message once failed in that topic, the result is the properties that it had before that
+    failure. Otherwise the result is its properties without any `dead_letter.*` properties.
     """
     own, levels = _levels(properties)
     base = TopicName.parse(topic).base

@@ -43,11 +43,10 @@ class ReceivedEntry:
         cluster: int = 0,
     ) -> None:
         self.cluster = cluster
-        """A number that identifies the cluster that delivered this entry.
+        """The number of times that the client had switched clusters when this entry arrived.
 
-        The client counts its cluster switches for each namespace, and this is the count when the
-        entry arrived. A message id is valid only in the cluster that issued it, so the client uses
-        this number to detect ids from before the latest switch.
+        Switches are counted per namespace. A message id is valid only in the cluster that issued
+        it, so the client uses this number to detect ids from before the latest switch.
         """
         self.topic_name = topic_name
         self.partition = partition
@@ -166,10 +165,10 @@ class Message:
 
 
 def cluster_of(message: Message | MessageId) -> int:
-    """Return a number that identifies the cluster from which a message was received.
+    """Return how many times the client had switched clusters when a message arrived.
 
-    The client counts its cluster switches for each namespace. The result is that count at the time
-    when the message arrived. It is 0 for an id that did not come from a received message.
+    Switches are counted per namespace. If the count has changed since then, the message's id is not
+    valid in the current cluster. Returns 0 for an id that did not come from a received message.
     """
     return (
         message.entry.cluster if isinstance(message, Message) else getattr(message, "_cluster", 0)

@@ -12,7 +12,7 @@ MAX_DELAY_MS = (1 << 32) - 1
 """The longest delay that the protocol can express, about 49 days."""
 
 Delay = timedelta | float
-"""A timedelta, or seconds."""
+"""A delay, given as a timedelta or as a number of seconds."""
 
 
 @dataclass(frozen=True, slots=True)

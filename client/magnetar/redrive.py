@@ -118,15 +118,14 @@ async def _redrive_other_sites(
     total: RedriveReport | None,
     on_progress: OnProgress,
 ) -> RedriveReport | None:
-    """Move the dead letters at each remaining site (cluster), and return the combined report.
+    """Move dead letters back at the other sites (clusters) in the service URL.
 
-    `total` is the report from the site that serves the namespace. It is None if that site does
-    not have the topic. The result is None if no site has the topic.
-
-    Messages without `dead_letter.*` properties are skipped. Replication copies such messages to
-    every site, so moving them here too would create duplicates. They are moved only at the site
-    that serves the namespace.
+    The caller has already handled the site that the client uses for the namespace, and passes that
+    site's report as `total`. Returns the combined report of all sites. For both reports, None means
+    that the topic was not found.
     """
+    # Skip messages without `dead_letter.*` properties. Replication copies such messages to every
+    # site, and the caller has already moved them at one site.
     if options.to:
         chosen = f" AND ({options.filter})" if options.filter.strip() else ""
         options = replace(options, filter=f"{TOPIC} IS NOT NULL{chosen}")
@@ -185,9 +184,10 @@ async def _redrive_topic(
     before: RedriveReport,
     on_progress: OnProgress,
 ) -> RedriveReport:
-    """Move the dead letters of one topic or partition back.
+    """Move the dead letters of one topic or partition back, and add the counts to `before`.
 
-    A failed attempt is retried only if the broker has not yet reported any progress.
+    Retryable errors are retried until the broker first reports progress. After that, they raise
+    ConnectionFailed, which says how many messages were moved.
     """
     calls = OwnerCalls(connections, topic)
     attempts = connections.attempts_for()

@@ -94,7 +94,8 @@ class Key:
     def from_jwk(cls, fields: object) -> Key | None:
         """Convert a JSON Web Key to a `Key`.
 
-        Return None if it is not a public signature key, or if its type is unknown.
+        Return None unless it is a public key of a supported type that is meant for verifying
+        signatures.
         """
         if not isinstance(fields, dict) or fields.get("use", "sig") != "sig" or "d" in fields:
             return None

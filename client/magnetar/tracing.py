@@ -27,10 +27,10 @@ from magnetar.receiving.consuming import Consumer
 from magnetar.scheduled_id import ScheduledId
 
 MAX_OPEN_SPANS: Final = 20_000
-"""The maximum number of open `send` spans. Above this limit, the oldest span is dropped.
+"""The maximum number of open `send` spans. Above this limit, the oldest span is forgotten.
 
-If `Producer.send` refuses a message, the message's span is never ended. Without this limit, such
-spans would pile up.
+A span is ended when its message is stored or fails. If `Producer.send` raises before it queues the
+message, neither happens. Without this limit, such spans would pile up.
 """
 
 

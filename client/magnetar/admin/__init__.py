@@ -10,10 +10,10 @@ Modules:
 - `admin`: the `Admin` class, which holds all groups of calls.
 - `tenants`: tenants, namespaces and policies.
 - `permissions`: the permissions of roles.
-- `access`: revoked tokens and refused clients.
+- `access`: revokes tokens, and lists the requests that brokers refused.
 - `topics`: topics.
 - `subscriptions`: subscriptions and their backlogs.
-- `messages`: single messages.
+- `messages`: looks up messages by id or time.
 - `schedule`: delayed messages.
 - `cluster`: the brokers and bookies of this cluster.
 - `clusters`: peer clusters and failover.
@@ -21,7 +21,7 @@ Modules:
 - `values`, `topic_values`, `schedule_values`: the result types, which brokers use too.
 - `sync`: the blocking version of the API.
 - `transport`: the interface that carries a call to a broker.
-- `any_broker`: the client's transport, which tries each broker in turn.
+- `any_broker`: implements that interface by trying each broker in turn.
 - `codec`: converts between result types and protobuf messages.
 - `policy_text`: parses `NAME=VALUE` policy changes.
 """

@@ -18,8 +18,8 @@ class AnyBroker:
 
     A call that is not idempotent is retried only if it is certain that no broker executed it.
 
-    The service URL may list several clusters, which are called sites. Calls then go to the site
-    that serves the given namespace. If `namespace` is empty, calls go to the first site.
+    If the service URL lists several clusters, calls go to the cluster that the client currently
+    uses for `namespace`. Without a namespace, they go to the first cluster.
     """
 
     def __init__(self, connections: Connections, namespace: str = "") -> None:

@@ -14,10 +14,10 @@ from magnetar.wire import admin_pb2 as pb
 
 
 class Ledgers:
-    """Recovers or drops unclaimed ledgers, as `client.admin.ledgers`.
+    """Recovers or deletes unclaimed ledgers, as `client.admin.ledgers`.
 
     An unclaimed ledger exists on bookies but is missing from the metadata. This happens when the
-    metadata is restored from an older backup.
+    metadata is restored from a backup that is older than the ledger.
     """
 
     def __init__(self, transport: Transport) -> None:
@@ -37,7 +37,7 @@ class Ledgers:
         """Create a topic from unclaimed ledgers.
 
         Args:
-            ledger_ids: The ids of consecutive ledgers that belonged to one topic.
+            ledger_ids: The ids of ledgers that followed one another in one topic, without a gap.
             topic: The name of the new topic.
 
         Returns:

@@ -227,7 +227,8 @@ class SubscriptionStats:
             topic.
         delayed_messages: The messages that wait for their redelivery delay to pass.
         dead_lettering_messages: The messages that are being moved to the dead-letter topic.
-        set_aside_messages: The messages that wait because their key or consumer is busy.
+        set_aside_messages: The messages that wait because their key or consumer is busy, while
+            later messages are delivered.
         held_keys: The number of keys that are blocked by a failed message with that key.
         draining_keys: The number of keys that are moving to another consumer. Each key is blocked
             until the previous consumer has finished the key's messages.
@@ -323,9 +324,9 @@ class OriginStats:
     Attributes:
         cluster: The name of the cluster in which the messages were published.
         complete_until_ms: The time up to which replication is complete, or 0 if unknown. It is in
-            milliseconds since the epoch, on the origin cluster's clock. Every message that the
-            origin had confirmed to its producer by then has arrived, unless the origin dropped the
-            message.
+            milliseconds since the epoch, on the other cluster's clock. All messages that were
+            acknowledged to producers there by this time have arrived here. The only exceptions are
+            messages that were deleted there before they could be replicated.
     """
 
     cluster: str

@@ -154,7 +154,7 @@ class UnclaimedLedger:
     Attributes:
         ledger_id: The ledger's id.
         entries: The number of entries, according to the bookies that are up.
-        holds: `"messages"`, or a description of the ledger's other content.
+        holds: What the ledger contains: `"messages"`, or a description if it is something else.
         producer: The producer of the first message. Empty if it is unknown.
         first_time_ms: The time when the first message was stored, in milliseconds since the epoch.
             0 if it is unknown.
@@ -173,8 +173,8 @@ class RevokedToken:
 
     Attributes:
         token_id: The token's id.
-        expires_ms: The token's expiry, in milliseconds since the epoch. 0 if it never expires, or
-            was revoked by its id alone.
+        expires_ms: The token's expiry, in milliseconds since the epoch. 0 if the token never
+            expires, or if its expiry was not given when it was revoked.
     """
 
     token_id: str

@@ -6,16 +6,16 @@ Heavy modules are imported only when a command runs, so that `--help` and comple
 - `messaging`: the commands that send and receive messages.
 - `admin`: `magnetar admin`.
 - `operating`: the commands that run, secure and check servers.
-- `contexts`: `magnetar context`.
-- `saved_contexts`: the contexts file, and the choice of context.
+- `contexts`: `magnetar context`, which saves a cluster's URL and credentials under a name.
+- `saved_contexts`: reads and writes the file of saved contexts, and applies the chosen one.
 - `credentials`: the global authentication options.
 - `options`: options that several commands share.
 - `parsing`: parsers for option values and the settings file.
-- `connected`: the client of one command, with hints for misspelt topics.
+- `connected`: creates a command's client, and suggests corrections for misspelt topic names.
 - `formats`: the output format options.
 - `printing`: prints tables, records, JSON and YAML.
 - `terminal`: escapes control characters in the output.
-- `completion`: shell completion of names.
-- `plugins`: commands added by other distributions.
-- `server_packages`: makes the server packages importable.
+- `completion`: shell completion of names, such as topic names.
+- `plugins`: loads commands that other Python packages provide.
+- `server_packages`: puts the server code on the import path when a server command runs.
 """

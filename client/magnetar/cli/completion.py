@@ -67,11 +67,12 @@ def _children(admin: Admin, typed: str, persistent: bool) -> list[str]:
 
 
 def _descend(admin: Admin, typed: str, parts: int, persistent: bool = True) -> list[str]:
-    """Complete a name of the form tenant/namespace/topic.
+    """Return the completions of a partly typed name of the form tenant/namespace/topic.
 
-    The `parts` argument is the maximum number of slash-separated parts in a result. If only one
-    tenant or namespace matches, the names inside it are returned instead. Otherwise the shell would
-    treat the single match as a finished word and add a space after it.
+    `parts` is 1 to complete up to the tenant, 2 up to the namespace, and 3 up to the topic.
+
+    A shell adds a space after a single completion, which would end the name too early. So if only
+    one tenant or namespace matches, the names inside it are returned instead.
     """
     found = _children(admin, typed, persistent)
     if len(found) == 1 and typed.count("/") + 1 < parts:

@@ -48,10 +48,10 @@ def connected(url: str) -> Iterator[Client]:
 def warn_of_new_topics(
     client: Client, topics: Iterable[str], since_ms: int, *, may_be_patterns: bool = False
 ) -> None:
-    """Warn if this command created a topic and the topic's name looks like a typo or a pattern.
+    """Warn if this command created a topic automatically, probably because its name was mistyped.
 
-    A topic counts as new if it was created at or after `since_ms`. The warning is printed only if
-    stderr is a terminal.
+    `since_ms` is the time when the command started. With `may_be_patterns`, a name that contains
+    `*` is reported as a probable pattern. The warning is printed only if stderr is a terminal.
     """
     if not sys.stderr.isatty():
         return

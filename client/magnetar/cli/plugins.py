@@ -9,7 +9,10 @@ import typer
 
 GROUP: Final = "magnetar.commands"
 FORMER_SERVERS: Final = "magnetar-server"
-"""The distribution that contained the servers before version 0.2. It may still be installed."""
+"""The distribution that contained the servers before version 0.2.
+
+It may still be installed. Its plug-in is skipped, because the server commands are now built in.
+"""
 
 
 def add_plugins(app: typer.Typer) -> None:

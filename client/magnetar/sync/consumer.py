@@ -44,7 +44,9 @@ class Consumer(Closable):
 
     @property
     def topics(self) -> list[str]:
-        """The full names of the topics and partitions that are consumed now."""
+        """The full names of the topics and partitions that this consumer currently receives
+        from.
+        """
         return self._consumer.topics
 
     @property

@@ -61,7 +61,8 @@ class LoopThread:
     def _end(self) -> None:
         """Cancel all tasks at program exit, as `asyncio.run` does.
 
-        Clients that were not closed get about LAST_CHANCE_S to send their pending data.
+        The cancelled tasks get LAST_CHANCE_S seconds to finish, so that clients that were not
+        closed can send their pending data.
         """
         if self._loop is None:
             return

@@ -33,7 +33,11 @@ class PullConsumer(Closable):
 
     @property
     def consumer_name(self) -> str:
-        """The consumer's name. Pull consumers with the same name share their message leases."""
+        """The consumer's name.
+
+        The broker reserves (leases) pulled messages for this name, so pull consumers with the same
+        name share those messages.
+        """
         return self._puller.consumer_name
 
     @property
@@ -44,7 +48,8 @@ class PullConsumer(Closable):
     def pull(
         self, max_messages: int = 100, wait_millis: int = 0, max_bytes: int = 0
     ) -> list[Message]:
-        """Lease the available messages to this consumer, and return them.
+        """Return the available messages, which the broker reserves for this consumer for a limited
+        time.
 
         The list is empty if no message arrives within `wait_millis`. See
         `magnetar.PullConsumer.pull` for the arguments and exceptions.
@@ -83,7 +88,8 @@ class PullConsumer(Closable):
         self._run(self._puller.give_back(messages))
 
     def extend_lease(self, messages: Messages, lease_millis: int | None = None) -> None:
-        """Renew the leases of these messages.
+        """Keep pulled messages reserved for this consumer for longer, so that they are not
+        redelivered.
 
         See `magnetar.PullConsumer.extend_lease` for the arguments and exceptions.
         """

@@ -4,9 +4,9 @@ Its schema is in `proto/magnetar/wire`.
 
 - `broker_pb2`, `broker_pb2_grpc`: generated from `broker.proto`, the messaging API.
 - `admin_pb2`, `admin_pb2_grpc`: generated from `admin.proto`, the administration API.
-- `frames`: hand-written codecs for the frames that carry messages, in the same wire format.
+- `frames`: faster, hand-written protobuf codecs for the frames that carry messages.
 - `errors`: converts between exceptions and wire errors.
 - `options`: gRPC options of clients and servers.
-- `listener_name`: the header that selects one of a broker's addresses.
+- `listener_name`: the header with which a client chooses among a broker's advertised addresses.
 - `renewal`: the headers for renewing the credentials of open streams.
 """

@@ -1,8 +1,8 @@
 """Hand-written protobuf codecs for batches in `ProduceRequest` and deliveries in `ConsumeReply`.
 
-They exist because the generated protobuf code would copy every entry twice per hop. A decoder
-returns None if the frame has any other field. The caller then parses the frame with the generated
-code.
+They are faster than the generated protobuf code, which would copy every entry twice per hop. They
+handle only frames that contain nothing but batches or deliveries. For any other frame, the decoders
+return None, and the caller uses the generated code.
 """
 
 from __future__ import annotations

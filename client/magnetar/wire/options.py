@@ -13,9 +13,9 @@ KEEPALIVE_TIMEOUT_MS: Final = 3_000
 PING_TIMEOUT_MS: Final = 10_000
 """How long to wait for the reply to an HTTP/2 ping before closing the connection.
 
-This timeout detects a frozen peer, which gRPC's keep-alive timeout alone does not. gRPC's default
-of one minute is too slow. The value must not be very short either, because a ping waits behind the
-data that is already queued.
+This is the timeout that detects a frozen peer, and gRPC's default of one minute is too slow for
+that. A very short value would close busy connections, because a ping waits behind the data that is
+already queued.
 """
 
 ChannelOptions = tuple[tuple[str, int | str], ...]

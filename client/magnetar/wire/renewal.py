@@ -1,4 +1,7 @@
-"""Constants that clients and brokers share for renewing the credentials of open streams."""
+"""The gRPC method, headers and limit with which a client renews a stream's credentials.
+
+Renewal lets a stream stay open after the token that opened it has expired.
+"""
 
 from __future__ import annotations
 

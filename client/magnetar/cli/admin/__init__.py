@@ -11,5 +11,5 @@ Each command parses its arguments, calls `client.admin` and prints the result.
 - `topic_report`: prints statistics as text.
 - `cluster`: the brokers and bookies of this cluster.
 - `clusters`: peer clusters and failover.
-- `ledgers`: unclaimed ledgers.
+- `ledgers`: ledgers that are missing from the metadata after a backup was restored.
 """

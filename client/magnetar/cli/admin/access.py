@@ -88,17 +88,15 @@ def refused(output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL) 
 def _id_and_expiry(file: str, id: str) -> tuple[str, int]:
     """Return the id and the expiry (ms since the epoch) of the token to revoke or restore.
 
-    The caller must give either a token file or a token id. The expiry is 0 if it is unknown, for
-    example if only the id is given.
-
-    The token is parsed locally and is never sent to a broker. The parsing does not use the JWT
-    library, which is installed only on servers.
+    Give either a token file or a token id. The expiry is 0 if it is unknown. The token itself is
+    never sent to a broker.
     """
     if bool(file) == bool(id):
         raise InvalidArgument("give either a token file or --id")
     if id:
         return id, 0
     token = token_in(file)
+    # Decode the token by hand, because the JWT library is installed only on servers.
     try:
         expires_s = json.loads(urlsafe_b64decode(token.split(".")[1] + "=="))["exp"]
         return token_id(token), int(expires_s) * 1000

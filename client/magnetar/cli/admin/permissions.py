@@ -113,10 +113,10 @@ def list_permissions(
 
 
 def _listing(tenant: str, namespace: str, topic: str) -> dict[str, str]:
-    """Return the `permissions.list` arguments that list the grants on the given resource.
+    """Return the keyword arguments for `permissions.list` that show the grants on one resource.
 
-    For a topic, the arguments name the topic's namespace. The result is empty unless exactly one of
-    the tenant, the namespace and the topic is given.
+    A topic's grants are listed with those of its namespace, so for a topic the arguments name the
+    namespace. Returns an empty dict unless exactly one resource is given.
     """
     if sum(map(bool, (tenant, namespace, topic))) != 1:
         return {}

@@ -1,17 +1,17 @@
 """The commands that send and receive messages.
 
-Only messages and results go to stdout.
+Messages and results go to stdout, and everything else goes to stderr.
 
 - `produce`: `magnetar produce`.
 - `lines`: reads files and pipes as messages.
-- `line_checks`: warns about files that are probably split wrongly.
+- `line_checks`: warns if a file should probably not be sent as one message per line.
 - `consume`, `pull`, `read`, `request`: the commands with those names.
 - `subscribing`: the subscription options of `consume` and `pull`.
 - `filters`: warns about likely mistakes in filters.
 - `received`: formats received messages.
-- `output`: writes to stdout, and tracks how much of a pipe was read.
-- `dlq`: `magnetar dlq`.
-- `peeking`: peeks at messages page by page.
+- `output`: writes lines to stdout, and counts how many of them the next program in a pipe has read.
+- `dlq`: `magnetar dlq`, for dead-letter topics.
+- `peeking`: fetches a subscription's next messages without consuming them.
 - `perf`: `magnetar perf`.
 - `load`: the load generator of `magnetar perf`.
 """

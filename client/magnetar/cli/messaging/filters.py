@@ -20,7 +20,11 @@ If a message has a property with one of these names, the filter uses the propert
 
 
 def misspelt_fields(text: str) -> list[str]:
-    """Return the property names in a filter that look like built-in fields or JMS headers."""
+    """Return the property names in a filter that are probably misspelt built-in fields.
+
+    Names that start with `JMS` are included, because users of JMS selectors expect those to be
+    built in.
+    """
     own = {_folded(name) for name in MESSAGE_FIELDS}
     names = dict.fromkeys(_NAME.findall(_QUOTED.sub(" ", text)))
     return [
@@ -41,7 +45,10 @@ def needlessly_quoted_names(text: str) -> list[str]:
 
 
 def checked_tags(text: str) -> str:
-    """Return the tags unchanged, and warn on stderr if they contain a comma."""
+    """Return the value of `--tags` unchanged, and warn on stderr if it contains a comma.
+
+    A comma is probably a mistake, because tags are separated by `||`.
+    """
     if "," in text:
         meant = " || ".join(filter(None, map(str.strip, text.split(","))))
         typer.echo(

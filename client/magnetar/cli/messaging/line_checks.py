@@ -18,7 +18,9 @@ class LineChecks:
         self._blank_lines = 0
 
     def messages(self, lines: list[bytes]) -> list[bytes]:
-        """Check the next lines of the file, and return the lines to send as messages."""
+        """Check the next lines of the file and return them, without blank lines if those are
+        skipped.
+        """
         if lines and not self._began:
             self._began = True
             self._check_first(lines[0])

@@ -34,7 +34,8 @@ _UNMARKED: Final = (
 def read_text(file: Path) -> str:
     """Read a small text file, which is UTF-8 unless a byte-order mark says otherwise.
 
-    Raises OSError and ValueError.
+    Raises OSError if the file cannot be read, and ValueError if it is too large or cannot be
+    decoded.
     """
     with file.open("rb") as source:
         content = source.read(MAX_TEXT_FILE_BYTES + 1)
@@ -57,16 +58,17 @@ def check_encoding(name: str) -> None:
 
 
 def lines_of(file: str, encoding: str, raw: bool, limit_bytes: int) -> Iterator[list[bytes]]:
-    """Yield the lines of a file in batches, as they become available.
+    """Yield the lines of a file in lists, as they become available. The name `-` means stdin.
 
-    The file name `-` means stdin. An empty batch signals that the next read may block. Raises
-    InvalidArgument.
+    An empty list tells the caller that the next read may block.
 
-    A file without a byte-order mark is converted from the given encoding, or is left unconverted if
-    `encoding` is empty. If `raw` is true, the bytes are only split at newlines.
+    Lines are converted to UTF-8 if the file has a byte-order mark or `encoding` is given. If `raw`
+    is true, nothing is converted.
 
-    A line longer than `limit_bytes` may be yielded in pieces. The first piece is still longer than
-    the limit, so the caller can detect the oversized line.
+    To limit memory use, a line longer than `limit_bytes` may be cut into pieces. The first piece
+    still exceeds the limit, so the caller can reject the line.
+
+    Raises InvalidArgument if the file cannot be read or decoded.
     """
     try:
         with _opened(file) as source:

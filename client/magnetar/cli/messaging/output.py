@@ -110,7 +110,8 @@ class Output:
 def _small_pipe() -> select.poll | None:
     """Shrink the buffer of the stdout pipe to one memory page, and return a poller for the pipe.
 
-    Returns None if stdout is not a pipe or cannot be shrunk.
+    A pipe of that size is writable only when it is empty, so the poller shows when everything
+    written has been read. Returns None if stdout is not a pipe or cannot be shrunk.
     """
     try:
         import fcntl

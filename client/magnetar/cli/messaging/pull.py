@@ -83,10 +83,9 @@ def pull(
 
 
 def _print(puller: PullConsumer, count: int, wait_ms: int, printer: Printer) -> int:
-    """Pull and print the available messages, and return how many were printed.
+    """Pull and print up to `count` available messages, and return how many were printed.
 
-    At most `count` messages are printed. This may take several pulls, because one pull may cover
-    only one partition.
+    This may take several pulls, because one pull may return messages from only one partition.
     """
     from magnetar.errors import EndOfTopic
 

@@ -68,9 +68,9 @@ DeadLetterTopic = Annotated[
 
 
 def dead_letter_policy(max_deliveries: int, topic: str) -> DeadLetterPolicy | None:
-    """Build the dead-letter policy, or return None if the options set no policy.
+    """Build the policy for `--max-deliveries` and `--dead-letter-topic`, or None if neither is set.
 
-    Raises BadParameter.
+    Raises BadParameter if only the topic is given.
     """
     from magnetar import DeadLetterPolicy
 

@@ -48,9 +48,9 @@ Port = Annotated[
 
 
 def _http_port(process: str) -> Any:
-    """Declare the `--http-port` option.
+    """Declare the `--http-port` option of a server command, such as `BROKER`.
 
-    Its former name, `--admin-port`, is still accepted; see `magnetar.cli.parsing.words`.
+    The option's former name, `--admin-port`, is accepted too.
     """
     variable = f"MAGNETAR_{process}_HTTP_PORT"
     return typer.Option(

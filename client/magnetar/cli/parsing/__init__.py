@@ -1,12 +1,12 @@
 """Parsers for command-line values and the settings file.
 
-Ambiguous values are refused.
+An ambiguous value, such as `1M` for minutes or months, is refused.
 
 - `words`: alternative spellings of commands, options and choices.
 - `units`: values with a unit, such as `5s`.
 - `times`: points in time and ages.
 - `places`: positions in a topic.
 - `settings_file`: the TOML file of `--config`.
-- `option_sources`: finds out where an option's value was set.
-- `bash_words`: rejoins the words that bash splits for completion.
+- `option_sources`: tells whether a value came from the command line, the environment or a file.
+- `bash_words`: makes bash completion work for words that contain `:` or `=`.
 """

@@ -67,7 +67,10 @@ class SettingsFile:
         return self._settings.get(command, [])
 
     def place(self, *path: str) -> str:
-        """Return the file and line of a key, for error messages."""
+        """Return the file name and line number of a key, for error messages.
+
+        `path` is the names of the enclosing tables, followed by the key.
+        """
         above = (path[:end] for end in range(len(path), 0, -1))
         line = next((self._lines[key] for key in above if key in self._lines), 0)
         return f"{self._path}, line {line}" if line else str(self._path)

@@ -37,8 +37,8 @@ def age_ms(text: str) -> int:
 def point_ms(text: str, meant: str) -> int:
     """Parse an ISO 8601 time or a timestamp, and return milliseconds since the epoch.
 
-    Unlike `time_ms`, this refuses a number that is too small to be a timestamp. The user probably
-    meant a duration, so the error message asks for a unit.
+    Unlike `time_ms`, this refuses a small number such as `30`, which is probably a duration without
+    its unit. `meant` describes the accepted formats for the error message.
     """
     number = plain_number(text)
     if number is not None and 0 < number < _SECONDS.start:
