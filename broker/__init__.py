@@ -1,4 +1,4 @@
-"""The broker: topics, subscriptions, dispatch, ownership, and the protocol handlers in front.
+"""The broker: topics, subscriptions, dispatch, ownership, and the gRPC and HTTP handlers.
 
 A broker makes three guarantees. It sends a receipt only for a batch that the ack quorum (Qa) of
 bookies has stored. It never redelivers an acknowledged message, and never skips an unacknowledged
@@ -12,9 +12,9 @@ Modules, in reading order:
 - `topic_loader`: claims and recovers a topic.
 - `context`: the dependencies that a broker is given.
 - `parts`: creates and connects the components.
-- `runner`: starts and stops them.
+- `runner`: starts and stops the components.
 - `maintenance`: periodic work on the loaded topics.
-- `redrives`: limits and runs redrives.
+- `redrives`: republishes dead letters at a client's request.
 - `node`: a complete broker process.
 - `protocol_handler`: the interface of a protocol handler.
 - `settings`: every limit and timeout.
@@ -23,7 +23,7 @@ Modules, in reading order:
 - `meters`, `traffic`: counters for metrics and load balancing.
 - `on_done`: turns a completion callback into an awaitable.
 
-Subpackages, each of which imports only those listed after it:
+Subpackages (each may import only the ones below it):
 
 - `http`, `rpc`: the handlers for HTTP and gRPC.
 - `administration`: the operations of the admin API.
@@ -32,16 +32,16 @@ Subpackages, each of which imports only those listed after it:
 - `ownership`: decides which broker serves a topic.
 - `topic`: one loaded topic.
 - `replication`: copies topics to other clusters.
-- `forwarding`: copies dead letters to other topics.
+- `forwarding`: publishes dead letters, and republishes them on request.
 - `publishing`: stores the batches of producers.
 - `pulling`: serves consumers that pull messages.
 - `schedule`: keeps delayed messages until they are due.
 - `subscriptions`: cursors, consumers and their options.
 - `dispatch`: delivers messages to consumers.
-- `log`: a topic's log in terms of messages.
-- `state`: the durable state of a topic.
+- `log`: writes and reads a topic's messages in ledgers.
+- `state`: stores a topic's cursors and deduplication state.
 - `access`: authentication and authorization.
-- `peers`: the other clusters.
+- `peers`: connects to other clusters, and shares settings with them.
 - `rates`: rate limits.
 - `selector`: message filters.
 """

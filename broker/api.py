@@ -165,7 +165,7 @@ class Joining(IntEnum):
     is non-persistent.
     """
     AGREED = 3
-    """The consumer's filter and options were already applied on all partitions."""
+    """The consumer is joining one partition, and its filter and options are already set on all."""
 
 
 class InitialPosition(IntEnum):
@@ -240,9 +240,9 @@ def masks_by_entry(positions: Sequence[MessagePosition]) -> dict[tuple[int, int]
 class Receipt:
     """The result of publishing one batch.
 
-    If `entry_id` is -1 and there is no error, the batch is a duplicate, and the position of the
-    original is no longer known. If `scheduled` is true, the messages are delayed. The ids then
-    refer to the topic's store of delayed messages instead of its log.
+    An `entry_id` of -1 without an error means that the batch is a duplicate, and that the
+    original's position is no longer known. If `scheduled` is true, the ledger id and entry id refer
+    to the topic's store of delayed messages instead of its log.
     """
 
     first_sequence_id: int
@@ -258,10 +258,10 @@ class Receipt:
     Empty unless debug logging is on.
     """
     parts: tuple[tuple[int, int, int, int], ...] = ()
-    """For a resent batch, the entries in which its messages were stored earlier.
+    """For a resent batch, the log entries that already hold its messages.
 
-    Each item describes one entry as (first sequence id, count, ledger id, entry id). An entry is
-    listed only if the sequence ids of its messages are consecutive.
+    Each item is (first sequence id, message count, ledger id, entry id). Entries with gaps in their
+    sequence ids cannot be described this way, and are left out.
     """
 
 
@@ -313,8 +313,9 @@ class Access:
     partitions: int = 0
     """The topic's number of partitions, as far as the producer knows.
 
-    If the application chose the producer's name, the broker stores this number when the name is
-    first used. The broker reports the stored number to later producers with the same name.
+    For a producer name that the application chose, the broker remembers the first number given. It
+    reports that number to later producers with the same name, so that they can route messages in
+    the same way.
     """
 
 
@@ -466,7 +467,7 @@ class CatalogTopic:
 
 @dataclass(frozen=True, slots=True)
 class HeldUp:
-    """A notification that the consumer's next messages cannot be read."""
+    """A notification that delivery is stalled, because the broker cannot read the next messages."""
 
     reason: str
 
@@ -518,12 +519,12 @@ class LookupResult:
 def found_here(address: Address, topic: str, unreachable_address: str) -> LookupResult:
     """Return the lookup result for a topic that this broker owns.
 
-    The result's `here` flag tells the client to keep using its current address for this broker. If
-    the client could not reach this broker's advertised address, the `relay` flag is set too.
-    Clients of release 0.1.0 need `relay`: they ignore `here`, and would otherwise switch to the
-    unreachable address.
+    The result tells the client to stay on its current connection. `unreachable_address` is an
+    address to which the client has failed to connect, if any.
     """
     own = str(address)
+    # Clients of release 0.1.0 ignore `here`. Without `relay`, they would switch to the advertised
+    # address even if they cannot reach it.
     return LookupResult(own, topic, relay=own == unreachable_address, here=True)
 
 

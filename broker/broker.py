@@ -130,12 +130,10 @@ class Broker:
         return await self._locator.owner_address(await self._authorize(principal, LOOKUP, topic))
 
     async def standby(self, topic: str) -> str:
-        """Return a text that explains why this standby cluster refuses a topic's producers.
+        """Return why this cluster refuses a topic's producers, or "" if it accepts them.
 
-        The text is empty if this cluster is not a standby for the topic.
-
-        This method checks no permission. Call it only with the full topic name that `lookup`
-        returned, because `lookup` has authorized the caller.
+        A cluster refuses producers while it is on standby for a failover. This method checks no
+        permission, so call it only with a topic name that `lookup` has authorized and returned.
         """
         if (loaded := self.registry.get(topic)) is not None:
             return loaded.standby
@@ -262,7 +260,10 @@ class Broker:
     async def redrive_everywhere(
         self, principal: Principal, request: RedriveRequest
     ) -> RedriveProgress:
-        """Run `redrive` at the owner of each partition. The request must not have a filter."""
+        """Republish the dead letters of all partitions of a topic, and return the message counts.
+
+        The request must not have a filter.
+        """
         await self._authorize(principal, CONSUME, request.topic, request.subscription)
         try:
             return await self.parts.forwarding.forwarder.redrive(principal, request)
@@ -292,10 +293,10 @@ class Broker:
     async def while_authenticated(
         self, principal: Principal, relaying: Coroutine[object, object, None]
     ) -> None:
-        """Relay a stream to a topic's owner for as long as the client's credentials are valid.
+        """Run the coroutine `relaying` for as long as the client's credentials are valid.
 
-        The owner authorizes the stream. However, only this broker has the client's credentials, so
-        only this broker can recheck them.
+        The coroutine relays the client's stream to the topic's owner. The owner cannot recheck the
+        credentials itself, because it never receives them.
         """
         await self._reauthorizer.during(principal, "cluster.get", Resource(), relaying)
 

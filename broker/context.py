@@ -25,8 +25,8 @@ from tenants.resolver import PolicyResolver
 class BrokerContext:
     """The settings and external dependencies of one broker.
 
-    With the defaults, access control is off, and the broker cannot publish dead letters, move
-    topics to other brokers, or replicate.
+    If the optional fields keep their defaults, access control is off, and the broker cannot publish
+    dead letters, move topics to other brokers, or replicate.
     """
 
     settings: BrokerSettings
@@ -44,7 +44,7 @@ class BrokerContext:
     """The advertised addresses of the other protocols, by protocol name."""
     access: AccessControl = field(default_factory=AccessControl)
     forwarder: Forwarder = field(default_factory=NoForwarder)
-    """Publishes dead letters and redriven messages to other topics."""
+    """Publishes messages to other topics, such as dead letters to their dead-letter topic."""
     connect: Connect = unreachable
     """Connects to another broker of this cluster, for load balancing and hand-offs."""
     dialer: Dialer = field(default_factory=NoDialer)

@@ -27,10 +27,10 @@ from tenants.policies import TopicPolicies
 from tenants.resolver import PolicyResolver
 
 SILENCE_SHARE: Final = 2 / 3
-"""How long the metadata store may be unresponsive before exclusive dispatch stops.
+"""The fraction of the session timeout after which a silent metadata store stops exclusive dispatch.
 
-The value is a fraction of the session timeout. Dispatch must stop before the session expires,
-because another broker may then take over the topic.
+Exclusive dispatch promises that only one consumer receives the messages. It must stop before the
+session expires, because another broker may then serve the topic too.
 """
 MAINTAINED_AT_ONCE: Final = 64
 
@@ -38,10 +38,11 @@ _log = logging.getLogger(__name__)
 
 
 class SessionGate:
-    """Allows exclusive dispatch only while the metadata store has responded recently.
+    """Allows delivery to an exclusive consumer only while the metadata store has responded
+    recently.
 
-    After a long silence, this broker's session may have expired, and another broker may own the
-    topic.
+    After a long silence, this broker's session may have expired. Another broker may then own the
+    topic, and deliver to a second consumer.
     """
 
     __slots__ = ("_store",)

@@ -268,8 +268,8 @@ class BrokerNode:
     def _announced(self, protocol: str) -> Address:
         """Return the address that this broker advertises for a protocol.
 
-        If the `advertised` setting is given, its host is used for every protocol. Its port replaces
-        only the main gRPC port. Every other port is advertised as it was bound.
+        The `advertised` setting, if given, supplies the host for every protocol, but the port only
+        for the main gRPC port.
         """
         listening, advertised = self._listening[protocol], self.settings.advertised
         on_tls_port = self.settings.tls_port is not None and listening == self._grpc.tls_address

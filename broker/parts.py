@@ -276,10 +276,10 @@ class BrokerParts:
         return self.level.update(brokers if brokers or me is None else (me,))
 
     def _should_load(self, name: str) -> bool:
-        """Return whether a background scan on this broker should load the topic.
+        """Return whether this broker should load a topic that a background scan has found.
 
-        The topic must not be loaded here yet. In addition, either hashing must assign the topic to
-        this broker, or the topic's record must name this broker as the owner.
+        The topic must not be loaded here yet. It must also belong to this broker, according to
+        either the hash of its name or its metadata record.
         """
         chosen = preferred(name, self.directory.all())
         is_mine = chosen is not None and chosen.broker_id == self._context.settings.broker_id
@@ -291,6 +291,6 @@ class BrokerParts:
 
 
 async def _permit_dead_letters(access: AccessControl, roles: tuple[str, ...], target: str) -> None:
-    """Raise Unauthorized unless a subscription's stored roles may publish to `target`."""
+    """Raise Unauthorized unless `roles` may publish to the dead-letter topic `target`."""
     stored = Principal("a subscription's dead letters", roles[0], groups=roles[1:])
     await access.check(stored, PRODUCE, Resource.named(topic=target))

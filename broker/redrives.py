@@ -1,4 +1,4 @@
-"""Limits, audits and runs the redrives that clients request from one broker."""
+"""Limits, audits and runs redrives. A redrive republishes the messages of a dead-letter topic."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ MAX_REDRIVES: Final = 64
 
 
 class Redrives:
-    """Runs at most `MAX_REDRIVES` redrives at a time."""
+    """Republishes dead letters on request, running at most `MAX_REDRIVES` requests at a time."""
 
     def __init__(
         self, locator: TopicLocator, access: AccessControl, reauthorizer: Reauthorizer, clock: Clock

@@ -1,9 +1,9 @@
 """Starts and stops a broker, and reacts to changes of its metadata session and of the cluster.
 
 While the session is SUSPENDED, publishing and acknowledging continue, because ledger fencing keeps
-them safe. Exclusive dispatch stops once the metadata store has been silent for two thirds of the
-session timeout. When the session is LOST, every topic is closed at once. The broker registers again
-when it has a new session.
+them safe. Delivery to exclusive consumers stops before the session can expire, since a new owner
+could then serve a second consumer. When the session is LOST, every topic is closed at once. The
+broker registers again when it has a new session.
 """
 
 from __future__ import annotations

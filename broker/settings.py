@@ -99,7 +99,7 @@ class ReplicationLimits:
 
 @dataclass(frozen=True, slots=True)
 class ForwarderLimits:
-    """Limits for the producers that copy dead letters and redriven messages to other topics."""
+    """Limits for the broker's own producers, which publish dead letters and republish them."""
 
     max_producers: int = setting(
         256,
@@ -782,7 +782,10 @@ class BrokerSettings:
     listeners: Mapping[str, Address] = field(default_factory=dict, hash=False)
     """The address that lookups return to the clients of each named listener."""
     machine: str = ""
-    """The machine's boot id. It distinguishes machines that have the same name and addresses."""
+    """The boot id of the machine that runs the broker.
+
+    It tells machines apart even if they have the same host name and addresses.
+    """
     limits: BrokerLimits = group(BrokerLimits)
     metrics: MetricLimits = group(MetricLimits, "metrics")
     forwarding: ForwarderLimits = group(ForwarderLimits, "forwarding")

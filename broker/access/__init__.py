@@ -1,17 +1,17 @@
 """Authentication and authorization of clients. Both are off by default.
 
-Protocol handlers only extract the credentials. This package turns them into a principal, and
-decides whether the principal may do an operation on a resource.
+Protocol handlers only extract the credentials. This package turns them into a principal (the
+caller's identity), and decides whether the principal may do an operation on a resource.
 
 Modules, in reading order:
 
 - `rules`: the permission that each operation requires
 - `control`: identifies callers and authorizes operations
-- `authenticator`: caches and limits the calls to the providers
-- `providers`: tokens, OpenID Connect, certificates, passwords, LDAP and plugins
+- `authenticator`: verifies credentials through the providers, and caches the results
+- `providers`: one verifier for each kind of credentials, such as tokens or passwords
 - `wrong_passwords`: a cache of rejected passwords
 - `broker_tokens`: the tokens with which brokers authenticate to each other
-- `context`: the principal of the current task
+- `context`: remembers on whose behalf the current task works
 - `reauthorization`: rechecks open streams when credentials or grants change
 - `audit`: logs administrative changes
 - `refusals`: logs and lists refused requests

@@ -28,7 +28,7 @@ def audited(principal: Principal, action: str, body: str = "") -> Iterator[None]
     """Log the action and its outcome when the `with` block ends.
 
     A call that is forwarded between brokers is logged only by the broker that the client called.
-    The request `body` has its own length limit, so that a long URL in `action` cannot crowd it out.
+    `action` and the request `body` are truncated separately, so a long action cannot hide the body.
     """
     result = "cut off, whether it was done is unknown"
     try:

@@ -57,8 +57,8 @@ def _text(content: bytes) -> str:
 class Authenticator:
     """Tries the authentication providers in order until a provider recognizes the credentials.
 
-    `providers` holds the providers. Each key describes the credentials that its provider accepts,
-    and appears in error messages.
+    `providers` maps a description of a kind of credentials to the provider that checks them. The
+    descriptions appear in error messages.
     """
 
     def __init__(

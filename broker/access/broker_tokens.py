@@ -31,7 +31,7 @@ _BROKERS: Final = "magnetar-brokers"
 
 
 class BrokerTokens:
-    """Converts between principals and `authorization` headers."""
+    """Writes and verifies the `authorization` headers that brokers send to each other."""
 
     def __init__(self, keys: ClusterKeys, broker_id: BrokerId, clock: Clock) -> None:
         self._keys = keys

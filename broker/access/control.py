@@ -34,8 +34,8 @@ ALL_TENANTS: Final = "*"
 class AccessControl:
     """Authenticates and authorizes requests.
 
-    The default mode, OFF, allows everything. `replication_roles` holds (role, tenant) pairs. A peer
-    cluster that authenticates with the role may replicate the tenant.
+    The default mode, OFF, allows everything. Each (role, tenant) pair in `replication_roles` allows
+    a peer cluster with that role to replicate that tenant.
     """
 
     def __init__(
@@ -202,7 +202,8 @@ class AccessControl:
     ) -> NotPermitted | None:
         """Return an error if deleting the resource would remove protected policies, or else None.
 
-        Only superusers may change protected policies.
+        The option --protect-limits protects the rate and limit policies: only superusers may change
+        or remove them.
         """
         if not self._protect_limits or operation not in DELETES_POLICIES:
             return None

@@ -65,10 +65,9 @@ class Reauthorizer:
         self._clock = clock
         self._open: list[_Authorization] = []
         self._new: list[_Authorization] = []
-        """The newly opened sessions.
+        """The newly opened sessions, which will be authorized once more.
 
-        They are authorized a second time, because a grant may have been revoked while they were
-        opening.
+        The second check catches a grant that was revoked while the session was opening.
         """
         self._changed = False
         access.on_change(self._mark_changed)

@@ -32,7 +32,10 @@ SET_RATES: Final = "policies.set_rates"
 RATE_POLICIES: Final = frozenset(
     field.name for field in fields(TopicPolicies) if "rate" in field.name.split("_")
 )
-"""The rate policies. They protect tenants from each other, so only superusers may change them."""
+"""The names of the rate limit policies.
+
+They protect tenants from each other, so only superusers may change them.
+"""
 SET_ISOLATION: Final = "policies.set_isolation"
 ISOLATION_POLICIES: Final = frozenset({"primary_brokers", "secondary_brokers"})
 SET_LIMITS: Final = "policies.set_limits"
@@ -41,7 +44,10 @@ LIMIT_POLICIES: Final = frozenset(
     for field in fields(TopicPolicies)
     if field.name.startswith(("max_", "backlog_quota_"))
 )
-"""The limit policies. With --protect-limits, only superusers may change them."""
+"""The names of the policies that set a maximum or a backlog quota.
+
+With --protect-limits, only superusers may change them.
+"""
 PROTECTED_POLICIES: Final = RATE_POLICIES | ISOLATION_POLICIES | LIMIT_POLICIES
 DELETES_POLICIES: Final = frozenset({"topics.delete", "namespaces.delete"})
 METRICS: Final = "cluster.metrics"

@@ -18,17 +18,16 @@ from magnetar.runtime.clock import Clock
 from magnetar.runtime.recent import Recent
 
 MAX_CHECKS: Final = 2
-"""The number of connections that may have the same wrong password checked by a provider.
+"""The number of client connections that may try a password before the cache rejects it for all.
 
-After that, the cache rejects the password for every connection. The value is above 1 because a
-provider also rejects the right password while an account is locked. Once the account is unlocked,
-the client can reconnect and have its password checked again.
+The value is above 1 because a provider also rejects the correct password while an account is
+locked. After the account is unlocked, the client gets another try on a new connection.
 """
 PROMPT_REFUSALS: Final = 5
 DELAY_S: Final = 1.0
-"""The delay before a wrong password is rejected, for a user with many recent failed logins.
+"""The delay before a wrong password is rejected, which slows down password guessing.
 
-The delay applies once the user has had `PROMPT_REFUSALS` failures. Each failure counts for
+It applies only to a user who has had `PROMPT_REFUSALS` failed logins in the last
 `AuthenticationLimits.refused_s` seconds.
 """
 MAX_REASON_CHARACTERS: Final = 1_000
@@ -59,8 +58,9 @@ class WrongPasswords:
     def key(self, credentials: Credentials) -> str:
         """Return the cache key for a user name and password, or "" for other kinds of credentials.
 
-        The key includes the version of the stored passwords. Call this method before a provider
-        checks the password, because the version may change during the check.
+        The key changes whenever the stored passwords change. Get the key before a provider checks
+        the password. Otherwise a rejection that was based on the old passwords could be cached
+        under the new key.
         """
         if not credentials.password:
             return ""

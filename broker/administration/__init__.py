@@ -6,20 +6,22 @@ through `broker.rpc.administration.peers`.
 Modules, in reading order:
 
 - `requests`: limits, times out, authorizes and audits every request
-- `assembly`: builds the administration of a broker
-- `interface`: the operations that routed, local and remote administration share
-- `routed`, `routed_subscriptions`, `routed_schedule`: the operations on any topic
-- `routing`: runs work at the owners of a topic's partitions
-- `local`, `local_subscriptions`, `local_schedule`: the operations at the owner
+- `assembly`: creates and connects the objects of this package
+- `interface`: the signatures of the operations on subscriptions and messages
+- `routed`, `routed_subscriptions`, `routed_schedule`: send each call to the topic's owner
+- `routing`: finds the owner of each partition, and retries if the owner changes
+- `local`, `local_subscriptions`, `local_schedule`: run a call on a topic that this broker owns
 - `catalog`: creates and lists topics in the metadata
-- `partitioned_operations`: changes all partitions of a topic, or none
-- `local_operations`, `operation_values`: the part of each partition in such a change
-- `subscribing`: subscriptions of partitioned topics
-- `patterns`: pattern subscriptions
+- `partitioned_operations`: changes all partitions of a topic with a two-phase commit
+- `local_operations`, `operation_values`: each partition's side of that commit, and its messages
+- `subscribing`: keeps a subscription the same on all partitions
+- `patterns`: records subscriptions that select topics by a name pattern
 - `stats`, `merging`: statistics, and their sums over partitions
 - `stored_messages`: reads messages without consuming them
-- `failover`, `backlog_comparison`: moves a namespace to another cluster
-- `access`: revoked tokens and refused clients
-- `unclaimed`: ledgers that are missing from restored metadata
-- `listing`, `places`, `limits`: pagination, positions and constants
+- `failover`, `backlog_comparison`: switch a namespace's producers to another cluster
+- `access`: revokes tokens, and lists refused requests
+- `unclaimed`: recovers or deletes ledgers that were left over after a metadata restore
+- `listing`: splits topic lists into pages
+- `places`: converts message ids and seek positions
+- `limits`: size limits and timeouts
 """

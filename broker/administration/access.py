@@ -29,7 +29,7 @@ Without this margin, a broker with a slow clock would accept the token again.
 
 
 class AccessAdministration:
-    """The broker's side of `magnetar.admin.access.Access`."""
+    """Serves the admin calls that revoke tokens and list refused requests."""
 
     def __init__(self, broker: Broker, store: MetadataStore, peer: Callable[[str], Admin]) -> None:
         self._broker = broker

@@ -1,4 +1,4 @@
-"""Builds the administration of one broker, which all protocol handlers share."""
+"""Creates the objects that serve a broker's admin API. The gRPC and REST handlers share them."""
 
 from __future__ import annotations
 
@@ -45,8 +45,11 @@ from tenants.policy_view import PolicyView
 class AssembledAdministration(NamedTuple):
     administration: Administration
     resume_deletion: Callable[[str], Awaitable[None]]
-    """Finishes the interrupted deletion of a partitioned topic, acting as the broker itself. Pass
-    it to `Broker.start`, never to a protocol handler."""
+    """A function that finishes the interrupted deletion of a partitioned topic.
+
+    It acts with the broker's own permissions, so pass it only to `Broker.start`, never to a
+    protocol handler.
+    """
 
 
 def administration_of(
@@ -57,11 +60,11 @@ def administration_of(
     defaults: TopicPolicies | None = None,
     links: PeerLinks | None = None,
 ) -> AssembledAdministration:
-    """Create a broker's administration, and start its background task.
+    """Create the objects that serve a broker's admin API, and start their background task.
 
-    `peer` is a function that returns the administration of another broker, given its address.
-    `defaults` holds the fallback values for unset policies. `links` holds the connections to other
-    clusters.
+    `peer` is a function that takes another broker's address and returns an admin client for that
+    broker. `defaults` holds the fallback values for unset policies. `links` holds the connections
+    to other clusters.
     """
     here = LocalAdministration(broker, store, clock)
     catalog = AdministeredCatalog(store, broker.catalog, broker.directory)

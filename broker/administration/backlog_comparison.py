@@ -15,8 +15,9 @@ def missing_backlogs(
 ) -> list[str]:
     """Describe each subscription whose backlog is incomplete at the target cluster of a failover.
 
-    `sources` maps each source cluster to its topic statistics. The target's statistics are read
-    twice: `before` is read before `sources`, and `after` is read afterwards.
+    `sources` maps each source cluster to its topic statistics. `before` and `after` are the
+    target's statistics, read before and after `sources`. Two readings are needed to count the
+    messages that reach the target in the meantime.
     """
     earlier = {topic.topic: topic for topic in before}
     published = {topic.topic: topic.incoming.messages for topic in after}
@@ -34,8 +35,8 @@ def missing_backlogs(
 def _gaps(here: TopicStats, there: TopicStats, new: int, target: str) -> Iterator[str]:
     """Describe the subscriptions of one topic that are missing or incomplete at the target cluster.
 
-    The comparison adds the delayed messages to the backlog. Clusters move a due message into the
-    backlog at slightly different times, so comparing only the backlogs could report a false gap.
+    `here` holds the source cluster's statistics, and `there` the target's. Delayed messages count
+    as backlog, because each cluster moves them into the real backlog at a slightly different time.
     """
     backlogs = {one.name: one.backlog_messages for one in there.subscriptions}
     for one in here.subscriptions:

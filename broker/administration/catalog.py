@@ -63,9 +63,10 @@ class AdministeredCatalog:
         return await self._catalog.is_deleting_or_gone(name)
 
     async def forget(self, name: TopicName) -> None:
-        """Delete a topic's settings and its metadata record, after all its partitions were deleted.
+        """Delete a topic's settings and its metadata record. Call this after deleting its
+        partitions.
 
-        Raises TopicNotFound if the topic is already gone or was created again.
+        Raises TopicNotFound if the topic is already gone, or if a new topic has taken its name.
         """
         if await self._catalog.is_deleting_or_gone(name):
             await self._marks.mark(name.full, 0)

@@ -134,8 +134,7 @@ class Failover:
     async def _state(self, namespace: str, target: str) -> tuple[tuple[str, ...], str, bool]:
         """Return the source clusters, the active cluster, and whether a failover is pending.
 
-        The sources are all replication clusters except the target. Replication runs in a ring of
-        clusters. The sources are listed in ring order, starting after the target.
+        The sources are the namespace's replication clusters other than `target`.
         """
         policies = (await self._tenants.get_namespace(*_parts(namespace))).policies
         clusters = cluster_names(policies.get("replication_clusters", ""))
@@ -144,6 +143,7 @@ class Failover:
                 f"cannot fail over: namespace {namespace} is not replicated to {target}; its"
                 f" replication_clusters are {', '.join(clusters) or 'not set'}"
             )
+        # Clusters replicate in a ring. List the sources in that order, starting after the target.
         at = clusters.index(target)
         return (
             clusters[at + 1 :] + clusters[:at],
@@ -192,12 +192,11 @@ class Failover:
     async def _acknowledgements_left(
         self, namespace: str, cluster: str, target: str, topics: Sequence[TopicStats]
     ) -> str:
-        """Wait briefly for a cluster to replicate its pending acknowledgements.
+        """Wait briefly for a cluster to replicate the acknowledgements that `topics` shows as
+        pending.
 
-        Return a description of one subscription that is still behind, or "" if none is.
-
-        The wait covers only the acknowledgements that were pending in the statistics `topics`.
-        Consumers keep acknowledging during a failover, so a wait for newer acknowledgements might
+        Return a description of one subscription that is still behind, or "" if none is. Newer
+        acknowledgements are not waited for, because consumers keep acknowledging and the wait might
         never end.
         """
         owed = {
@@ -296,7 +295,10 @@ def _not_drained(topic: TopicStats) -> str:
 
 
 def _gaps(topic: TopicStats) -> Iterator[str]:
-    """Describe why a peer cluster may lack messages even if the replication backlog is empty."""
+    """Describe why a peer cluster may lack messages even if the replication backlog is empty.
+
+    For example, messages may have been deleted before they were replicated.
+    """
     for link in topic.replication:
         if link.dropped_messages:
             yield f"messages removed before {link.cluster} got them: {link.dropped_messages:,}"

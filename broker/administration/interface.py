@@ -1,14 +1,12 @@
-"""The interfaces for operations on a topic's subscriptions, messages and delayed messages.
+"""The interfaces for admin operations on a topic's subscriptions, messages and delayed messages.
 
 Each interface has three implementations. The local one runs at the topic's owner. The remote one
 calls another broker. The routed one finds the owner, and then calls the local or the remote
 implementation.
 
 Topic names may be short or full. On a partitioned topic, a call applies to all partitions and
-counts are summed. A missing topic raises TopicNotFound and is not created.
-
-Any call may raise ConnectionFailed or OperationTimeout if no owner was found in time, or if the
-outcome is unknown. The value types are in `magnetar.admin`.
+counts are summed. Any call may raise TopicNotFound, ConnectionFailed or OperationTimeout. After
+either of the last two, the call may or may not have taken effect.
 """
 
 from __future__ import annotations
@@ -23,10 +21,11 @@ from magnetar.scheduled_id import ScheduledId
 
 
 class SubscriptionOperations(Protocol):
-    """Operations on the subscriptions of a topic.
+    """Operations on the subscriptions of a topic. A missing subscription raises
+    SubscriptionNotFound.
 
-    A missing subscription raises SubscriptionNotFound. The `member` argument selects one member of
-    a broadcast group. If `member` is empty, a call applies to all members.
+    A broadcast group is a subscription in which each member receives every message. The `member`
+    argument selects one member. If `member` is empty, a call applies to all members.
     """
 
     async def create(self, topic: str, subscription: str, start: Where) -> None:

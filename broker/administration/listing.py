@@ -50,9 +50,7 @@ def joined(pages: Iterable[TopicPage], page_size: int) -> TopicPage:
 def check_page(pattern: str, page_size: int) -> re.Pattern[str] | None:
     """Validate the arguments of a topic listing, and return the compiled glob pattern.
 
-    Return None if `pattern` is empty. Raises InvalidArgument. A client's pattern cannot make
-    matching slow, because `fnmatch` generates a regular expression that does not backtrack over
-    `*`.
+    Return None if `pattern` is empty. Raises InvalidArgument.
     """
     if not 0 <= page_size <= PAGE_ITEMS_MAX:
         raise InvalidArgument(f"page_size must be between 1 and {PAGE_ITEMS_MAX:,}")
@@ -60,6 +58,7 @@ def check_page(pattern: str, page_size: int) -> re.Pattern[str] | None:
         return None
     if len(pattern) > PATTERN_CHARACTERS:
         raise InvalidArgument(f"the pattern is longer than {PATTERN_CHARACTERS:,} characters")
+    # A client cannot make matching slow, because this expression does not backtrack over `*`.
     return re.compile(fnmatch.translate(pattern))
 
 

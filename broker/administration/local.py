@@ -27,7 +27,7 @@ from magnetar.topic import TopicName
 from metadata.store import MetadataStore
 
 FIRST_BYTES: Final = 1
-"""The byte limit for reading one entry. A read returns a whole entry even if it is larger."""
+"""The byte limit to use for reading exactly one entry. A read always returns at least one entry."""
 
 
 class LocalAdministration:

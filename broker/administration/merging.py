@@ -107,7 +107,10 @@ def _sum_of_lags(parts: Sequence[SubscriptionLag]) -> SubscriptionLag:
 
 
 def _origins(partitions: Sequence[TopicStats]) -> tuple[OriginStats, ...]:
-    """Return the time up to which each origin cluster's messages have reached all partitions."""
+    """For each cluster that replicates to this topic, return how far its messages have arrived.
+
+    The result for a cluster is the time reached by the slowest partition.
+    """
     times = [{one.cluster: one.complete_until_ms for one in part.origins} for part in partitions]
     return tuple(
         OriginStats(cluster, min(one.get(cluster, 0) for one in times))

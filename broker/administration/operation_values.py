@@ -81,13 +81,13 @@ class PartitionOperations(Protocol):
     async def apply(self, topic: str, key: str, operation_id: str) -> int:
         """Apply a prepared operation to one partition, and return the number of discarded messages.
 
-        `key` is the operation's key in the metadata store. The call is safe to repeat: it does not
-        affect messages that were published after `prepare`.
+        `key` is the operation's key in the metadata store. The call is safe to repeat, because it
+        never affects messages that were published after `prepare`.
         """
 
 
 class PeerAdministration(Admin):
-    """The administration of another broker, including the calls that only brokers may make."""
+    """The admin calls that this broker can make to another broker, including broker-only calls."""
 
     def __init__(self, transport: Transport, operations: PartitionOperations) -> None:
         super().__init__(transport)

@@ -47,7 +47,8 @@ _log = logging.getLogger(__name__)
 class Plan(NamedTuple):
     """The result of the prepare step of an operation on all partitions of a topic.
 
-    It holds each partition's response. It may also hold a topic-wide subscription record to store.
+    `partitions` holds each partition's response. If `record` is set, it is the subscription record
+    that the operation will write to the metadata store.
     """
 
     partitions: Sequence[Prepared]
@@ -70,7 +71,7 @@ class PartitionedOperations:
         self._needs_resume = asyncio.Event()
 
     async def topic(self, topic: str) -> PartitionedTopicRecord | None:
-        """Return the record of a partitioned topic, or None for any other kind of name.
+        """Return the metadata record of a partitioned topic, or None if `topic` is not one.
 
         The result is also None while any broker runs release 0.2, because that release cannot
         change all partitions at once. The caller must then change each partition separately.
@@ -187,11 +188,11 @@ class PartitionedOperations:
     async def _store_subscription(
         self, topic: PartitionedTopicRecord, operation: Operation
     ) -> None:
-        """Write or delete the subscription's topic-wide record in the metadata store.
+        """Write or delete the metadata record that describes a subscription for all partitions.
 
-        Call this before the apply step reads the number of partitions. This order ensures that a
-        partition that is being added does not miss the change. Either the apply step includes the
-        new partition, or the partition reads the record when it loads.
+        Call this before the apply step reads the number of partitions. A partition that is added
+        meanwhile then cannot miss the change: either the apply step includes it, or it reads the
+        record when it loads.
         """
         records = self._subscriptions.records
         if operation.record is not None:

@@ -1,4 +1,7 @@
-"""Stores and deletes the records of pattern subscriptions. A record holds the start time."""
+"""Records the start time of each pattern subscription in the metadata store.
+
+A pattern subscription consumes all topics whose names match a pattern.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ from metadata.tenants import NamespaceRepository
 
 
 class Patterns:
-    """Stores pattern subscriptions, keyed by namespace, pattern, name and broadcast member."""
+    """Stores the start times of pattern subscriptions, which consume topics by name pattern."""
 
     def __init__(
         self, store: MetadataStore, subscriptions: TopicSubscriptions, clock: Clock

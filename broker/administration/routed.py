@@ -23,7 +23,10 @@ from metadata.operations import OperationKind
 
 
 class RoutedAdministration:
-    """The operations on topics, subscriptions, messages and schedules, at any broker."""
+    """The admin operations on topics, subscriptions, messages and delayed messages.
+
+    Any broker can run them, because each call is routed to the topic's owner.
+    """
 
     def __init__(
         self,
@@ -186,9 +189,8 @@ class RoutedTopics:
 def _refuse_growth_during_upgrade(stats: TopicStats) -> None:
     """Raise ResourceInUse if any subscription of the topic has no connected consumer.
 
-    This check guards adding partitions during a rolling upgrade from release 0.2. In release 0.2, a
-    subscription reaches a new partition only through a connected consumer. A subscription without
-    consumers would miss the new partitions.
+    Call this before adding partitions during a rolling upgrade from release 0.2. In that release,
+    only a connected consumer extends a subscription to new partitions.
     """
     for one in stats.subscriptions:
         if not one.consumers:

@@ -81,7 +81,7 @@ class OwnerAdministration(Protocol):
 
 
 class Owner(OwnerAdministration, Protocol):
-    """The administration of a topic's owner, including the calls that only brokers may make."""
+    """The admin calls that can be made to a topic's owner, including broker-only calls."""
 
     @property
     def operations(self) -> PartitionOperations: ...
@@ -99,9 +99,10 @@ Work = Callable[[Owner, str], Awaitable[Result]]
 
 
 class Routing:
-    """Runs calls at the broker that owns a topic.
+    """Runs admin calls at the broker that owns a topic.
 
-    `peer` is a function that returns the administration of another broker, given its address.
+    `peer` is a function that takes another broker's address and returns an admin client for that
+    broker.
     """
 
     def __init__(
@@ -142,12 +143,11 @@ class Routing:
     ) -> Result:
         """Run `work` at the owner of one topic or partition, and return its result.
 
-        `work` is retried only if it has certainly not run. If `create` is true, a partition that
-        does not exist yet is created. If `load` is false, the lookup does not load the topic, so
-        `work` can run even if loading would fail.
+        `work` is retried only after an error that guarantees that it changed nothing. If `create`
+        is true, a missing partition is created. If `load` is false, finding the owner does not load
+        the topic.
 
-        Raises TopicNotFound, or ConnectionFailed if no owner is found. Errors from `work`
-        propagate.
+        Raises TopicNotFound, ConnectionFailed if no owner is found, or any error from `work`.
         """
         failure: MagnetarError | None = None
         unreachable = ""
@@ -293,10 +293,9 @@ class Routing:
 def _all_done(results: Sequence[Result | BaseException]) -> list[Result]:
     """Return the partitions' results, or raise an error that says how many partitions succeeded.
 
-    A `NOT_EXECUTED` error tells the client that nothing was changed and that a retry is safe. It is
-    therefore raised only if every partition failed with a `NOT_EXECUTED` error. If any partition
-    failed with a different error, that error is raised instead. If some partitions succeeded, a
-    `NOT_EXECUTED` error is converted to ConnectionFailed.
+    The errors in `NOT_EXECUTED` promise the client that nothing was changed. Such an error is
+    therefore raised only if every partition failed with one. Otherwise another partition's error or
+    ConnectionFailed is raised instead.
     """
     failures = [one for one in results if isinstance(one, BaseException)]
     done = [one for one in results if not isinstance(one, BaseException)]

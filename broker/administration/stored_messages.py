@@ -53,7 +53,7 @@ def _view_of(entry: StoredEntry) -> EntryView:
 def check_ledger_of(topic: Topic, position: MessagePosition) -> None:
     """Raise InvalidArgument if the position is in a ledger that never belonged to this topic.
 
-    A ledger passes the check if the topic may have owned and trimmed it.
+    The check accepts any ledger that might be an old, already deleted ledger of the topic.
     """
     ledger_id, log = position.ledger_id, topic.log
     deleted = log.was_trimmed(ledger_id) and log.managed.record.trimmed_ledgers > 0

@@ -42,13 +42,12 @@ class Subscribing:
     ) -> int:
         """Create or update the subscription on all partitions for a joining consumer.
 
-        Return the number of stored messages that a new subscription skips. Raises
-        SubscriptionNotFound if a consumer reconnects to a deleted subscription. Errors from
-        `agreed_settings` propagate.
+        A consumer joins each partition separately, but the change is needed only once. Nothing is
+        done if `is_done`, called under the subscription's lock, returns true.
 
-        A consumer sends one request per partition, but only the first request needs to change the
-        subscription. The callback `is_done` returns whether an earlier request has made the change.
-        The callback runs under the subscription's lock.
+        Return the number of stored messages that a new subscription skips. Raises
+        SubscriptionNotFound if a consumer reconnects to a deleted subscription, or any error from
+        `agreed_settings`.
         """
         proposal = Proposal(
             OperationKind.SUBSCRIBE,
@@ -96,14 +95,14 @@ class Subscribing:
         )
 
     async def before_growth(self, topic: PartitionedTopicRecord) -> None:
-        """Store a topic-wide record of each subscription, before partitions are added to the topic.
+        """Prepare for adding partitions, by recording the topic's subscriptions in the metadata
+        store.
 
-        New partitions get their subscriptions from these records. A record can be missing because
-        release 0.2 and replication create subscriptions one partition at a time. A subscription
-        gets a record only if it exists on all partitions.
+        New partitions create their subscriptions from these records. Most subscriptions already
+        have a record, but those created by release 0.2 or by replication do not. A subscription
+        that exists on only some partitions is not recorded.
 
-        Raises TopicTerminated if the topic is terminated, because new partitions would accept
-        messages again.
+        Raises TopicTerminated for a terminated topic, which must not get new, writable partitions.
         """
         partitions = await self._operations.prepare(topic, Proposal())
         if all(one.terminated for one in partitions):
@@ -165,9 +164,8 @@ class Subscribing:
     ) -> tuple[list[Prepared], list[PartitionSubscription]]:
         """Run the prepare step on all partitions. Return the responses and existing subscriptions.
 
-        The subscription may exist on only some partitions. On the remaining partitions, it must not
-        miss messages published since it was first created. Its start time there is therefore no
-        later than its original creation time.
+        If only some partitions have the subscription, the others start it no later than its
+        original creation time. It then misses none of the messages published since.
         """
         partitions = await self._operations.prepare(topic, proposal)
         found = [one for prepared in partitions for one in prepared.subscriptions]

@@ -162,18 +162,21 @@ def _described(ledger_id: LedgerId, entries: int, first: bytes | None) -> Unclai
 async def _measured(found: ReadHandle, follows: int) -> tuple[LedgerInfo, int]:
     """Return the ledger's `LedgerInfo`, and the message offset that follows its last message.
 
-    The ledger's first message must have the offset `follows`, unless `follows` is -1. Raises
-    InvalidArgument.
+    `follows` is the offset at which the ledger must begin, or -1 for any offset. Raises
+    InvalidArgument if the ledger begins elsewhere or holds no messages.
     """
     ledger_id, last = found.ledger_id, found.last_entry
     if last < 0:
-        raise InvalidArgument(f"cannot adopt the ledgers: ledger {ledger_id} is empty; drop it")
+        raise InvalidArgument(
+            f"cannot adopt the ledgers: ledger {ledger_id} is empty; repeat the call without it"
+        )
     try:
         first_ordinal, _, _ = await _numbers(found, EntryId(0))
         ordinal, count, append_time_ms = await _numbers(found, last)
     except InvalidFrame:
         raise InvalidArgument(
-            f"cannot adopt the ledgers: ledger {ledger_id} holds topic state, not messages; drop it"
+            f"cannot adopt the ledgers: ledger {ledger_id} holds topic state, not messages;"
+            " repeat the call without it"
         ) from None
     if follows not in (-1, first_ordinal):
         raise InvalidArgument(

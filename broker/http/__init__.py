@@ -3,10 +3,10 @@
 Modules, in reading order:
 
 - `server`: the HTTP server and its status pages
-- `credentials`: authenticates requests and authorizes the pages
+- `credentials`: authenticates requests, and checks access to the status and metrics pages
 - `rest`: the REST API for administration
 - `metrics`: the broker-wide metrics
-- `topic_metrics`: metrics by namespace, topic, subscription and peer
-- `dispatch_metrics`: totals over the dispatchers
+- `topic_metrics`: metrics by namespace, topic, subscription and peer cluster
+- `dispatch_metrics`: metrics about in-flight and waiting messages
 - `pulsar_metrics`: the metrics under Pulsar's names
 """

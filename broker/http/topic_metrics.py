@@ -217,7 +217,7 @@ class TopicSnapshot:
         self.values |= self._replication()
 
     def discarded(self, counts: Mapping[tuple[str, str], int]) -> dict[str, Value]:
-        """Return the metric that counts discarded messages.
+        """Return the metric that counts the messages that replication has discarded.
 
         A replication link that has discarded no messages is reported with the value 0.
         """

@@ -1,6 +1,6 @@
-"""Rate limits for dispatching and subscribing. The publish rate is in `publishing.throttle`.
+"""Rate limits for dispatching and subscribing. For publishing, see `publishing.throttle`.
 
 - `rate`: token buckets for messages and bytes.
-- `rate_queue`: shares one rate among several dispatchers.
+- `rate_queue`: lets several dispatchers take turns under one rate limit.
 - `subscribe_rate`: limits how often each consumer connects.
 """

@@ -5,15 +5,18 @@ Modules, in reading order:
 - `server`: opens the ports and registers the services
 - `service`: the `Broker` service, with one handler per method
 - `producer_stream`, `consumer_stream`, `replication_stream`: the bidirectional streams
-- `topic_watch_stream`, `pull_service`, `redrive_service`: the other data calls
+- `topic_watch_stream`: notifies clients when topics are created or deleted
+- `pull_service`: serves consumers that pull messages
+- `redrive_service`: republishes dead letters
 - `stream_codec`: converts between frames and the types of `broker.api`
 - `stream_writer`: queues the outgoing frames of a stream
-- `relay`: forwards a stream to an owner that the client cannot reach
-- `client_addresses`: the broker addresses for named listeners
+- `relay`: forwards a stream to the topic's owner if the client cannot reach the owner
+- `client_addresses`: chooses which of a broker's addresses a client is given
 - `credentials`, `renewal_service`: the credentials of calls, and their renewal
-- `operations`: the operation that each method is authorized as
+- `operations`: maps each gRPC method to its access rule
 - `administration`: the `Admin` service
 - `standard_services`: gRPC health checks and reflection
 - `peer_channels`, `probe`: connections to other brokers
-- `request_ids`, `plain_clients`: logging around every call
+- `request_ids`: gives each call an id for the log
+- `plain_clients`: logs the clients that connect without TLS
 """

@@ -17,7 +17,7 @@ from magnetar.errors import InvalidFrame, MagnetarError
 from magnetar.wire import broker_pb2 as pb
 
 RELAY_SLACK_S = 5.0
-"""The time added to the client's requested wait to get the timeout of a relayed call."""
+"""The extra time that a relayed call gets before it times out, beyond the client's own wait."""
 
 Request = TypeVar("Request", bound=Message)
 

@@ -1,4 +1,4 @@
-"""The Redrive call, which runs at the dead-letter topic's owner and streams its progress."""
+"""The Redrive call, which republishes dead letters and streams its progress to the client."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _log = logging.getLogger(__name__)
 
 
 class RedriveService:
-    """Handles the Redrive call.
+    """Handles the Redrive call, which republishes dead letters.
 
     A client can ask for the call to be relayed to the topic's owner.
     """

@@ -29,9 +29,10 @@ RENEWAL_TIMEOUT_S = 3.0
 
 
 class Relay:
-    """Forwards a limited number of calls and streams to other brokers.
+    """Forwards calls and streams to a topic's owner, for clients that cannot reach the owner.
 
-    The owner receives the client's identity, but not its credentials.
+    The number of concurrent relays is limited. The owner receives the client's identity, but not
+    its credentials.
     """
 
     def __init__(self, limit: int, access: AccessControl, open_channel: OpenChannel) -> None:

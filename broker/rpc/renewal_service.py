@@ -123,8 +123,8 @@ class RenewalService:
     ) -> None:
         """Forward a renewal of credentials to the broker that serves the streams.
 
-        The request includes the client's credentials, because the other broker must recheck them
-        later.
+        The request includes the client's new credentials, because that broker rechecks them
+        periodically while the streams are open.
         """
         other = next(
             (one for one in self._broker.directory.all() if _prefix(one.broker_id) == prefix), None

@@ -26,7 +26,7 @@ MAX_FORMER_KEYS: Final = 64
 REWRITE_S: Final = 1.0
 """How long to wait for a token key to reappear after it has vanished from its file.
 
-The key may be missing only because the file is being rewritten.
+The key may be missing only for a moment, while another program rewrites the file.
 """
 _MISNAMED: Final = f"is not named like a key ({', '.join(SUFFIXES)}); rename or remove it"
 

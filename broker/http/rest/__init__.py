@@ -1,10 +1,11 @@
 """Administration over HTTP, with the paths, bodies and status codes of Pulsar's v2 REST API.
 
-Routes are data. Their handlers only translate names and units for `broker.administration`.
+Each endpoint is a `Route` object in a table. Its handler only converts names and units, and calls
+`broker.administration` to do the work.
 
 Modules, in reading order:
 
-- `route`: the types of a route and of a call
+- `route`: the classes for an endpoint and for a parsed request
 - `routes`: the table of all routes
 - `api`: adds the API to the HTTP server, and loads it on first use
 - `serving`: matches, parses and runs a request

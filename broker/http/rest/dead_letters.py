@@ -1,4 +1,4 @@
-"""Routes that list and redrive dead letters. Pulsar has no equivalent."""
+"""Routes that list dead letters and redrive (republish) them. Pulsar has no equivalent."""
 
 from __future__ import annotations
 
@@ -14,14 +14,17 @@ from broker.http.rest.route import Call, Route
 from magnetar.dead_letter import REDRIVE, DeadLetter
 
 STALL_TIMEOUT_S: Final = 30.0
-"""A redrive stops after this long without progress.
+"""Republishing dead letters stops after this many seconds without progress.
 
-The value is below the default timeout of an admin call.
+The value is below the default timeout of an admin call, so the client still gets a result.
 """
 
 
 class Redrive(Model):
-    """The options of a redrive. If `to` is empty, each message returns to its original topic."""
+    """The options for republishing dead letters.
+
+    If `to` is empty, each message returns to its original topic.
+    """
 
     to: str = ""
     subscription: str = REDRIVE
@@ -29,7 +32,7 @@ class Redrive(Model):
 
 
 class Redriven(Model):
-    """The message counts of a redrive.
+    """The message counts after republishing dead letters.
 
     Messages that were not moved stay in the dead-letter topic, and `problem` gives the reason.
     """

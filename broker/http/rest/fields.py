@@ -26,10 +26,7 @@ ANY_VALUE: Final = None
 
 
 class Intent(Enum):
-    """Whether a request only reads or makes a change.
-
-    Pydantic receives it as the validation context.
-    """
+    """Whether a request only reads or makes a change. Changes are validated more strictly."""
 
     READ = "read"
     CHANGE = "change"
@@ -38,10 +35,10 @@ class Intent(Enum):
 def check_fields(
     given: Mapping[str, object], known: Collection[str], defaults: Defaults, intent: Intent
 ) -> None:
-    """Raise 501 for an unsupported Pulsar feature, or 400 for an unknown field name.
+    """Raise HTTP error 501 for an unsupported Pulsar feature, or 400 for an unknown field name.
 
-    A name that resembles a known name is always rejected as a misspelling. Any other unknown name
-    is rejected only if it has a non-empty value and the request makes a change.
+    An unknown name is tolerated if its value is empty or the request only reads. However, a name
+    that looks like a misspelling of a known name is always rejected.
     """
     unknown = [name for name in given if name not in known and name not in defaults]
     if len(unknown) > MAX_UNKNOWN:

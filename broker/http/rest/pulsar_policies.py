@@ -1,8 +1,7 @@
 """Converts policy names and units between Pulsar's format and Magnetar's format.
 
-When converting to Pulsar's format, a policy becomes None unless it is set directly on the namespace
-or topic. Converting from Pulsar's format produces policy changes, which `tenants.administration`
-validates.
+In Pulsar's format, an inherited policy appears as None. The values are not validated here, but in
+`tenants.administration`.
 """
 
 from __future__ import annotations
@@ -84,10 +83,9 @@ def _retention(found: PolicyValues) -> Retention:
 
 
 def _is_void(minutes: int, size: int) -> bool:
-    """Return whether exactly one of the two retention limits is 0, so that no message is retained.
+    """Return whether one retention limit is 0 and the other is not, which would retain nothing.
 
-    The default retention (0 minutes and a size of -1) is an exception, for which the result is
-    False.
+    The default retention (0 minutes and a size of -1) is exempt, and gives False.
     """
     return (minutes == 0 and size > 0) or (size == 0 and minutes != 0)
 
@@ -169,7 +167,8 @@ def _rate(path: str, body: type[Model], **settings: str) -> PulsarPolicy:
     def write(wanted: Model) -> Changes:
         if not any("throttling" in field for field in wanted.model_fields_set):
             raise InvalidArgument(
-                f"invalid {path}: the request names no rate; give a rate, or -1 for no limit"
+                f"invalid {path}: the body sets none of the throttling rate fields;"
+                " set at least one, using -1 for no limit"
             )
         return {name: getattr(wanted, field) for field, name in settings.items()}
 

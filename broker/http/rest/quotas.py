@@ -96,14 +96,12 @@ def check_eviction(
     own: PolicyValues,
     below: Sequence[PolicyValues] = (),
 ) -> None:
-    """Raise InvalidArgument if changing one backlog quota would affect another quota.
+    """Raise InvalidArgument if changing one backlog quota would switch eviction for the other.
 
-    The change must not turn eviction on or off for the other quota. This can happen because a
-    topic's size quota and age quota share one policy, which says whether messages are evicted.
+    This can happen because the size quota and the age quota share one eviction policy.
 
     `own` holds the policies of the namespace or topic being changed. `above` holds the inherited
-    policies, most general first. If a namespace is being changed, `below` holds the policies of its
-    topics.
+    policies, most general first. For a namespace, `below` holds the policies of its topics.
     """
     after = {name: value for name, value in {**own, **changes}.items() if value is not None}
     other = _OTHER[kind]

@@ -69,9 +69,10 @@ class _Endpoint:
 
 
 class _RequestParser:
-    """Parses a request in two steps, one before and one after authorization.
+    """Parses a request in two steps, so that unauthorized requests cause little work.
 
-    The body is read in the second step, unless authorization needs the body.
+    The first step parses only what authorization needs. The second step runs after authorization,
+    and parses the rest.
     """
 
     def __init__(

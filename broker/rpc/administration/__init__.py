@@ -1,8 +1,9 @@
 """Administration over gRPC.
 
-- `service`: the `Admin` service, which runs each call as an administration request
+- `service`: the `Admin` service, which parses, authorizes and dispatches each call
 - `tenant_calls`, `topic_calls`, `permission_calls`, `access_calls`, `cluster_calls`,
-  `unclaimed_calls`: translate messages for `broker.administration`
-- `balance_calls`, `operation_calls`: the server and client sides of calls between brokers
+  `unclaimed_calls`: the handlers by subject, which call `broker.administration`
+- `balance_calls`: the calls between brokers that move topics
+- `operation_calls`: the calls between brokers that change all partitions of a topic
 - `peers`: forwards calls to other brokers
 """

@@ -28,8 +28,9 @@ MAX_CHANNELS: Final = 64
 class Peers:
     """A pool of gRPC channels to other brokers.
 
-    Calling the pool with a broker's address returns that broker's administration. Addresses must
-    come from broker registrations, never from a client.
+    Call the pool with a broker's address to get an admin client for that broker. Pass only
+    addresses of registered brokers, so that a client cannot make this broker connect to an
+    arbitrary host.
     """
 
     def __init__(

@@ -72,7 +72,7 @@ REFUSED = [
     ("POST", f"{SPACE}/{SIZE}", {"limitSize": 0, **EVICT}, 412, "every message"),
     ("DELETE", f"{SPACE}/backlogQuota?type=message_age", None, 400, "type is unknown"),
     ("DELETE", f"{SPACE}/backlogQuota", {"backlogQuotaType": "message_age"}, 400, "no body"),
-    ("POST", f"{SPACE}/publishRate", {}, 412, "names no rate"),
+    ("POST", f"{SPACE}/publishRate", {}, 412, "none of the throttling rate fields"),
     ("POST", f"{SPACE}/policies", {"retention_minuts": None}, 412, "mean retention_minutes"),
     ("POST", "non-persistent/public/default/plain/retention", retention(1, 1), 412, "persistent"),
     ("DELETE", f"{TOPIC}/partitions", None, 409, "not partitioned"),
