@@ -1,4 +1,4 @@
-"""This cluster's name and its peers, kept up to date by a watch."""
+"""This cluster's name and its peer clusters, kept up to date by a watch on the metadata store."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ _log = logging.getLogger(__name__)
 
 
 class PeerDirectory:
-    """A cached view of the registered peers.
+    """A cached list of the peer clusters that are registered in the metadata store.
 
-    Call `refresh` once, and then `run`. While the metadata store is unavailable, the cached list of
-    peers stays in use.
+    Call `refresh` once to load the list, and then `run` to keep it up to date. While the store is
+    unavailable, the cached list stays in use.
     """
 
     def __init__(self, store: MetadataStore, clock: Clock) -> None:

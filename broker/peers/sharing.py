@@ -28,9 +28,10 @@ from tenants.shared_settings import CLUSTERS, POLICY, SharedSettings, Stamped, c
 
 INTERVAL_S: Final = 1.0
 PAUSE_FACTOR: Final = 5
-"""The pause after an exchange, as a multiple of the time spent reading the settings.
+"""The pause after each exchange of settings with a peer cluster.
 
-It limits the load on the metadata store.
+It is a multiple of the time spent reading the local settings, which limits the load on the metadata
+store.
 """
 _CLUSTERS: Final = "replication_clusters"
 
@@ -144,8 +145,9 @@ class Sharing:
     async def _sync_with(self, peer: str) -> None:
         """Exchange all replicated settings with one peer cluster, and then pause.
 
-        All local settings are read before the peer is called. A changed setting gets its timestamp
-        when it is first read here, so calling an unreachable peer first would delay the timestamps.
+        Each setting carries the time of its last change, and the newer value wins. That time is
+        assigned when this method first reads the changed value. All settings are therefore read
+        before the peer is called, so that an unreachable peer cannot delay the reading.
         """
         began_s, reading_s, problem = self._clock.monotonic_s(), 0.0, ""
         try:

@@ -1,28 +1,30 @@
-"""Copies a topic's messages, schedule and subscriptions to other clusters.
+"""Copies a topic's messages, delayed messages and subscriptions to other clusters, called peers.
 
-The sending side is on the left, the receiving side on the right::
+A *link* is the stream that carries one topic to one peer. The sending side is on the left, the
+receiving side on the right::
 
     log, schedule ─▶ selection ─┐                      ┌─▶ log, schedule
                                 replicator ══▶ receiver
     cursors ─▶ cursor_changes ──┘     (a link)         └─▶ shared_subscriptions ─▶ cursors
 
-Every cluster identifies a message by its origin id (see `broker.state.origin_map`). The rules are
-G1 to G9 of docs/protocol.md.
+A message's *origin* is the topic, in some cluster, to which it was first published. Its *origin id*
+identifies it in every cluster (see `broker.state.origin_map`). The labels G1 to G9 refer to rules
+in docs/protocol.md.
 
 Modules, in reading order:
 
 - `topic_replication`: starts and stops the replication of one topic
-- `replica`: the topic and state on which all parts work
-- `routes`: decides which origins are sent to which peer
-- `replicator`: owns one peer's cursor, and reopens failed links
-- `comparison`: decides where a new link starts sending
-- `holdings`: the summary of stored messages that a receiver sends
+- `replica`: gives the other modules access to the local topic and its state
+- `routes`: decides which clusters' messages are sent to which peer
+- `replicator`: tracks what one peer has confirmed, and reopens failed links
+- `comparison`: finds the messages that a peer lacks when a link opens
+- `holdings`: the summary in which a peer reports which messages it has
 - `sender`: sends frames over one link
 - `selection`: chooses the messages to send
 - `cursor_changes`: finds the acknowledgements to send
 - `receiver`: stores the messages that peers send
 - `shared_subscriptions`: applies the subscription updates that peers send
-- `own_ids`: keeps origin ids unique after a restore
-- `link`: the interface to other clusters
+- `own_ids`: keeps origin ids unique after a cluster is restored from a backup
+- `link`: the interface for connecting to other clusters
 - `sdk_dialer`: implements that interface over gRPC
 """

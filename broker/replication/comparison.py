@@ -23,11 +23,14 @@ _log = logging.getLogger(__name__)
 
 
 class Comparison:
-    """Compares the local topic with a peer's summary of its stored messages.
+    """Compares the local topic with a peer cluster's copy, to find the messages that the peer
+    lacks.
 
-    The peer sends the summary when a link opens. Create this object before opening the link. The
-    constructor notes where the topic ends, so that messages stored later do not look as if the peer
-    had lost them. `senders` are the clusters that currently replicate to this topic.
+    The peer sends a summary of its messages when a replication link opens. Create this object
+    before opening the link. Otherwise, messages stored in between would look as if the peer had
+    lost them.
+
+    `senders` are the clusters that currently replicate to this topic.
     """
 
     def __init__(self, replica: Replica, route: Route, senders: Collection[str]) -> None:
@@ -37,10 +40,10 @@ class Comparison:
         self._end = replica.end
 
     def cursor_after(self, reply: pb.ReplicateReply, first_kept: int) -> PeerCursor:
-        """Return the replication cursor for the peer, rewound if `reply` shows that the peer lacks
+        """Return the peer's replication cursor, rewound if `reply` shows that the peer lacks
         messages.
 
-        `first_kept` is the ordinal (message number) of the oldest retained message.
+        `first_kept` is the offset of the oldest message that the local topic still retains.
         """
         before = self._replica.state.cursors[self._route.peer]
         cursor = replace(before, topic_created_ms=reply.topic_created_ms)
@@ -102,15 +105,15 @@ class Comparison:
         return self._replica.topic.policies.replication_start is ReplicationStart.EARLIEST
 
     def _must_relay(self, origin: str, ended_ms: int) -> bool:
-        """Return whether to send the peer messages from `origin` although the normal route omits
-        them.
+        """Return whether this cluster must, as an exception, send the peer the messages from
+        `origin`.
 
-        `origin` names the topic where the messages were first published. The result is true if the
-        peer cannot get the messages from there, for example because that topic's cluster no longer
+        `origin` names the topic where the messages were first published. The exception applies if
+        the peer cannot get them in the normal way, for example because their cluster no longer
         replicates.
 
-        If the peer deleted its own topic on purpose, that topic's messages are not sent back.
-        `ended_ms` is the creation time of the newest topic deleted in this way.
+        The peer also gets its own lost messages back, unless it deleted their topic on purpose.
+        `ended_ms` is the creation time of the last topic that the peer deleted on purpose.
         """
         cluster, replica = cluster_of(origin), self._replica
         if self._route.carries(origin):

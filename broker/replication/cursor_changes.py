@@ -33,9 +33,7 @@ OnConfirmed = Callable[[], None]
 
 @dataclass(slots=True)
 class _PeerView:
-    """The replication progress of one subscription to one peer, since the subscription's last
-    seek.
-    """
+    """How much of one subscription's state has been replicated to one peer since the last seek."""
 
     generation: int
     sent: Cursor | None = None
@@ -149,7 +147,7 @@ class CursorChanges:
     def take(self, below: int) -> Iterator[tuple[pb.SubscriptionUpdate, OnConfirmed]]:
         """Yield the subscription updates that the peer still needs, and mark each as sent.
 
-        Only messages at offsets less than `below` are covered.
+        The updates include acknowledgements only for messages before the offset `below`.
         """
         if self.ignored:
             return
@@ -191,11 +189,12 @@ class CursorChanges:
     def _add(
         self, update: pb.SubscriptionUpdate, skipped: Watermarks, run: Run, mask: int = 0
     ) -> None:
-        """Add acknowledgements for the message range `run` to an update for the peer.
+        """Add the acknowledgements of the message range `run` to an update for the peer.
 
         `mask` is a bitmask of the acknowledged messages in the range, where 0 means the whole
         range. Messages before the subscription's start position go into `update.before_start`.
-        Messages that this cluster dropped from the backlog are left out (G6).
+        Messages that this cluster discarded from the backlog are left out, so that the peer still
+        delivers them (G6).
         """
         count = skipped.passed(run.ledger, run.number, run.length)
         if count:

@@ -21,10 +21,10 @@ For older ledgers, the summary only gives the highest message id from each origi
 
 
 def describe(replica: Replica, deleted_created_ms: int) -> pb.Holdings:
-    """Summarize which messages the topic has or once had.
+    """Summarize which messages the topic has or once had, so that a peer can resend missing ones.
 
-    Messages are grouped by the ledger where they were first published. Each group is replicated in
-    order, so the summary only needs to say where each group ends.
+    The summary gives the last message received from each ledger of the publishing cluster. That is
+    enough, because a ledger's messages are replicated in order.
     """
     state = replica.state
     forgotten, ends = Watermarks(state.forgotten), dict[OriginLedger, int]()
@@ -65,11 +65,11 @@ class Holdings:
         return self.lacking(Run(0, 1, ledger, end - 1)).length <= 0
 
     def is_ahead_of(self, own: Collection[OriginLedger]) -> bool:
-        """Return whether the sender's ledger ids have fallen behind the ids that the peer has seen.
+        """Return whether the peer has seen a higher ledger id than one that this cluster now uses.
 
-        `own` lists the sender's ledgers. Let L be the newest ledger that the peer has received from
-        the sender. The result is true if `own` lacks L and contains a ledger with a lower id than
-        L. The log and the schedule are checked separately.
+        `own` lists this cluster's ledgers of the topic. The peer's highest id counts only if it is
+        not in `own`, as happens after this cluster is restored from a backup. Ledgers of the log
+        and of the schedule are compared separately.
         """
         return any(
             ledger not in own
@@ -85,11 +85,11 @@ class Holdings:
         return Watermarks([*self._ends.items(), *self._forgotten])
 
     def newest(self, like: OriginLedger) -> list[tuple[OriginLedger, int]]:
-        """Return the peer's newest ledger from one origin topic.
+        """Return the newest ledger that the peer has received from one origin topic.
 
-        The argument `like` gives the origin topic and the kind of ledger (log or schedule). The
-        result is a list with one pair: the ledger, and the number after its last message. The list
-        is empty if the peer has no matching ledger.
+        Only ledgers with the same origin and kind (log or schedule) as `like` are considered. The
+        result is `[(ledger, number after its last message)]`, or an empty list if there is no such
+        ledger.
         """
         return [
             (ledger, end)

@@ -1,9 +1,10 @@
 """Keeps the cross-cluster ids of locally published messages unique after a restore (G8).
 
-These *origin ids* consist of a ledger id and a message number. A cluster that was restored from a
-backup reuses ledger ids and message numbers, and cannot detect the reuse until it reaches a peer.
-To be safe, the broker derives a large number from its clock whenever it loads a topic. The broker
-adds this *offset* to the ledger id in each new origin id.
+Such an id, called an *origin id*, consists of a ledger id and a message number. A cluster that was
+restored from a backup reuses both, so peers would discard its new messages as duplicates. The
+cluster cannot tell that it was restored until it reaches a peer. Therefore, each time a broker
+loads a topic, it derives a large number (the *offset*) from its clock and adds it to the ledger id
+in new origin ids.
 """
 
 from __future__ import annotations
@@ -50,10 +51,10 @@ async def begin_offset(replica: Replica) -> None:
 
 
 async def _remove_lost_runs(replica: Replica) -> None:
-    """Forget the cross-cluster ids of messages that were lost when the metadata was restored.
+    """Forget the cross-cluster ids of messages that were lost in a restore from a metadata backup.
 
-    The topic's state ledger may still list these messages, but they must not be reported to peers
-    as stored.
+    The restored metadata lacks the ledgers created after the backup, but the topic's state may
+    still list their messages. Peers must not be told that these messages are stored here.
     """
     log, state, record = replica.log, replica.state, replica.log.managed.record
     was_restored = replica.ledger.checkpoint_position.ledger_id > record.last_ledger_id
@@ -67,7 +68,7 @@ async def _remove_lost_runs(replica: Replica) -> None:
 
 
 def enable_verification(replica: Replica) -> None:
-    """Upgrade a topic's replication state so that the topic can be compared with its peers' copies.
+    """Upgrade a topic's replication state to the format that can detect messages lost by a cluster.
 
     Nothing happens if the state is already upgraded, or if some broker cannot read the new format
     yet.

@@ -47,8 +47,8 @@ MAX_ORIGIN_BYTES: Final = 255
 class _ReceivedFrame(NamedTuple):
     """A received frame that has not been confirmed to the sender yet.
 
-    The receiver counts its completed appends. The frame's messages are durable once the count for
-    the log reaches `entries` and the count for the schedule reaches `records`.
+    The frame's messages are durable once the receiver has completed `entries` appends to the log
+    and `records` appends to the schedule. Both numbers are running totals.
     """
 
     frame: pb.ReplicateRequest
@@ -57,11 +57,11 @@ class _ReceivedFrame(NamedTuple):
 
 
 class _Appended(NamedTuple):
-    """Tracks the messages from one origin ledger that were submitted for writing.
+    """Tracks the replicated messages that are being written, for one ledger of the origin cluster.
 
-    `end` is the number after the last submitted message. Duplicate detection sees the messages only
-    once they are written. They are written when the receiver's count of completed appends reaches
-    `entries` for the log and `records` for the schedule.
+    Duplicate detection needs this because the topic's state lists only written messages. `end` is
+    the number after the last submitted message. The writes are done once the receiver has completed
+    a total of `entries` log appends and `records` schedule appends.
     """
 
     end: int
@@ -118,7 +118,11 @@ class Receiver:
                 del self.links[sender]
 
     def follow(self) -> None:
-        """Close the links of peers that were added to or removed from `replication_clusters`."""
+        """Close the links of peers that were added to or removed from `replication_clusters`.
+
+        That policy decides whether a peer's subscription updates are accepted, so the peer must
+        start again on a new link.
+        """
         for sender, inbound in self.links.items():
             if inbound.is_listed != self._replica.lists(sender):
                 inbound.ended.set()
@@ -187,10 +191,11 @@ class Receiver:
     def _copied(self, copy: pb.Copy, skipped: int = 0, *, delayed: bool) -> Copied:
         """Validate and return the origin id (cross-cluster id) of a replicated batch.
 
-        `skipped` is the number of leading messages to leave out.
+        `skipped` is the number of leading messages to leave out. `delayed` is true if the batch
+        goes to the schedule rather than the log.
 
-        The origin may be this cluster itself, because peers send back messages that this cluster
-        has lost. A batch that is sent back is invalid if `delayed` is true.
+        The origin may be this cluster itself, because peers send back messages that it has lost.
+        Such a batch must go to the log. Raises InvalidFrame if the origin is invalid.
         """
         cluster, replica = cluster_of(copy.origin), self._replica
         is_refill = cluster == replica.site.peers.own_name or copy.entry_id == DUE

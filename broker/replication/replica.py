@@ -65,7 +65,7 @@ class Site:
 
 
 class ReplicatedTopic(Protocol):
-    """The topic interface that replication uses."""
+    """The members of `Topic` that replication uses."""
 
     policies: TopicPolicies
     log: TopicLog
@@ -93,7 +93,7 @@ class ReplicatedTopic(Protocol):
 
 
 class StateLedger(Protocol):
-    """The interface of the topic's durable state that replication uses."""
+    """The members of `TopicState` that replication uses."""
 
     replication: ReplicationState
     schedule: SchedulePositions

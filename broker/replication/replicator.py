@@ -1,4 +1,4 @@
-"""Keeps one peer up to date with a topic: owns the peer's cursor, and replaces links that fail."""
+"""Replicates a topic to one peer cluster: tracks what the peer has confirmed, and reconnects."""
 
 from __future__ import annotations
 
@@ -58,10 +58,10 @@ class Replicator:
         """A lower bound for the append times in the backlog, or 0 if unknown."""
         self._dated: Progress | None = None
         self._scanned: ScheduleMark | None = NOTHING
-        """How far `check_missed` has scanned the schedule, as a delayed message's sort key.
+        """The sort key of the last delayed message that `check_missed` has checked.
 
         The peer has every delayed message up to this key. The value is None once the whole schedule
-        has been scanned.
+        has been checked.
         """
         self._has_missed = False
         self._task = asyncio.get_running_loop().create_task(

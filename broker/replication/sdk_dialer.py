@@ -39,8 +39,9 @@ class SdkDialer:
             except (ResourceNotFound, TopicNotFound) as error:
                 raise TopicNotFound(
                     f"cannot create the topic in cluster {peer}: the namespace does not exist"
-                    " there yet; if this persists, check that `magnetar admin clusters list` shows"
-                    " both clusters at both sites"
+                    " there yet. It is copied automatically once each cluster has registered the"
+                    " other; check that `magnetar admin clusters list` shows both clusters at both"
+                    " sites"
                 ) from error
             found = await topics.get(shape.name)
         if bool(found.partitions) != bool(shape.partitions):

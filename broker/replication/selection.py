@@ -63,9 +63,10 @@ class Selection:
         self.ids_went_back = False
 
     def take_sent(self) -> tuple[tuple[OriginLedger, int], ...]:
-        """Return how far messages were added to frames since the last call.
+        """Return the progress of sending since the last call.
 
-        For each origin, the result has the id that follows the last added message.
+        For each cluster's topic whose messages were added to frames, the result has the id after
+        the last such message.
         """
         sent, self._sent = self._sent, Watermarks()
         return tuple(sent)
@@ -83,9 +84,9 @@ class Selection:
         return self._route.carries(origin) or (check is not None and origin in check.origins)
 
     def may_want(self, run: Run) -> bool:
-        """Return whether a range of the log may contain messages for this peer.
+        """Return whether the message range `run` may contain messages for this peer.
 
-        Only the origin of the range is checked. The messages are not read.
+        This checks only where the messages were first published, and does not read them.
         """
         origin = run.ledger.origin
         if self._is_refilled(run.first):

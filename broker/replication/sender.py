@@ -28,9 +28,9 @@ from magnetar.wire.errors import to_exception
 FRAME_ENTRIES: Final = 512
 FRAMES_IN_FLIGHT: Final = 256
 MAX_PENDING_CLAIMS: Final = 256
-"""The maximum number of queued "complete up to time T" notices for the peer.
+"""The maximum number of queued notices that tell the peer "you have all messages up to time T".
 
-At this limit a new notice replaces the newest one, so T advances in larger steps.
+At this limit a new notice replaces the newest queued one, so T advances in larger steps.
 """
 BUSY_HEARTBEAT_FACTOR: Final = 8
 """The factor by which heartbeats are more frequent while messages flow."""

@@ -61,13 +61,14 @@ class SharedSubscriptions:
             )
 
     def _own_scope(self) -> tuple[tuple[OriginLedger, int], ...]:
-        """Return the boundary of a seek made now, as one message id for each origin.
+        """Return the message ids that limit the effect of a seek made now.
 
-        The seek applies only to messages before these ids. Each id follows the newest message from
-        its origin, even if that message has been deleted.
+        In other clusters, the seek must not affect messages that this cluster has not received yet.
+        The result therefore has, for each origin topic, the id after the newest message received
+        from it.
 
-        An empty result means that the seek applies to all messages. To avoid that meaning, a
-        placeholder id is returned when the log is empty.
+        An empty result means that the seek affects all messages. An empty log therefore gives a
+        placeholder id.
         """
         if not self._state.verifies:
             return ()
@@ -84,8 +85,8 @@ class SharedSubscriptions:
     def rewound(self, name: str, floor: int) -> None:
         """Record that a subscription was rewound to the message offset `floor`.
 
-        Messages from that offset on no longer count as dropped from the subscription's backlog.
-        Call this once the cursor reset is durable.
+        Acknowledgements of messages from that offset on are replicated again, even if this cluster
+        had discarded those messages from the backlog. Call this once the cursor reset is durable.
         """
         if floor < self._state.dropped_below.get(name, 0):
             self._replica.record(BacklogDropped(name, floor))
@@ -109,11 +110,10 @@ class SharedSubscriptions:
             self.dropping(name, subscription.cursor.highest)
 
     def _next_generation(self, name: str) -> SubscriptionShared:
-        """Return a subscription's record with a higher version (`generation`), for a seek or
-        deletion.
+        """Return a subscription's record with a higher `generation`, for a seek or deletion.
 
-        The version is at least the wall-clock time, so the later of two concurrent changes in
-        different clusters wins.
+        The generation orders these changes across clusters. It is at least the wall-clock time, so
+        the later of two concurrent changes wins.
         """
         shared = self._state.shared[name]
         generation = max(shared.generation + 1, self._replica.clock.wall_ms())
@@ -180,8 +180,9 @@ class SharedSubscriptions:
     def _is_outdated(self, update: pb.SubscriptionUpdate) -> bool:
         """Return whether a peer's update predates the subscription's latest known seek or deletion.
 
-        A cluster that only receives never treats an update as outdated. Its peers do not learn of
-        its seeks. Without this exception, it would reject every update after its first seek.
+        The result is always false if this cluster receives the topic but does not send it. Peers
+        never learn of such a cluster's seeks, so after one seek all their updates would look
+        outdated.
         """
         shared = self._state.shared.get(update.name)
         sends = any(cursor.active for cursor in self._state.cursors.values())
@@ -269,12 +270,12 @@ class SharedSubscriptions:
     def _consumed_beyond(
         self, subscription: Subscription, scope: Watermarks
     ) -> Iterator[tuple[int, int, int]]:
-        """Yield the consumed messages that a seek does not affect, as (first offset, end offset,
+        """Yield the consumed messages that lie beyond `scope`, as (first offset, end offset,
         bitmask).
 
-        The seek affects only the messages before the ids in `scope`. The caller acknowledges the
-        yielded messages again, so that peers learn that the messages were consumed. Skipped and
-        dropped messages do not count as consumed.
+        A seek affects only the messages before the ids in `scope`. The caller acknowledges the
+        yielded messages again after the seek, so that peers learn that they were consumed. Messages
+        that the subscription skipped or discarded are not yielded.
         """
         shared, cursor = self._state.shared[subscription.name], subscription.cursor
         skipped = Watermarks(shared.skipped)

@@ -53,12 +53,13 @@ class Frozen:
 
 
 class Compactor:
-    """Compacts one topic's schedule.
+    """Compacts one topic's schedule of delayed messages.
 
-    The constructor takes callbacks. `freeze` freezes the memtable and returns the position of the
-    last schedule record included in the memtable. `fired` returns the sort key up to which due
-    messages are durable in the topic's log. `oldest_ledger` returns the id of the schedule's oldest
-    ledger.
+    The constructor takes these callbacks:
+
+    - `freeze` freezes the memtable, and returns the position of its last schedule record.
+    - `fired` returns the sort key up to which due messages are durable in the topic's log.
+    - `oldest_ledger` returns the id of the schedule's oldest ledger.
     """
 
     def __init__(
@@ -129,11 +130,11 @@ class Compactor:
         return self._obsolete(fired)
 
     def _obsolete(self, passed: ScheduleMark) -> list[LedgerId]:
-        """Return the ledger ids of the sorted runs that have nothing after the sort key `passed`.
+        """Return the ledger ids of the sorted runs that can be deleted.
 
-        A run is left out if it is being merged. A run is also left out if it records a cancellation
-        or rescheduling, and the message's old state is still stored elsewhere. Deleting that run
-        would bring the old state back.
+        `passed` is the sort key that delivery has reached. A run is kept if it has anything after
+        that key, or is being merged. It is also kept if it cancels or reschedules a message that is
+        still stored elsewhere, because deleting the run would undo that change.
         """
         oldest_ledger = self._oldest_ledger()
         obsolete: list[Run] = []

@@ -48,15 +48,16 @@ from magnetar.runtime.network import Buffer
 NOTHING: Final = ScheduleMark(-1, -1)
 """A sort key that is lower than that of any message."""
 CATCH_UP_MS: Final = 1_000
-"""The most backlog, in milliseconds, that a new overdue message can be queued behind.
+"""How far the minimum due time for new messages may run ahead of a stalled delivery.
 
-While delivery waits for a write, the schedule raises the minimum due time for new messages. The
-minimum is raised to at most this long after the first pending message's due time.
+While delivery waits for a write, the schedule raises that minimum (see `ScheduleCore.floor_ms`).
+This limit keeps a new overdue message from being queued behind a long backlog.
 """
 SWEEP_AT: Final = 1_024
-"""The number of finished items that the heap of batches and sorted runs always tolerates.
+"""The heap size up to which the schedule never removes finished items.
 
-Finished items are removed once the heap's size exceeds `SWEEP_AT + 2 * live items`.
+An item is a batch or a sorted run, and is finished when it has no pending messages. Finished items
+are removed once the heap's size exceeds `SWEEP_AT + 2 * live items`.
 """
 
 
@@ -178,12 +179,11 @@ class ScheduleCore:
     def floor_ms(self) -> int:
         """The minimum due time for new messages. Earlier delivery times are raised to this value.
 
-        The minimum is at least the due time of the last delivered message, so that new messages
-        sort after that message.
+        It is at least the due time of the last delivered message, so that new messages sort after
+        that message.
 
-        Delivery pauses while an earlier message is still being written. A steady stream of overdue
-        messages could therefore block delivery forever. To prevent this, the minimum also rises
-        during each pause.
+        It also rises while delivery waits for an earlier message to be written. Otherwise a steady
+        stream of overdue messages could keep delivery waiting forever.
         """
         return max(self.taken_up_to.due_ms, self._held_back_ms, 0)
 
@@ -553,11 +553,11 @@ class ScheduleCore:
         self._sweep()
 
     def drop_tombstones(self, fired: ScheduleMark) -> None:
-        """Drop the memtable's tombstones that delivery has already passed.
+        """Remove the memtable's tombstones that are no longer needed.
 
-        `fired` is the sort key up to which delivered messages are durable in the log. Tombstones up
-        to `fired` are always dropped. If there is no sorted run and no flush in progress, all
-        tombstones up to `taken_up_to` are dropped.
+        `fired` is the sort key up to which delivered messages are durable in the log. Tombstones
+        after that key are kept only while a sorted run exists or is being written, or while
+        delivery has not passed them.
         """
         unneeded = fired if self.runs or self._frozen is not None else self.taken_up_to
         self._active.drop_tombstones(unneeded)
@@ -565,8 +565,8 @@ class ScheduleCore:
     def has_tombstone_after(self, fired: ScheduleMark) -> bool:
         """Return whether a memtable has a tombstone with a sort key after `fired`.
 
-        If so, the sorted run with the tombstone's message must be kept, because recovery expects to
-        find that message.
+        Such a tombstone refers to a message in a sorted run. That run must be kept, because
+        recovery expects to find the message.
         """
         return any(mark > fired for table in self._tables for mark in table.tombstones)
 

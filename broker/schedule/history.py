@@ -17,11 +17,10 @@ Record = tuple[int, int]
 
 
 class History:
-    """Maps each rescheduled message to its latest sort key, and each cancelled message to None.
+    """Remembers the current sort key of each rescheduled message, and None for each cancelled one.
 
-    A change is called *fresh* until it is flushed to a sorted run. A fresh change includes the
-    position of its schedule record, and is kept as long as the message's old state is still stored
-    somewhere.
+    A change is called *fresh* until it is flushed to a sorted run. A fresh change is kept as long
+    as the message's old version is still stored, because it overrides that version.
     """
 
     def __init__(self) -> None:

@@ -13,10 +13,9 @@ Item = TypeVar("Item")
 class InFlight(Generic[Item]):
     """A FIFO queue of the schedule records that are being written.
 
-    The queue tracks the lowest sort key of any message affected by these records. Delivery must
-    stop before that key. Otherwise a record could add a message behind the delivery position.
-    Recovery would skip that message, because it treats all messages behind the position as
-    delivered.
+    The queue tracks the earliest message that these records affect. Delivery must stop before that
+    message. If delivery passed it, recovery would assume that the message had been delivered, and
+    would skip it.
     """
 
     def __init__(self) -> None:

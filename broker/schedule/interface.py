@@ -20,8 +20,8 @@ class ScheduleResult(Enum):
     UNKNOWN = "unknown"
     """The message never existed, or its ledger was deleted after delivery or cancellation.
 
-    A retry may give a different result, because the answer may come from a broker that has lost the
-    topic without noticing. That broker does not know the new owner's messages.
+    A retry may give a different result. The answering broker may have lost the topic without
+    noticing, and then does not know the messages that the new owner has stored.
     """
 
 

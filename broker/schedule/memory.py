@@ -14,7 +14,7 @@ _log = logging.getLogger(__name__)
 
 
 class MemoryUser(Protocol):
-    """The interface of a topic's schedule that `ScheduleMemory` uses."""
+    """The members of `Schedule` that `ScheduleMemory` uses."""
 
     @property
     def memory_bytes(self) -> int:

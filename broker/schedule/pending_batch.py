@@ -73,10 +73,10 @@ class PendingBatch:
         """The cursor's position in the delivery order."""
         self.ledger_id = self.entry_id = -1
         self.requested_ms: Sequence[int] | None = None
-        """The requested delivery times of the batch's messages, or None.
+        """The delivery times that the producer requested for the batch's messages, or None.
 
-        The times are kept only if the schedule made some message more than `LATE_MS` later than
-        requested. The value is reset to None once the batch is stored.
+        They are set only if the schedule delayed some message by more than `LATE_MS`, as happens
+        after the clock jumps backwards. They are cleared once the batch is stored.
         """
         self.size_bytes = (
             _resident_bytes(batch) + BATCH_OVERHEAD_BYTES + MESSAGE_OVERHEAD_BYTES * self.count
@@ -149,7 +149,10 @@ class PendingBatch:
         self.left -= 1
 
     def skip_up_to(self, mark: ScheduleMark) -> None:
-        """Skip the already delivered messages, which have sort keys up to `mark`."""
+        """Advance past all messages whose (due time, sequence number) is at most `mark`.
+
+        Recovery uses this to skip the messages that were already delivered.
+        """
         while self.at < self.count and self.mark_of(self.index(self.at)) <= mark:
             if not self.is_withdrawn(self.index(self.at)):
                 self.left -= 1

@@ -148,9 +148,9 @@ class Requests:
     async def _mark_elsewhere(self, place: SchedulePlace) -> _Elsewhere:
         """Look up a delayed message on the bookies.
 
-        If a sorted run lists the message, return its sort key, or the state CANCELLED if it was
-        cancelled. If no run lists the message but it was delivered, return the state TAKEN. Return
-        None if the message is unknown or is already in memory.
+        Return None if the message is unknown, or if it is in memory and needs no lookup. Return its
+        sort key if a sorted run lists it and it was not cancelled. Otherwise return its state:
+        CANCELLED, or TAKEN if it was delivered.
         """
         if self._schedule.core.look_up(place) is not None:
             return None

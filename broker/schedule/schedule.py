@@ -79,7 +79,7 @@ class ScheduleCounters:
 
 
 class ScheduleHost(Protocol):
-    """The interface of a topic that a schedule uses."""
+    """The members of `Topic` that `Schedule` uses."""
 
     closing: bool
 
@@ -515,9 +515,8 @@ class Schedule:
     async def _firing_paused(self) -> AsyncIterator[None]:
         """Stop appending due messages to the log, and wait for the appends in flight.
 
-        Inside the `with` block, every message taken from the schedule is durable in the log. The
-        schedule records of these messages are therefore no longer needed. Do not await inside the
-        block.
+        Inside the `with` block, every message taken from the schedule is durable in the log, so its
+        schedule record is no longer needed. Do not await inside the block.
         """
         self._pauses += 1
         try:

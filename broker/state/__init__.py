@@ -1,18 +1,20 @@
 """A topic's durable state apart from its messages, and the format in which it is stored.
 
-No module of this package does I/O. An *ordinal* is a message's number in its topic, like an offset
-in Kafka. A *mask* is a bitmap that selects messages of one entry.
+The state is stored as records in the topic's *state ledger*. No module of this package does I/O. An
+*ordinal* is a message's number in its topic, like an offset in Kafka. A *mask* is a bitmap that
+selects messages of one log entry.
 
 - `state_records`: the records of the state ledger.
 - `record_fields`: encodes the fields of those records.
 - `cursor`: a subscription's acknowledged messages.
-- `redelivery`: a subscription's failed messages.
-- `suspects`: messages that were in flight to a consumer that was lost.
-- `ordinal_heap`: finds the state of acknowledged entries, to drop it.
-- `subscription_name`: names of subscriptions and broadcast members.
-- `deduplication`: recognises resent batches.
-- `producer_access`: shared and exclusive access of producers.
-- `schedule_positions`: the progress of the schedule.
-- `replication_state`: the state of replication, with its format in `replication_records`.
-- `origin_map`: maps local ordinals to the ids that all clusters share.
+- `redelivery`: how often a subscription's messages failed, and when they are due again.
+- `suspects`: messages that may have crashed a consumer.
+- `ordinal_heap`: finds fully acknowledged log entries, so that their state can be freed.
+- `subscription_name`: validates and builds subscription names.
+- `deduplication`: recognises batches that a producer sends twice.
+- `producer_access`: decides whether a producer gets shared or exclusive access.
+- `schedule_positions`: how far the topic's delayed messages have been delivered.
+- `replication_state`: the progress of replication to and from other clusters.
+- `replication_records`: the records that store this progress.
+- `origin_map`: maps local ordinals to the message ids that all clusters share.
 """

@@ -23,9 +23,10 @@ from ledger.position import Position
 from magnetar.errors import InvalidArgument, ProducerFenced, SequenceOverlap
 
 CERTAIN_BATCHES = 1_024
-"""If at least this many batches are restored for a producer, its history counts as incomplete.
+"""The number of remembered batches from which a producer's restored history may be incomplete.
 
-With so many batches, older batches may have been forgotten before the state was written.
+A broker remembers only each producer's latest batches. If recovery finds at least this many, it
+assumes that older ones were forgotten.
 """
 AUTOMATIC_PREFIX = "~"
 """The prefix reserved for producer names that brokers generate."""
@@ -92,8 +93,8 @@ class Source:
         pass all of them as `ids`. The result's entry id is -1 if the earlier batch's position is no
         longer known.
 
-        Raises SequenceOverlap if only the first part of the batch is stored. Raises InvalidArgument
-        if the batch was rejected before and later batches have been stored since.
+        Raises SequenceOverlap if only the first part of the batch is a duplicate. Raises
+        InvalidArgument if one of its ids was never stored although higher ids were.
         """
         pushed = self.last_pushed
         if first > pushed:
@@ -115,10 +116,11 @@ class Source:
         return StoredBatch(first, last, 0, -1)
 
     def _expect_all(self, ids: Iterable[int]) -> None:
-        """Raise InvalidArgument if one of these sequence ids was skipped rather than stored.
+        """Raise InvalidArgument if one of these sequence ids was never stored although higher ids
+        were.
 
-        An id is not checked if its batch may have been forgotten, or if it is higher than every id
-        submitted for writing.
+        Ids that are older than the producer's remembered batches may be impossible to check, and
+        are then accepted.
         """
         ranges = sorted(
             [

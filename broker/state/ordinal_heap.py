@@ -6,9 +6,10 @@ from collections.abc import Callable, Collection
 from heapq import heapify, heappop, heappush
 
 SPARE_ORDINALS = 64
-"""Number of stale items that the heap always tolerates.
+"""The heap size up to which stale items are never removed.
 
-The heap is rebuilt once its size exceeds `SPARE_ORDINALS + 2 * live entries`.
+An item is stale if the caller no longer tracks its log entry. The heap is rebuilt once its size
+exceeds `SPARE_ORDINALS + 2 * live entries`.
 """
 
 

@@ -26,9 +26,10 @@ _NUMBER: Final = attrgetter("number")
 class OriginLedger(NamedTuple):
     """The ledger that first stored a message, identified in the same way in all clusters.
 
-    `origin` has the form `CLUSTER/TOPIC CREATION TIME`, so a re-created topic counts as a new
-    origin. `scheduled` is true for a ledger of delayed messages. Delayed messages are numbered by
-    `schedule_number`. Messages in a log ledger are numbered by their offsets in the topic.
+    `origin` consists of the cluster's name, a slash and the topic's creation time, so a re-created
+    topic counts as a new origin. `scheduled` is true for a ledger of delayed messages, which are
+    numbered by `schedule_number`. Messages in a log ledger are numbered by their offsets in the
+    topic.
     """
 
     origin: str
@@ -37,10 +38,10 @@ class OriginLedger(NamedTuple):
 
 
 class Run(NamedTuple):
-    """A range of `length` consecutive messages.
+    """A range of `length` consecutive messages that were first stored in the same `ledger`.
 
-    Their local numbers start at `first`, and their numbers in the origin `ledger` start at
-    `number`.
+    The first message has the number `first` in this cluster, and the number `number` in the cluster
+    where it was published.
     """
 
     first: int

@@ -189,9 +189,8 @@ class ProducerAccess:
     def enter(self, grant: ProducerGrant, *, returning: bool = False) -> AccessResult:
         """Decide on a producer's request for access.
 
-        A shared producer is normally refused while other producers wait for exclusive access. If
-        `returning` is true, this rule is skipped. Set it for a reconnecting producer whose slot the
-        topic has reserved.
+        A shared producer is refused while other producers wait for exclusive access, unless
+        `returning` is true. Set it for a producer that the topic expects to reconnect.
 
         Raises ProducerBusy, ProducerFenced or InvalidArgument.
         """

@@ -96,8 +96,8 @@ class RedeliveryCounts:
     def set(self, first_ordinal: int, mask: int, history: History) -> None:
         """Record a failure of some messages of a log entry. `mask` is a bitmask of these messages.
 
-        A failed message can block later messages with the same key. Once its `holds` flag is set, a
-        new failure does not clear the flag.
+        `history` replaces their previous history, with one exception: a message that already blocks
+        later messages with the same key (`holds`) keeps blocking them.
         """
         for part, before in self.split(first_ordinal, mask):
             self._put(first_ordinal, part, replace(history, holds=history.holds or before.holds))
@@ -173,8 +173,10 @@ class RedeliveryCounts:
         )
 
     def mask_delivered(self, first_ordinal: int, times: int) -> int:
-        """Return a bitmask of the log entry's messages whose redelivery count is `times` or
-        more.
+        """Return a bitmask of the messages in one log entry whose redelivery count is at least
+        `times`.
+
+        `first_ordinal` identifies the entry: it is the offset of the entry's first message.
         """
         mask = 0
         for history, messages in self._histories.get(first_ordinal, {}).items():

@@ -28,9 +28,9 @@ class RunsAdded:
 class Received:
     """A record of how far messages from other clusters have arrived.
 
-    `watermarks` has the id after the last message received from each origin topic. The origin's log
-    and schedule have separate ids. `complete_until_ms` gives a time for each cluster: all of that
-    cluster's messages up to this time have arrived.
+    `watermarks` has the id after the last message received from each remote topic, separately for
+    its log and its delayed messages. `complete_until_ms` gives, for each cluster, the time up to
+    which all its messages have arrived.
     """
 
     watermarks: tuple[tuple[OriginLedger, int], ...]
@@ -63,22 +63,24 @@ class PeerCheck:
     start: int = 0
     """The offset of the first message that the peer is meant to have."""
     ended_ms: int = 0
-    """The creation time of the peer's most recently deleted copy of this topic.
+    """The creation time of the last copy of this topic that the peer deleted on purpose.
 
-    Only deliberate deletions count. Messages first published to that copy or an older copy are not
-    sent back to the peer.
+    Messages first published to that copy or an older one are not sent back to the peer.
     """
     sent: tuple[tuple[OriginLedger, int], ...] = ()
     """For each origin, the id after the last message that the peer has confirmed."""
     counted_below: int = 0
-    """The message offset below which the peer's lost messages have already been counted as dropped.
+    """The offset up to which messages were already counted as permanently missing at the peer.
 
-    It keeps these messages from being counted twice.
+    A message is permanently missing if the peer lost it and this cluster no longer stores it. The
+    offset keeps such messages from being counted twice.
     """
     refill_below: int = 0
     origins: tuple[str, ...] = ()
-    """The origin topics whose messages must be resent to this peer, although the normal route omits
-    them.
+    """The origin topics whose messages this cluster resends to the peer as an exception.
+
+    Normally the peer would get these messages from another cluster, or would have published them
+    itself.
     """
 
 
@@ -118,10 +120,10 @@ class SubscriptionShared:
 
     name: str
     generation: int = 0
-    """A version number that increases with each seek and deletion of the subscription.
+    """A number that increases with each seek or deletion of the subscription.
 
-    A peer's acknowledgement with a lower version predates the latest seek. The acknowledgement is
-    ignored if that seek covers the message (see `seek_scope`).
+    Clusters send it along with their acknowledgements. A lower value shows that an acknowledgement
+    was made before the latest seek or deletion, and so must not undo it.
     """
     start: int = 0
     """The message offset at which the subscription began.
@@ -132,15 +134,16 @@ class SubscriptionShared:
     """Whether the subscription was created by replication rather than by a local client."""
     deleted: bool = False
     skipped: tuple[tuple[OriginLedger, int], ...] = ()
-    """The message ids, one per origin, at which the peer's subscription began.
+    """The position at which the peer's subscription began, as one message id for each origin topic.
 
-    This is set only if the local subscription was created by replication.
+    The local subscription skips the earlier messages too. This is set only if the local
+    subscription was created by replication.
     """
     seek_scope: tuple[tuple[OriginLedger, int], ...] = ()
-    """The boundary of the latest seek, as one message id for each origin topic.
+    """The limit of the latest seek: it affects only the messages before these ids.
 
-    The seek applies only to messages before these ids. If the tuple is empty, the seek applies to
-    all messages.
+    There is one id for each origin topic. It marks how far the seeking cluster had received that
+    topic's messages. If the tuple is empty, the seek affects all messages.
     """
 
 
@@ -158,9 +161,9 @@ class AcknowledgementsHeld:
 
 @dataclass(frozen=True, slots=True)
 class BacklogDropped:
-    """A record that this cluster dropped a subscription's backlog before a message offset.
+    """A record that this cluster discarded a subscription's backlog before a message offset.
 
-    The dropped messages are not replicated as acknowledged, so peers still deliver them.
+    Peers are not told that the discarded messages are acknowledged, so they still deliver them.
     """
 
     name: str

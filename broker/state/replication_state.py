@@ -41,17 +41,17 @@ from magnetar.runtime.network import Buffer
 RUNS_PER_RECORD: Final = 2_000
 CHUNKS_PER_RECORD: Final = 256
 DUE: Final = -1
-"""A placeholder for the origin's entry id in a replicated batch.
+"""A special value for the entry id that a replicated batch had in its origin cluster.
 
-It marks a delayed message that became due before it was replicated.
+It means that the batch holds delayed messages that became due before they were replicated.
 """
 
 
 class Copied(NamedTuple):
-    """The origin of a replicated batch.
+    """Where a replicated batch came from.
 
-    It consists of the entry in which the origin cluster stored the batch, and the number of the
-    batch's first message in that cluster.
+    It names the entry in which the publishing cluster stored the batch, and the number that the
+    batch's first message has there.
     """
 
     origin: Origin
@@ -108,7 +108,11 @@ class ReplicationState:
         self.schedule = OriginMap()
         self.watermarks = Watermarks()
         self.forgotten = Watermarks()
-        """For each origin, the id that follows the last message dropped from the id maps."""
+        """For each origin topic, the id after the last message whose individual id is no longer
+        kept.
+
+        Messages before these ids are still recognised as duplicates.
+        """
         self.offsets: list[LedgerOffset] = []
         self.complete_until_ms: dict[str, int] = {}
         self.cursors: dict[str, PeerCursor] = {}
@@ -123,9 +127,10 @@ class ReplicationState:
 
     @property
     def verifies(self) -> bool:
-        """Whether the topic can be compared with its peers to detect lost messages.
+        """Whether the topic can be compared with its peers' copies to detect lost messages.
 
-        This requires the record formats of the feature level VERIFIED_REPLICATION.
+        This becomes possible once all brokers can read the state records that the comparison needs
+        (`VERIFIED_REPLICATION` in `metadata.levels`).
         """
         return bool(self.offsets)
 

@@ -73,10 +73,12 @@ class FilterSet:
 class OptionsSet:
     """A record of a subscription's new options for failed messages.
 
-    `hold_failed_keys` says whether a failed message blocks later messages with the same key: 1
-    means yes, 2 means no, and 0 means the subscription type's default. `max_deliveries` is 0 for no
-    limit. `dead_letter_topic` is empty for the default topic. `roles` are the roles of the client
-    that chose the dead-letter topic. The `roles` field is written only if all brokers can read it.
+    - `hold_failed_keys`: whether a failed message blocks later messages with the same key.
+      1 means yes, 2 means no, and 0 means the subscription type's default.
+    - `max_deliveries`: the delivery limit, or 0 for no limit.
+    - `dead_letter_topic`: the topic's name, or empty for the default topic.
+    - `roles`: the roles of the client that chose the dead-letter topic. This field is written only
+      if all brokers can read it.
     """
 
     name: str
@@ -220,9 +222,7 @@ class Checkpoint:
 
 @dataclass(frozen=True, slots=True)
 class PlannedPart:
-    """The messages that one log entry contributes to a batch of dead letters or redriven
-    messages.
-    """
+    """The messages of one log entry that belong to a planned batch (see `ForwardPlanned`)."""
 
     ledger_id: int
     entry_id: int
@@ -232,10 +232,10 @@ class PlannedPart:
 
 @dataclass(frozen=True, slots=True)
 class ForwardPlanned:
-    """A record of the next batch of dead letters or redriven messages to copy to the topic
-    `target`.
+    """A record of the next batch of messages to copy to the topic `target`.
 
-    The record lists the batch's messages and its first sequence id.
+    The messages are either going to a dead-letter topic, or being sent back from one. The record
+    lists them, and gives the batch's first sequence id.
     """
 
     name: str

@@ -1,7 +1,8 @@
 """Names of subscriptions, including the members of broadcast groups.
 
-Each member is a subscription of its own. The subscription's name is the group name and the member
-name, joined by a control character. Clients may not use control characters in names.
+In a broadcast group, every consumer (a *member*) receives all messages, so each member has a
+subscription of its own. Its name is the group name and the member name, joined by a control
+character. Clients may not use control characters, so these names cannot clash with others.
 """
 
 from __future__ import annotations

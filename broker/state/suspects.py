@@ -1,11 +1,10 @@
 """Tracks *suspects*: messages that were in flight to a consumer when that consumer was lost.
 
-Any suspect may have crashed the consumer's process. But a suspect may also have been merely
-prefetched, so its delivery count is not increased. A message stays a suspect until it is
-acknowledged, even if the topic moves to another broker.
+A suspect may have crashed the consumer, or may only have been prefetched. Its delivery count is
+therefore not increased yet. Instead, the next consumer reports each suspect that its application
+starts to process. If that consumer is lost too, the count increases only for the reported messages.
 
-The next consumer reports when its application starts to process a suspect. If that consumer is lost
-too, the delivery count increases only for the reported messages.
+A message stays a suspect until it is acknowledged, even if the topic moves to another broker.
 """
 
 from __future__ import annotations

@@ -128,10 +128,10 @@ NO_NAMES: Final = NameRange(SchedulePlace(0, 0, 0), SchedulePlace(0, 0, -1))
 
 @dataclass(frozen=True, slots=True)
 class NameIndex:
-    """The first message id in each block of a sorted run's message id index.
+    """A table for finding a message id in a sorted run's index, which is stored in blocks.
 
-    `every` is the range of all ids in the run. `changed` is the range of the ids of cancelled or
-    rescheduled messages.
+    The table has the first id of each block. `every` is the range of all ids in the run. `changed`
+    is the range spanned by the cancelled and rescheduled messages.
     """
 
     ledger_ids: array[int]

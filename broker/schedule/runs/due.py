@@ -8,10 +8,10 @@ from magnetar.entry import EntryView, SchedulePlace
 
 
 class Due(NamedTuple):
-    """A delayed message inside a decoded entry.
+    """A reference to a delayed message inside a decoded entry.
 
-    Use the `name` property to get the message's id. It returns the `place` field, or reads the id
-    from the entry if `place` is None.
+    Get the message's id from the `name` property. The `place` field also holds the id, but is None
+    if the id must be read from the entry.
     """
 
     view: EntryView

@@ -179,15 +179,19 @@ class Run:
         return len(self.footer.messages) + len(self.footer.tombstones)
 
     def names_block_of(self, place: SchedulePlace) -> int | None:
-        """Return the number of the index block that may contain this message id, or None."""
+        """Return the number of the index block that may list the message whose id is `place`.
+
+        The result is None if no block can list it.
+        """
         number = last_block_up_to(self.footer.names, place)
         return number if number >= 0 else None
 
 
 def last_block_up_to(names: NameIndex, place: SchedulePlace) -> int:
-    """Return the number of the last index block that begins at or before the message id `place`.
+    """Find the block of a sorted run's index in which to look for a delayed message.
 
-    The result is -1 if no block does.
+    `place` is the message's id, and `names` has the first id of each block. Return the block's
+    number, or -1 if `place` is lower than all ids in the index.
     """
     return (
         bisect_right(
