@@ -1,55 +1,55 @@
-"""The cluster's metadata: small versioned records, ephemeral nodes, sessions and watches.
+"""The cluster's metadata: small versioned records in ZooKeeper or a similar store.
 
-A record changes only by compare-and-set. Every path and every stored format is defined in one
-place, and formats have versions. Other packages use the typed repositories instead of raw nodes.
+A record changes only by compare-and-set. Other packages use the typed repositories below instead of
+raw nodes.
 
 The store, in reading order:
 
-- `store`: the `MetadataStore` interface
-- `zookeeper`: its implementation on ZooKeeper
-- `embedded`: its implementation inside one process
-- `served`: the embedded store, served to other processes
+- `store`: the `MetadataStore` interface, with sessions, watches and ephemeral nodes
+- `zookeeper`: the implementation on ZooKeeper
+- `embedded`: an implementation that runs inside one process
+- `served`: a TCP server and client for the embedded store
 - `open`: opens a store by its URL
-- `cas`: writes that survive a lost response
+- `cas`: compare-and-set writes that are retried safely if the response is lost
 - `paths`: the path of every node
-- `records`: the JSON format of every value
+- `records`: the versioned JSON format of every value
 
 Repositories:
 
 - `ledgers`: the ensembles and state of each ledger
 - `topics`: the owner and ledgers of each topic
-- `topic_nodes`: protects a recreated topic from stale writes
-- `ledger_pages`: the oldest ledgers of topics that have very many
+- `topic_nodes`: keeps late writes for a deleted topic away from a new topic of the same name
+- `ledger_pages`: splits a topic's long ledger list over several nodes
 - `partitioned_topics`: the number of partitions of each topic
-- `subscriptions`: subscriptions that cover several partitions or topics
-- `operations`: unfinished operations on all partitions of a topic
+- `subscriptions`: subscriptions to several partitions or topics
+- `operations`: unfinished operations, such as a seek, on all partitions of a topic
 - `scheduled_topics`: the topics that have delayed messages
-- `topic_generations`: signals changes of a namespace's topics
+- `topic_generations`: notifies watchers when topics are created or deleted
 - `tenants`: tenants, namespaces and policies
-- `revoked_tokens`: the ids of revoked tokens
-- `cluster`: the cluster's id and key
+- `revoked_tokens`: the ids of revoked access tokens
+- `cluster`: the cluster's id, and the secret key that its servers share
 - `bookies`, `brokers`: the running processes
-- `peers`: the clusters at other sites
-- `deletion_marks`: deletions that peers must not undo
-- `replication_lag`: each broker's replication backlog
+- `peers`: the other clusters in geo-replication
+- `deletion_marks`: tombstones, so that geo-replication does not bring deleted data back
+- `replication_lag`: each broker's geo-replication backlog
 
 Upgrades, backups and security:
 
-- `levels`: the formats that all running processes can read
-- `held_level`: stores the level of the last old broker
-- `bookie_marks`: detects that a disk or the metadata was restored
-- `restorations`: the ledger ids that restored metadata may lack
-- `unclaimed_ledgers`: ledgers that exist only on bookies
+- `levels`: finds the newest data format that all running processes can read
+- `held_level`: keeps brokers on the old data format for a while after a rolling upgrade
+- `bookie_marks`: detects that a bookie's disk or the metadata was restored from a backup
+- `restorations`: records each time that the metadata was restored from a backup
+- `unclaimed_ledgers`: tracks ledgers whose records were lost in such a restore
 - `credentials`: logins for the metadata store
-- `key_rotation`: replaces the cluster key
+- `key_rotation`: replaces the cluster's secret key without downtime
 
 Helpers:
 
-- `registration`: the ephemeral nodes of running processes
-- `directory`: a cached view of registrations
+- `registration`: the ephemeral nodes with which bookies and brokers register
+- `directory`: a cache of those registrations
 - `callbacks`: lists of callbacks and watches
-- `tree`: the in-memory tree of nodes
+- `tree`: the embedded store's in-memory tree of nodes
 - `rocks`: the RocksDB wrapper
-- `shutdown`: stops a process although the store is unreachable
+- `shutdown`: keeps a process's shutdown from hanging when the store is unreachable
 - `limits`: the settings of the metadata server
 """

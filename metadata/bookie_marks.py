@@ -26,8 +26,8 @@ from metadata.store import MetadataStore
 class BookieMark:
     """The position (log file number and byte offset) up to which a bookie's log is synced.
 
-    A later position compares greater, because file numbers only grow. `next_ledger` is higher than
-    every ledger id that the bookie knew when it stored the position.
+    A later position compares greater. `next_ledger` is an exclusive upper bound on the ledger ids
+    that the bookie had seen at that point.
     """
 
     file: int
@@ -81,11 +81,11 @@ class BookieMarks:
         """Return whether `mark` equals the synced log position that the metadata stores for the
         bookie.
 
-        The check is a compare-and-set, because a plain read may come from a stale replica.
+        The check uses a compare-and-set, because a plain read may come from a stale replica. Raises
+        ConnectionLoss or SessionExpired.
 
-        If `mark` is None, the method tries to store an initial position that contains
-        `next_ledger`, and returns False if a position already exists. Raises ConnectionLoss or
-        SessionExpired.
+        Pass None as `mark` to check that no position is stored yet. If none is, the method stores
+        an initial position with `next_ledger`, and returns True.
         """
         try:
             if mark is None:

@@ -24,9 +24,8 @@ class BookieRegistration:
     """The registration of a running bookie.
 
     `incarnation` is an id that changes at each restart. `level` is the newest format version that
-    the bookie can read. `read_only_because` says why a bookie is read-only. `takes_state` is true
-    if a read-only bookie still has space for state ledgers. State ledgers store the
-    acknowledgements of topics.
+    the bookie can read. `takes_state` is true if the bookie is read-only for messages, but still
+    has space to store consumers' acknowledgements.
     """
 
     bookie_id: BookieId
@@ -243,8 +242,8 @@ class BookieDirectory:
     def writable(self, *, state: bool = False) -> tuple[BookieRegistration, ...]:
         """Return the bookies that accept entries, sorted by id.
 
-        If `state` is true, the result also includes read-only bookies that still accept state
-        ledgers. State ledgers store the acknowledgements of topics.
+        Pass `state=True` for a ledger that stores acknowledgements. Bookies reserve space for such
+        ledgers, so the result may then include bookies that are read-only for messages.
         """
         return tuple(
             bookie

@@ -29,7 +29,8 @@ class BrokerRegistration:
 
     `address` is for gRPC and `admin_address` for HTTP. `more_addresses` has the addresses of other
     protocols, by protocol name. `incarnation` is an id that changes at each restart. `level` is the
-    newest format version that the broker can read, and `machine` is the boot id of its host.
+    newest format version that the broker can read. `machine` identifies the broker's machine by its
+    Linux boot id.
     """
 
     broker_id: BrokerId

@@ -20,7 +20,9 @@ from metadata.records import RecordReader, encode_record
 from metadata.store import MetadataStore
 
 STAMPS: Final = "shared"
-"""The name of the record field that says when and where each setting last changed."""
+"""The name of the record field that stores when, and in which cluster, each geo-replicated setting
+last changed.
+"""
 ATTEMPTS: Final = 8
 
 
@@ -63,8 +65,8 @@ class DeletionMarks:
         """Store a tombstone for a deleted tenant or namespace, if its settings were shared with a
         peer cluster.
 
-        Call this method after the deletion. Pass the `unknown_fields` of the deleted record as
-        `record`. These fields say when each shared setting last changed.
+        Call this method after the deletion. `record` must be the deleted record's `unknown_fields`,
+        which is where geo-replication keeps the time of each setting's last change.
         """
         if policies_ms := _last_change_ms(record):
             await self._write(name, 0, policies_ms)

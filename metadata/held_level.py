@@ -1,8 +1,8 @@
-"""Stores the format version (level) and the stop time of the last broker of an older release.
+"""Keeps brokers on the old data format for a while after a rolling upgrade.
 
-After a rolling upgrade, brokers keep writing the old formats for a while, in case the old broker
-returns. A broker that starts during this period has never seen the old broker. This record tells it
-to keep writing the old formats too.
+The delay lets a broker of the old release come back. A broker that starts during the delay has
+never seen the old broker, and so would switch formats too early. To prevent that, a metadata record
+stores the old broker's format version (`level`) and the time when it stopped.
 """
 
 from __future__ import annotations
@@ -34,10 +34,10 @@ class HeldLevel:
         """Whether the stored record says that a broker of an older release is still running."""
 
     async def restore(self, level: SteadyLevel) -> None:
-        """Limit `level` to the format version of the last broker that ran an older release.
+        """Keep this broker on the old data format if a broker of an older release ran recently.
 
-        That version is read from the metadata. The limit is not applied if the old broker stopped
-        at least `GONE_S` seconds ago. Raises MetadataError.
+        "Recently" means within the last `GONE_S` seconds, according to the metadata. In that case
+        `level` is limited to the old broker's format version. Raises MetadataError.
         """
         if (found := await self._read()) is not None:
             held, gone_ms, _ = found

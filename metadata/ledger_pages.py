@@ -34,14 +34,16 @@ from metadata.records import Json, RecordReader, encode_record
 from metadata.store import MetadataStore, child_names
 
 PAGE_LEDGERS: Final = 500
-"""The number of ledgers in one page of a topic's ledger list.
+"""The number of ledgers in one page, a metadata node that holds part of a topic's ledger list.
 
-A page is a separate metadata node. When a topic's record lists two pages' worth of ledgers, the
-oldest half moves to a new page. This keeps the record within 72 KB.
+When a topic's record lists twice this many ledgers, the older half moves to a new page. This keeps
+the record within 72 KB.
 """
 NAME_BYTES: Final = 8
 AT_ONCE: Final = 16
-"""Number of pages that are read, written or deleted at the same time."""
+"""The number of pages (nodes with parts of a topic's ledger list) that are read, written or deleted
+at the same time.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,8 +71,9 @@ class PageName:
 
 @dataclass(frozen=True, slots=True)
 class LedgerPage:
-    """One page of a topic's ledger list, without the ledgers that were trimmed since it was
-    written.
+    """A part of a topic's long ledger list that is stored in its own metadata node.
+
+    `ledgers` omits any ledgers that were trimmed after the node was written.
     """
 
     name: str
@@ -133,12 +136,12 @@ def cut(
 
 
 def is_obsolete(name: str, version: int) -> bool:
-    """Return whether an unreferenced page of a topic's ledger list can be deleted.
+    """Return whether an unused page (a node with part of a topic's ledger list) can be deleted.
 
-    The caller has just replaced the topic's record, and `version` is the replaced version. A page's
-    name begins with the record version that the page's writer expected. If the expected version is
-    at most `version`, that writer's compare-and-set can no longer succeed. No record will then ever
-    refer to the page.
+    A page that looks unused may belong to an update of the topic's record that is still in
+    progress. The page's name begins with the record version that this update expects. `version` is
+    a record version that has already been replaced, so updates that expect it, or an older one, can
+    no longer succeed.
     """
     written_for = name.partition("-")[0]
     return written_for.isdecimal() and int(written_for) <= version
@@ -178,7 +181,9 @@ def decode_info(part: Any) -> LedgerInfo:
 
 
 class LedgerPages:
-    """Reads, writes and deletes the pages of topics, by full topic name."""
+    """Reads, writes and deletes pages: the metadata nodes that hold the oldest parts of a topic's
+    long ledger list.
+    """
 
     def __init__(self, store: MetadataStore) -> None:
         self._store = store

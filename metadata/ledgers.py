@@ -31,10 +31,8 @@ Bookies reserve disk space for state ledgers, so that consumers can acknowledge 
 nearly full.
 """
 ADOPTED_PROPERTIES: Final = (("use", "adopted"),)
-"""The properties of an adopted ledger.
-
-A metadata restore can lose a ledger's record. The ledger is adopted when an operator assigns it to
-a topic again.
+"""The properties of a ledger that an operator has reattached to a topic ("adopted"), after a
+metadata restore lost the ledger's record.
 """
 
 

@@ -25,8 +25,8 @@ LEDGER_PAGES: Final = 3
 nodes.
 """
 STORED_ROLES: Final = 4
-"""The format version from which a subscription stores which roles configured its dead-letter
-topic.
+"""The format version from which a subscription stores the roles of the client that set its
+dead-letter topic.
 """
 REPAIR: Final = 5
 """The format version from which bookies re-replicate ledgers, and can be decommissioned while they
@@ -91,9 +91,10 @@ class SteadyLevel:
         self._held_s = 0.0
 
     def hold(self, level: int, gone_s: float) -> None:
-        """Limit the format version to `level`.
+        """Limit the format version to `level`, as if a process that reads only that version had
+        stopped `gone_s` seconds ago.
 
-        The effect is the same as if a process with that version had stopped `gone_s` seconds ago.
+        The limit ends `GONE_S` seconds after that stop.
         """
         self._level, self._last = level, NO_BOUND
         self._held_s = self._clock.monotonic_s() - gone_s

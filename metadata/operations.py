@@ -22,9 +22,9 @@ from metadata.subscriptions import SubscriptionRecord, read_subscription, subscr
 Targets = Mapping[str, int]
 """The positions in one partition to which an operation, such as a seek, applies.
 
-Each value is a message offset, a time or a ledger id. Each key names a member of a broadcast
-subscription. The key is "" if the operation does not target a single member. An empty mapping means
-that the partition needs no change.
+Each value is a message offset, a time or a ledger id. The key is normally "". In a broadcast
+subscription each member has its own position, so the key can be a member's name. An empty mapping
+means that the partition needs no change.
 """
 
 
@@ -50,15 +50,19 @@ class Operation:
     broker_id: str
     incarnation: str
     targets: tuple[Targets, ...] | None = None
-    """The position to which the operation applies in each partition, or None until the operation is
-    committed.
+    """The position to which the operation applies in each partition, such as the destination of a
+    seek.
+
+    It is None while the broker is still checking the partitions.
     """
     record: SubscriptionRecord | None = None
     """The subscription that a SUBSCRIBE operation stores."""
 
     @property
     def key(self) -> str:
-        """The lock key. Operations with the same key run one after the other."""
+        """The key under which the operation is stored. It acts as a lock: operations with the same
+        key run one after the other.
+        """
         scope = "" if self.subscription else self.kind.value
         return paths.key_of(self.topic, str(self.topic_created_ms), self.subscription, scope)
 

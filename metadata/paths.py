@@ -2,7 +2,7 @@
 
     /cluster                                    the cluster's id and key
     /key-confirmations/STAGE-PROCESS            a process knows this stage of a key rotation
-    /held-level                                 the last old broker's level, and when it stopped
+    /held-level                                 the data format in use before a rolling upgrade
     /peers                                      this cluster's name, and its peers
     /policies/cluster                           policies of the whole cluster
     /policies/revoked-tokens                    the ids of revoked tokens
@@ -16,13 +16,13 @@
     /patterns/TENANT/NAMESPACE/KEY              when a pattern subscription began
     /operations/KEY                             an unfinished operation on all partitions
     /pages/TENANT/NAMESPACE/BB/TOPIC/PAGE       oldest ledgers of a topic that has very many
-    /deleted/TENANT/NAMESPACE/BB/TOPIC          a topic of this name was deleted; only with peers
-    /deleted-shared/NAME                        a shared tenant or namespace was deleted
-    /generations/TENANT/NAMESPACE               changes when a namespace's topics do
-    /scheduled/BB/LEDGER-TOPIC                  a topic has this ledger in its schedule
+    /deleted/TENANT/NAMESPACE/BB/TOPIC          a deleted topic's tombstone, for geo-replication
+    /deleted-shared/NAME                        the same for a deleted tenant or namespace
+    /generations/TENANT/NAMESPACE               rewritten when topics are created or deleted
+    /scheduled/BB/LEDGER-TOPIC                  a ledger with a topic's delayed messages
     /ledgers/next                               the next free ledger id
     /ledgers/restored                           when the metadata was restored from a backup
-    /ledgers/unclaimed/LEDGER                   a ledger that restored metadata lacks
+    /ledgers/unclaimed/LEDGER                   a ledger whose record was lost in that restore
     /ledgers/by-id/HHHHHHHHHH/MMM/LLL           a ledger, by its id in hexadecimal
     /bookies/registered/BOOKIE  (ephemeral)     a live bookie
     /bookies/cookies/BOOKIE                     the identity of a bookie's disks
@@ -177,8 +177,8 @@ def deleted_shared(name: str) -> str:
 
 
 def topic_generation(tenant_name: str, namespace_name: str) -> str:
-    """Return the path of a namespace's change marker. This node is rewritten whenever the
-    namespace's list of topics changes.
+    """Return the path of the node that signals changes to a namespace's list of topics. The node is
+    rewritten after each such change.
     """
     return f"/generations/{encode_name(tenant_name)}/{encode_name(namespace_name)}"
 

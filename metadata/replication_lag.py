@@ -18,9 +18,8 @@ from metadata.store import MetadataStore, child_names
 class PeerLag:
     """The geo-replication backlog for one peer cluster, summed over topics.
 
-    `age_s` is the age of the oldest backlog. `waiting` is the reason why replication is stalled, or
-    empty if no topic is stalled. If several topics are stalled, the reason comes from the most
-    delayed topic.
+    `age_s` is the age of the oldest backlog. `waiting` says why the most delayed of the stalled
+    topics is stalled. It is empty if no topic is stalled.
     """
 
     peer: str

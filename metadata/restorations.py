@@ -107,12 +107,10 @@ class Restorations:
     async def note(self, first: LedgerId, seen: LedgerId, now_ms: int) -> RestorationsRecord:
         """Record that the metadata was restored from a backup, and return the updated record.
 
-        The record gets a new range of possibly missing ledger ids, starting at `first`. `seen` must
-        be higher than every ledger id known to the caller. If a recorded range already ends above
-        `seen`, another process has noticed the same restore, and no range is added.
-
-        The range is stored first, and then the ledger id counter is advanced past the range. A
-        crash between the two steps leaves the counter too low, so the restore is detected again.
+        Ledgers with ids from `first` upwards may have lost their records. `seen` must be higher
+        than every ledger id that the caller knows. The method advances the ledger id counter far
+        beyond `seen`, so that no id is used twice. If another process has already recorded the same
+        restore, it is not recorded again.
         """
         for _ in range(MAX_ATTEMPTS):
             try:
@@ -131,6 +129,8 @@ class Restorations:
                     await create_settled(self._store, paths.RESTORATIONS, encoded)
             except (AlreadyExists, BadVersion, NotFound):
                 continue  # another bookie noticed too
+            # The counter moves last: a crash before this line leaves it too low, so the restore is
+            # detected again.
             await self._ledgers.skip_to(end)
             return noted
         raise ConnectionLoss(

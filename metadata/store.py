@@ -40,10 +40,10 @@ class Record:
 
 @dataclass(frozen=True, slots=True)
 class Guard:
-    """An extra condition for a write: the node at `path` must have the given version.
+    """An extra condition for a write: another node, at `path`, must have the given version.
 
-    The guard's node must differ from the node being written. It must be a folder with an empty
-    value.
+    That node's value must be empty, because a guarded delete overwrites the value in order to
+    increase the version.
     """
 
     path: str

@@ -1,8 +1,7 @@
-"""Subscriptions that cover all partitions of a topic, or all topics that match a pattern.
+"""Stores subscriptions to all partitions of a topic, or to all topics that match a pattern.
 
-A record here says only that a subscription exists. Brokers use the record to create the
-subscription on partitions and topics that are added later. Each partition stores its own cursor for
-the subscription.
+A record here holds no cursor, because each partition stores its own. Brokers use the record to
+create the subscription on partitions and topics that are added later.
 """
 
 from __future__ import annotations
@@ -30,7 +29,9 @@ class SubscriptionSettings:
     max_deliveries: int = 0
     dead_letter_topic: str = ""
     roles: tuple[str, ...] = ()
-    """The roles of the client that set the dead-letter topic."""
+    """The roles of the client that set the dead-letter topic. Writes to that topic are authorized
+    with these roles.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,7 +112,8 @@ class SubscriptionRepository:
     async def put(self, topic: PartitionedTopicRecord, record: SubscriptionRecord) -> None:
         """Create or replace a subscription's record.
 
-        The caller must hold the lock that `metadata.operations` provides.
+        The caller must first lock the subscription, by storing an operation with
+        `OperationRepository.create`.
         """
         path = f"{_folder(topic)}/{paths.key_of(record.name)}"
         value = encode_record(subscription_fields(record))

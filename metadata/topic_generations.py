@@ -26,7 +26,7 @@ The value has no fields. Watchers react to each write of the node, and never rea
 
 
 class _Writes:
-    """Serializes and counts this process's writes to one node."""
+    """Lets this process's writes to one node run one at a time, and counts them."""
 
     def __init__(self) -> None:
         self.turn = asyncio.Lock()

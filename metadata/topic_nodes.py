@@ -23,7 +23,8 @@ from metadata.store import Guard, MetadataStore
 MAX_CONFLICTS: Final = 10
 """The maximum number of attempts to write a topic's node.
 
-An attempt fails if another topic in the same hash bucket is deleted at the same time.
+Each write also checks the version of the parent node. An attempt therefore fails if another topic
+below that parent is deleted at the same time.
 """
 DIGEST_BYTES: Final = 16
 
@@ -50,10 +51,11 @@ class TopicNodes:
         self._store = store
 
     async def get(self, name: str, bucket: int | None = None) -> tuple[bytes, TopicVersion]:
-        """Return the value and version of a topic's node.
+        """Return the value and version of a topic's node. Raises NotFound.
 
-        The version includes the version of the parent node. To avoid reading the parent again, pass
-        `TopicVersion.bucket` from an earlier read as `bucket`. Raises NotFound.
+        The result also contains the parent node's version, as `TopicVersion.bucket`. Later writes
+        check it to detect that the topic was deleted and recreated. If that version is already
+        known, pass it as `bucket` to save a read.
         """
         if bucket is None:
             bucket = (await self._store.get(paths.topic_bucket(name))).version
@@ -96,10 +98,12 @@ class TopicNodes:
         )
 
     async def _unchanged(self, name: str, version: TopicVersion) -> TopicVersion:
-        """Read a topic's node again after a conflict, and return a fresh version for the retry.
+        """Check that a topic's node is unchanged after a failed write, and return the version to
+        retry with.
 
-        A retry is allowed only if the conflict came from the parent node. Raises BadVersion if the
-        topic's own node has changed.
+        Writes check the versions of both the node and its parent. Deleting any other topic below
+        that parent changes the parent's version, so a write can fail although this topic is
+        unchanged. Raises BadVersion if the topic's own node has changed.
         """
         _, fresh = await self.get(name)
         if (fresh.node, fresh.digest) != (version.node, version.digest):

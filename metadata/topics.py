@@ -1,6 +1,4 @@
-"""The record of each topic, which names its owner and its ledgers. One compare-and-set covers the
-whole record.
-"""
+"""Stores each topic's owner and ledgers in one record, so that one compare-and-set updates both."""
 
 from __future__ import annotations
 
@@ -74,16 +72,18 @@ class ScheduleRun:
 class TopicRecord:
     """A topic's record: its owner and all its ledgers.
 
-    `last_ledger_id` is the highest ledger id ever added; only higher ids may be added.
-    `next_ordinal` is the offset of the first message after the last closed ledger.
-    `trimmed_ledgers` counts the ledgers removed so far, and `doomed_ledgers` lists removed ledgers
-    whose deletion may still be pending. If `deleting` is true, the topic counts as deleted, and any
-    broker may complete the deletion.
+    - `last_ledger_id`: the highest ledger id ever added; only higher ids may be added
+    - `next_ordinal`: the offset of the first message after the last closed ledger
+    - `trimmed_ledgers`: the number of ledgers removed so far
+    - `doomed_ledgers`: removed ledgers whose deletion may still be pending
+    - `deleting`: the topic counts as deleted, and any broker may complete the deletion
 
-    Delayed messages are first appended to the ledgers in `schedule_ledgers`. They are later sorted
-    by delivery time and copied to the ledgers in `schedule_runs`. Copying is complete up to the
-    position `schedule_covered`, a (ledger id, entry id) pair. It is also complete for all delayed
-    messages with sequence numbers below `schedule_covered_sequence`.
+    Delayed messages are stored in arrival order first, and later copied in order of delivery time:
+
+    - `schedule_ledgers`: the ledgers in arrival order
+    - `schedule_runs`: the ledgers with the sorted copies
+    - `schedule_covered`: the (ledger id, entry id) up to which the copying is complete
+    - `schedule_covered_sequence`: all delayed messages with lower sequence numbers are copied
     """
 
     name: str
@@ -275,10 +275,11 @@ class TopicRepository:
         await self._nodes.create(record.name, encode_topic(record))
 
     async def get(self, name: str, bucket: int | None = None) -> tuple[TopicRecord, TopicVersion]:
-        """Return a topic's record and version. The record includes the complete ledger list.
+        """Return a topic's record, with its complete ledger list, and the record's version. Raises
+        NotFound.
 
-        The version includes the version of the parent node. To avoid reading the parent again, pass
-        `TopicVersion.bucket` from an earlier read as `bucket`. Raises NotFound.
+        `bucket` is the version of the topic's parent node, which becomes part of the returned
+        version. Pass `TopicVersion.bucket` from an earlier call to save reading the parent.
         """
         incomplete = b""
         while True:

@@ -25,7 +25,7 @@ class Claim(Enum):
     OPEN = "open"
     """There is no decision yet, so bookies keep the ledger."""
     DROPPED = "dropped"
-    """An operator dropped the ledger, so bookies delete it."""
+    """An operator has decided to delete the ledger, so bookies delete it."""
 
 
 class UnclaimedLedgers:
@@ -54,10 +54,9 @@ class UnclaimedLedgers:
         return Claim.OPEN
 
     async def finish_reporting(self, bookie_id: BookieId, below: LedgerId) -> None:
-        """Record that a bookie has reported all its unclaimed ledgers up to an id.
+        """Record that a bookie has reported all its unclaimed ledgers with ids lower than `below`.
 
-        A ledger is unclaimed if a metadata restore lost its record. `below` is the exclusive upper
-        bound of the reported ids.
+        A ledger is unclaimed if the bookie stores it, but a metadata restore lost its record.
         """
         path, value = paths.bookie_report(bookie_id), encode_record({"below": below})
         try:
@@ -66,10 +65,10 @@ class UnclaimedLedgers:
             await create_settled(self._store, path, value)
 
     async def reported_below(self, bookie_id: BookieId) -> int:
-        """Return how far a bookie has got with reporting its unclaimed ledgers.
+        """Return the ledger id below which a bookie has reported all its unclaimed ledgers, or 0 if
+        it has not finished a report.
 
-        A ledger is unclaimed if a metadata restore lost its record. The result is the exclusive
-        upper bound of the reported ids, or 0 if the bookie has not finished any report.
+        A ledger is unclaimed if the bookie stores it, but a metadata restore lost its record.
         """
         try:
             record = await self._store.get(paths.bookie_report(bookie_id))
@@ -111,7 +110,9 @@ class UnclaimedLedgers:
             ) from None
 
     async def undo_drop(self, ledger_id: LedgerId) -> None:
-        """Revert `drop`, so that bookies keep the ledger until an operator decides again."""
+        """Withdraw an operator's decision to delete a ledger that has no metadata record. Bookies
+        then keep the ledger until an operator decides again.
+        """
         path = paths.unclaimed_ledger(ledger_id)
         version = (await self._store.get(path)).version
         await put_settled(self._store, path, _encode_claim(Claim.OPEN), version)

@@ -1,11 +1,12 @@
-"""Assembles the other packages into server processes, and orders their start and shutdown.
+"""Assembles the other packages into server processes, and starts and stops their components in
+order.
 
 Only the command line imports this package. The servers' options are defined in
 `magnetar.cli.operating.servers`.
 
 Modules, in reading order:
 
-- `parts`: starts each kind of server; `serve_standalone` shows a whole cluster
+- `parts`: starts each kind of server; read `serve_standalone` first for an overview
 - `process`: the event loop, signals and exit of a process
 - `configuration`: combines settings from flags, the environment and files
 - `security`: builds TLS, access control and logins from options
@@ -14,6 +15,6 @@ Modules, in reading order:
 - `waiting`: waits for the metadata store at startup
 - `logs`: configures logging
 - `metadata_http`: the HTTP port of the metadata server
-- `cluster_commands`: initializes and secures the metadata
+- `cluster_commands`: the commands that initialize the metadata and set its ACLs
 - `tools`: maintenance commands that need no broker
 """

@@ -30,8 +30,8 @@ PROCESSES: Final[Mapping[str, tuple[Setting, ...]]] = {
 }
 DEFAULT: Final = "default"
 MIN_SIMILARITY: Final = 0.8
-"""The similarity (0 to 1) from which an unknown environment variable is reported as a misspelled
-setting.
+"""The minimum similarity (0 to 1) between an unknown environment variable and a known one for the
+unknown name to be reported as a typo.
 """
 
 _log = logging.getLogger(__name__)

@@ -94,7 +94,9 @@ class Bookie:
     only_copy: bool = False
     settings: Settings = field(default_factory=dict)
     prefix: str = ""
-    """The prefix of the bookie's keys in `settings`."""
+    """The prefix of the bookie's keys in `settings`. A standalone server uses it to tell bookie
+    settings from broker settings.
+    """
     security: Security = field(default_factory=Security)
 
 

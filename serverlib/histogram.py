@@ -56,7 +56,10 @@ class Histogram:
         self.sum += value
 
     def last_minute(self, now_s: float) -> list[float]:
-        """Estimate the bucket counts of the last minute, from snapshots taken by earlier calls."""
+        """Estimate how many observations fell into each bucket during the last minute.
+
+        The estimate compares the current counts with counts that earlier calls saved.
+        """
         snapshots = self._snapshots
         if now_s - snapshots[-1][0] >= SNAPSHOT_PAUSE_S:
             snapshots.append((now_s, self.counts[:]))

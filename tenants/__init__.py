@@ -5,16 +5,17 @@ Policies are validated before they are stored, and again when they are read.
 Modules, in reading order:
 
 - `policies`: the table of policies, with their defaults and limits
-- `resolver`: combines the policies of cluster, namespace and topic
-- `policy_view`: shows the stored and effective policies
+- `resolver`: combines cluster, namespace and topic policies into a topic's effective policies
+- `policy_view`: reads the stored and the effective policies for display
 - `administration`: changes tenants, namespaces and policies
-- `permissions`, `roles`: changes grants and tenant administrators
-- `grants`: caches grants and revoked tokens for access control
-- `record_cache`: a cache of metadata records that watches keep current
-- `clusters`: this cluster's name and its peers
-- `shared_settings`: merges settings with those of peer clusters
+- `permissions`: grants and revokes permissions
+- `roles`: validates role names
+- `grants`: caches permissions and revoked tokens for access control
+- `record_cache`: a cache of metadata records, invalidated by watches
+- `clusters`: names this cluster, and registers peer clusters for geo-replication
+- `shared_settings`: synchronizes policies and permissions with peer clusters
 - `members`: lists the brokers and bookies
-- `topic_settings`: removes the policies and grants of a deleted topic
-- `global_order`: checks that a totally ordered topic has one partition
+- `topic_settings`: removes the policies and permissions of a deleted topic
+- `global_order`: checks that a totally ordered topic has only one partition
 - `errors`: the errors of this package
 """

@@ -1,4 +1,4 @@
-"""Names this cluster and registers its peers."""
+"""Stores this cluster's name, and registers the peer clusters for geo-replication."""
 
 from __future__ import annotations
 
@@ -26,9 +26,10 @@ _ADMIN_URL: Final = re.compile(r"(https?://[^@\s]+)?", re.IGNORECASE)
 
 
 class ClusterAdministration:
-    """The broker's side of `magnetar.admin.clusters.Clusters`.
+    """Implements the admin API for naming this cluster and registering peer clusters.
 
-    The `fields` arguments map the field names of `Peer` to new values.
+    The SDK calls it through `magnetar.admin.clusters.Clusters`. Each `fields` argument maps field
+    names of `Peer` to new values.
     """
 
     def __init__(self, store: MetadataStore) -> None:

@@ -6,7 +6,11 @@ from magnetar.errors import InvalidArgument, TopicNotFound
 
 
 class PolicyError(InvalidArgument):
-    """A policy is unknown, out of range, or set at the wrong level. `setting` is its name."""
+    """A policy is unknown, out of range, or not allowed at this level (cluster, namespace or
+    topic).
+
+    `setting` is the policy's name.
+    """
 
     def __init__(self, setting: str, problem: str) -> None:
         super().__init__(f"policy {setting}: {problem}")

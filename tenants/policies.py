@@ -1,13 +1,14 @@
-"""The table of policies, with each policy's name, type, default, limits, level and meaning.
+"""Defines every policy: its name, type, default, limits and meaning.
 
-`TopicPolicies` is the table. Validation, listings and documentation are derived from its fields.
+Each policy is a field of `TopicPolicies`. Validation, listings and documentation are derived from
+these fields.
 
-Policies are stored as JSON objects at three levels: cluster, namespace and topic. Each level stores
-only its overrides, and the narrowest level wins.
+Policies are stored at three levels: cluster, namespace and topic. Each level stores only its
+overrides, and the narrowest level wins. Some policies cannot be set at the narrower levels.
 
-A change is rejected if a policy is unknown, has the wrong type, is out of range, or is set at too
-narrow a level. Stored policies are validated again when they are read, because another release may
-have written them. Unknown stored policies belong to a newer release and are ignored.
+Policies are validated when they are changed, and again when they are read, because another release
+may have written them. An unknown policy is rejected in a change. In stored data it is ignored,
+because it comes from a newer release.
 """
 
 from __future__ import annotations
@@ -41,7 +42,9 @@ PolicyValue = int | bool | str
 
 
 class Level(IntEnum):
-    """The levels at which a policy can be set, from wide to narrow; the narrower level applies."""
+    """The levels at which a policy can be set: cluster, namespace and topic. A narrower level
+    overrides a wider one.
+    """
 
     CLUSTER = 0
     NAMESPACE = 1
@@ -87,7 +90,11 @@ class Setting:
     narrowest: Level
     doc: str
     local: bool = False
-    """Whether the policy depends on this cluster's machines, and so is not shared with peers."""
+    """Whether geo-replication leaves this policy out when it copies policies to other clusters.
+
+    This is true for policies that depend on a cluster's own bookies or brokers, such as
+    `ensemble_size`.
+    """
 
     @property
     def choices(self) -> tuple[str, ...]:
@@ -447,9 +454,11 @@ class TopicPolicies:
         return tuple(self.replication_clusters.split(",")) if self.replication_clusters else ()
 
     def standby(self, cluster: str) -> str:
-        """Return the reason why the named cluster refuses producers, or "" if it accepts producers.
+        """Return the reason why the named cluster refuses producers, or "" if it accepts them.
 
-        A cluster refuses producers while it is on standby or a failover is in progress.
+        If the policy `active_cluster` names one of a replicated topic's clusters, the other
+        clusters are on standby and refuse producers. During a failover, all the topic's clusters
+        refuse producers.
         """
         active = self.active_cluster
         if not {cluster, active} <= {*self.clusters} or len(self.clusters) < 2:
@@ -484,10 +493,12 @@ class TopicPolicies:
         return bool(self.retention_minutes) and not self.keeps_unsubscribed
 
     def for_dead_letters(self) -> TopicPolicies:
-        """Return these policies adjusted for a dead-letter topic.
+        """Return these policies adjusted for a dead-letter topic, so that its messages are not
+        discarded unread.
 
-        Inherited limits are lifted if they would discard messages. Limits that are set on the topic
-        itself still apply.
+        An inherited message TTL is turned off, as is an inherited backlog quota that evicts
+        messages. Inherited retention does not apply while the topic has no subscription. Policies
+        that are set on the topic itself still apply.
         """
         own = self.set_for_topic
         lifted: dict[str, Any] = {"message_ttl_ms": 0}

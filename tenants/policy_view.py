@@ -13,7 +13,9 @@ from metadata.tenants import NamespaceRepository, PolicyRepository
 from tenants.policies import SETTINGS, Level, TopicPolicies, checked_from_store
 
 DEFAULT: Final = "default"
-"""The source of a policy that is not set at any level."""
+"""The name that is shown as a policy's source if the cluster, the namespace and the topic all leave
+the policy unset.
+"""
 
 
 class PolicyView:

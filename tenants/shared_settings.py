@@ -33,10 +33,10 @@ from tenants.policies import SETTINGS, Level, checked_from_store
 POLICY: Final = "policy "
 _GRANT: Final = "grant "
 _ENDED: Final = "ended_grants"
-"""The field of a namespace record that remembers the grants of deleted topics.
+"""The field of a namespace record that remembers the grants on deleted topics.
 
-The field stores when each grant last changed. A peer cluster's copy of a grant is ignored unless it
-is newer, so an old copy cannot bring the grant back.
+A peer cluster may still have such a grant and send it back. The field stores when each grant last
+changed, so that the peer's copy is ignored unless it is newer.
 """
 _TENANT_FIELDS: Final = ("admin_roles", "allowed_clusters", "properties")
 _LOCAL: Final = frozenset(POLICY + setting.name for setting in SETTINGS if setting.local)
@@ -82,11 +82,11 @@ class SharedSettings:
         result.
 
         For each setting the latest change wins. `changes` holds local changes to store in the same
-        write. These changes are stamped with the current time, even if their values are unchanged.
+        write. They count as made now, even if a value stays the same.
 
-        `sender` is the peer's name. If `sender` is given, the merge ignores changes that the peer
-        made after being removed from `replication_clusters`. Raises NotFound, InvalidArgument or
-        InvalidFrame.
+        `sender` is the peer's name. If it is given, the merge ignores changes that the peer made
+        after it was removed from the policy `replication_clusters`. Raises NotFound,
+        InvalidArgument or InvalidFrame.
         """
         path, empty = _place(name)
         shared = [one for one in theirs if one.key not in _LOCAL]
@@ -153,11 +153,11 @@ class SharedSettings:
         settings: Mapping[str, Stamped],
         record: Mapping[str, Any],
     ) -> list[Stamped]:
-        """Filter the settings that a peer cluster offers, depending on whether the peer still
-        replicates.
+        """Return those of the `offered` settings that the peer cluster `sender` was entitled to
+        change.
 
-        `sender` is the peer's name. A setting is dropped if the peer changed it after being removed
-        from `replication_clusters`.
+        A peer may change settings only while the policy `replication_clusters` lists it. Changes
+        that it made after its removal are left out.
         """
         inherited: tuple[str, ...] = ()
         if "://" in name:
@@ -196,9 +196,9 @@ class SharedSettings:
 def without_grants_of(record: NamespaceRecord, topic: str) -> NamespaceRecord:
     """Return the namespace's record without the grants on a deleted topic.
 
-    The removal is not replicated, so a peer cluster keeps the grants for its own copy of the topic.
-    If the peer later sends such a grant, this cluster ignores the grant unless the peer has changed
-    it.
+    The removal is not replicated, because a peer cluster may still have the topic. The record
+    remembers the removed grants, so that replication does not bring them back unless the peer
+    changes them.
     """
     fields = dict(record.unknown_fields)
     for one in record.grants:

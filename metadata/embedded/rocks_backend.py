@@ -1,7 +1,13 @@
-"""The files of the embedded store: one RocksDB, with one synced write for each batch.
+"""Stores the embedded store's data in RocksDB, with one synced write for each batch of changes.
 
-Keys: `n` + path for a node, `s` + session id (u64) for a remote session, `c` for the session
-counter, `f` for the format. Values are raw bytes behind a format byte; nothing is ever pickled.
+The keys are:
+
+- `n` + path: a node
+- `s` + session id (u64): a session of another process
+- `c`: the counter for session ids
+- `f`: the format version
+
+Values are raw bytes after a format byte, and are never pickled.
 """
 
 from __future__ import annotations

@@ -329,7 +329,9 @@ class EmbeddedStore:
         return session_id
 
     def adopt(self, session: EmbeddedSession, previous_id: int | None = None) -> int:
-        """Register a local session under a new id, and return the id."""
+        """Assign a new session id to an in-process session, start tracking the session, and return
+        the id.
+        """
         if previous_id is not None:
             self._local.pop(previous_id, None)
         session_id = self.new_session_id()

@@ -24,7 +24,10 @@ from metadata.served.wire import (
 )
 
 _NO_PROOF: Final = (ErrorCode.SESSION_EXPIRED, ErrorCode.CONNECTION_LOSS, ErrorCode.UNAUTHORIZED)
-"""The error codes that do not prove that the session is alive."""
+"""The error codes that the server can return even if the client's session has ended.
+
+Any other response proves that the session is alive.
+"""
 
 
 @dataclass(slots=True)
@@ -46,8 +49,8 @@ class ServedLink:
     ) -> None:
         """Create an unopened connection to the metadata server.
 
-        Most responses prove that the session was alive when the request was sent. After such a
-        response, `on_proof` is called with the request's send time.
+        `on_event` receives the path of each watch event. `on_proof` is called whenever a response
+        proves that the session is alive, and receives the time when the request was sent.
         """
         self.refusal: MagnetarError | None = None
         self._clock = clock

@@ -20,7 +20,8 @@ from metadata.zookeeper.kazoo_lookups import KazooLookups
 CONNECT_FRACTION: Final = 1 / 3
 """The fraction of the session timeout within which the client tries every ZooKeeper server once.
 
-Noticing an unresponsive server may already have used up the rest of the timeout.
+It is only a third, because noticing that the current server is unresponsive can take the other two
+thirds.
 """
 MIN_CONNECT_TIMEOUT_S: Final = 0.5
 

@@ -95,7 +95,9 @@ _PROOFS: Final = (
     kazoo_errors.BadVersionError,
     kazoo_errors.NotEmptyError,
 )
-"""The errors that prove that the session is alive."""
+"""The kazoo errors that ZooKeeper returns only to a live session. Like a successful response, they
+prove that the session has not expired.
+"""
 
 
 def translate(error: BaseException, path: str) -> MagnetarError:
@@ -353,9 +355,10 @@ class ZooKeeperStore:
     async def _check_admitted(self, users: Collection[str | Subject], parent: str) -> None:
         """Raise Unauthorized if an ACL for `users` would lock this session out.
 
-        The check is skipped unless `users` includes a certificate. It needs this session's
-        identities exactly as ZooKeeper spells them. To learn the identities, the method creates a
-        temporary node below `parent` with the ACL scheme `auth`, and reads that node's ACL.
+        Only lists that include a certificate are checked, because a certificate's subject must be
+        spelled exactly as ZooKeeper spells it. To learn that spelling, the method creates a
+        temporary node below `parent` with the ACL scheme `auth`. ZooKeeper fills that node's ACL
+        with this session's identities.
         """
         if not any(isinstance(user, Subject) for user in users):
             return
@@ -630,8 +633,6 @@ class ZooKeeperStore:
 
 
 def _ignore(value: Any, error: BaseException | None) -> None:
-    """Discard a request's result.
-
-    Watching both a node and its children takes two requests. This function is the callback of the
-    first request.
+    """Discard the result of a kazoo request. Pass this function as the callback if the result is
+    not needed.
     """

@@ -3,12 +3,12 @@
 Modules, in reading order:
 
 - `connection`: connects a command to the metadata and the bookies
-- `health`: lists the problems that the metadata shows
+- `health`: finds problems by reading only the metadata
 - `fsck`: reads and checks every copy of every ledger
 - `orphans`: finds and deletes ledgers that no topic uses
-- `decommission`: retires a bookie
+- `decommission`: moves all data off a bookie, so that the bookie can be removed
 - `ledgers`: inspects and reads one ledger
 - `log_scan`: checks the log files of a stopped bookie
 - `metadata_transfer`: exports and imports the metadata of a stopped cluster
-- `export_file`: the format of an export
+- `export_file`: the file format of exported metadata
 """

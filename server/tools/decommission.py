@@ -66,7 +66,7 @@ async def decommission(
 
     Raises NotFound, InvalidArgument or NotEnoughBookies before changing anything. Raises
     RepairIncomplete if a metadata restore lost the records of some ledgers. An operator must first
-    adopt or drop those ledgers.
+    delete those ledgers or assign them to topics.
     """
     await _check_known(parts, bookie)
     held = [one async for one in parts.records.read_all() if bookie in one.bookies]

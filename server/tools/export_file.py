@@ -1,6 +1,7 @@
-"""The file of `magnetar metadata export`: a JSON object with the value of each node.
+"""Writes and reads the file of `magnetar metadata export`: a JSON object with the value of each
+node, and a checksum.
 
-The checksum covers the content rather than its layout, so the file may be reformatted.
+The checksum ignores the JSON layout, so the file may be reformatted.
 """
 
 from __future__ import annotations

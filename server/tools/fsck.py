@@ -44,7 +44,9 @@ class Finding:
 
 @dataclass(slots=True)
 class Report:
-    """The result of a check. A "copy" is one bookie's share of the entries of one fragment."""
+    """The result of checking ledgers. In its counts, a copy is all the entries that one bookie
+    stores for one ledger fragment.
+    """
 
     ledgers: int = 0
     copies: int = 0

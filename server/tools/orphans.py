@@ -25,9 +25,10 @@ A younger ledger may be about to be added to its topic.
 
 
 class Orphans:
-    """Decides what happens to ledgers that no topic lists.
+    """Decides whether to delete orphans, which are ledgers that no topic lists.
 
-    Call `note_creators` after listing the ledgers, and before reading the topics.
+    The order of calls matters: list the ledgers, call `note_creators`, and then read the topics.
+    This way, a ledger is never deleted while its broker can still add it to a topic.
     """
 
     def __init__(self, parts: RepairParts, *, repair: bool, discard: bool) -> None:
