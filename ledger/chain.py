@@ -470,6 +470,10 @@ class LedgerChain:
         writer.on_stuck = self._writer_stuck
         self._roll_wanted |= writer.metadata.close_requested
         self._move(ChainState.WRITING)
+        if writer.error is not None:
+            # Repair recovered the ledger before `on_stopped` was set.
+            self.fence(writer.error)
+            return
         # Entries after the requested snapshot must not go into a ledger that it replaces.
         count = len(self._pending) if self._snapshot is None else self._snapshot.covers
         for pending in islice(self._pending, count):

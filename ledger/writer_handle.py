@@ -123,6 +123,11 @@ class LedgerWriterHandle:
         return self._core.pending_bytes
 
     @property
+    def error(self) -> LedgerError | None:
+        """The error that stopped this writer, or None while it accepts entries."""
+        return self._stopped
+
+    @property
     def blocked_reason(self) -> str | None:
         """A message for operators that says why entries cannot be stored now, or None."""
         core = self._core

@@ -8,6 +8,7 @@ from dataclasses import replace
 
 import pytest
 
+from ledger.chain import LedgerChain
 from ledger.driver import ReadHandle
 from ledger.managed_log import LogPolicy
 from ledger.position import BEFORE_FIRST, Position
@@ -166,6 +167,25 @@ async def test_a_ledger_changed_after_its_creation_was_lost_is_replaced(monkeypa
 
         assert not fenced and await read_all(log) == numbered(1)
         assert len([one async for one in made.ledgers.list()]) == 2
+
+
+async def test_a_ledger_recovered_before_its_first_entry_fences_the_log(monkeypatch) -> None:
+    async with cluster("k1", "k2", "k3") as made:
+        await made.create_topic()
+        log, fenced = await made.open_log("b1")
+        adopt = LedgerChain._adopt
+
+        async def recover_first(chain, writer, recorded):
+            await made.store.recover(writer.ledger_id)  # as repair does when an owner is slow
+            await until(lambda: writer.error)
+            await adopt(chain, writer, recorded)
+
+        monkeypatch.setattr(LedgerChain, "_adopt", recover_first)
+        results = Results()
+        log.append(b"entry 0", results)
+        await results.wait(1)
+
+        assert isinstance(results.all[0], LedgerFenced) and fenced
 
 
 async def test_an_empty_ledger_is_dropped_at_takeover() -> None:
