@@ -1,11 +1,11 @@
 """Moves topics between live brokers.
 
-- `balancer`: connects the other modules.
+- `balancer`: sets up load balancing, and serves requests from brokers and operators.
 - `peer`: the calls that brokers make to each other.
 - `hand_off`: the old owner's side of a move.
 - `arrivals`: the new owner's side of a move.
 - `load`: measures the load of topics and brokers.
 - `decision`: chooses the moves that even out the load.
-- `leader`: collects the loads, and starts those moves.
-- `eviction`: empties a draining broker, and enforces placement policies.
+- `leader`: on one elected broker, collects the loads and starts the moves.
+- `eviction`: moves topics off a broker that is draining or is not allowed to serve them.
 """

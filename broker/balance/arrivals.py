@@ -2,8 +2,8 @@
 topic.
 
 The new owner watches the topic's metadata record to learn when it has become the owner. It
-therefore loads the topic even if the old owner dies right after updating the record. The load
-cannot wait for a client, because only a loaded topic delivers its delayed messages.
+therefore loads the topic even if the old owner dies right after updating the record. The topic is
+loaded without waiting for a client, so that its delayed messages are delivered on time.
 """
 
 from __future__ import annotations

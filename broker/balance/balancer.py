@@ -39,7 +39,7 @@ _log = logging.getLogger(__name__)
 
 
 class Balancer:
-    """Runs load balancing and eviction on one broker, and implements `Peer` for it."""
+    """Runs load balancing on one broker, and serves the `Peer` calls of other brokers."""
 
     def __init__(
         self,

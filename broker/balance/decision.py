@@ -1,9 +1,10 @@
 """Decides which topics to move so that brokers have similar loads. It does no I/O.
 
 Balancing starts when a broker has been above `start_ratio` times the mean load for
-`trigger_delay_s`, and continues until no broker is above `stop_ratio` times the mean. The mean
-covers only the brokers that may serve the topic, so each isolated group of brokers is balanced
-separately.
+`trigger_delay_s`. It continues until no broker is above `stop_ratio` times the mean.
+
+Placement policies can restrict a topic to some brokers. The mean is then taken over those brokers
+only, so each such group of brokers is balanced separately.
 """
 
 from __future__ import annotations
@@ -20,10 +21,10 @@ from magnetar.admin.values import BrokerLoad, TopicLoad
 
 MINUTE_S: Final = 60.0
 LARGEST_SHARE: Final = 0.75
-"""The maximum load of a topic that may be moved, as a fraction of the difference between the loads
-of the source broker and the target broker.
+"""Limits the load of a topic that may be moved.
 
-Moving a busier topic would only overload the target instead of the source.
+The limit is this fraction of the load gap between the source broker and the target broker. Moving a
+busier topic would only overload the target instead of the source.
 """
 
 Allowed = Mapping[str, frozenset[str]]

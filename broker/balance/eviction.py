@@ -1,7 +1,7 @@
 """Moves away the topics that this broker must not keep.
 
-A draining broker moves all of its topics. Other brokers move only the topics that placement
-policies forbid here. Eviction does not depend on the leader.
+A draining broker moves all of its topics. Any other broker moves only the topics that placement
+policies do not allow on it. Each broker does this by itself, without the load balancing leader.
 """
 
 from __future__ import annotations
@@ -62,7 +62,8 @@ class Eviction:
         self.moving = 0
         """The number of topics that are being moved away.
 
-        A closed topic is still counted while its record names this broker as the owner.
+        This includes topics that are already closed, if their metadata records still name this
+        broker as the owner.
         """
 
     async def _misplaced(self, topics: Iterable[Topic]) -> list[Topic]:

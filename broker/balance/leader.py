@@ -1,8 +1,8 @@
-"""The leader collects the brokers' loads and proposes topic moves.
+"""The leader is the elected broker that collects all brokers' loads and proposes topic moves.
 
-No other work waits for the leader, and it writes no metadata. It is safe for two brokers to act as
-the leader at once, although they may cause needless moves. The reason is that the topic's owner
-makes each move itself, by compare-and-set.
+The leader writes no metadata: a topic's owner makes each move itself, by compare-and-set. It is
+therefore safe for two brokers to act as the leader at once, although they may cause needless moves.
+No other work waits for the leader.
 """
 
 from __future__ import annotations

@@ -61,11 +61,12 @@ async def report(
 
 
 def _moves_without_loss(topic: Topic) -> bool:
-    """Return whether the topic can move to another broker without losing in-memory state.
+    """Return whether the topic can move to another broker without harming its clients.
 
-    A move loses a non-persistent topic's messages and any non-durable subscription. A topic also
-    must not move while a producer waits for exclusive access. The move would disconnect the shared
-    producers, and the waiting producer could then lock them out.
+    A move would lose the messages of a non-persistent topic, and any non-durable subscription.
+
+    A move is also harmful while a producer waits for exclusive access. The move would disconnect
+    the current producers, so the waiting producer could get access and lock them out.
     """
     state = topic.state
     if state.access.waiting and state.access.state is AccessState.SHARED:

@@ -1,10 +1,10 @@
 """Creates, lists, watches and deletes topics.
 
-- `topic_catalog`: creates, grows and lists topics.
-- `topic_lifecycle`: terminates, truncates and deletes a topic at its owner.
-- `topic_deletion`: the steps of a deletion, and resuming them.
-- `topic_subscriptions`: gives each partition the subscriptions of its topic.
-- `topic_watches`: the clients that watch which topics exist.
-- `namespace_watch`: reads one watched namespace, and notifies its watchers.
+- `topic_catalog`: creates and lists topics, and adds partitions.
+- `topic_lifecycle`: terminates, truncates and deletes a topic on the broker that owns it.
+- `topic_deletion`: runs the steps of a deletion, and resumes interrupted deletions.
+- `topic_subscriptions`: gives all partitions of a topic the same subscriptions.
+- `topic_watches`: tracks the clients that watch for new and deleted topics.
+- `namespace_watch`: sends those clients the topic list of one namespace.
 - `topic_pattern`: regular expressions for topic names.
 """

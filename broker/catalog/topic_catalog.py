@@ -150,9 +150,9 @@ class TopicCatalog:
         """Enforce `max_topics_per_namespace` while the `async with` body creates a topic or adds
         partitions.
 
-        Raises InvalidArgument if the limit would be exceeded. The function `unrecorded` returns how
-        many of the namespace's topics are not in the metadata store. The check takes a lock that is
-        local to this broker, so concurrent requests to different brokers can exceed the limit.
+        Raises InvalidArgument if the limit would be exceeded. Non-persistent topics have no
+        metadata records, so the function `unrecorded` supplies their number. Brokers do not
+        coordinate this check, so concurrent requests to different brokers can exceed the limit.
         """
         limit = await self._resolver.max_topics(name.tenant, name.namespace)
         if limit <= 0:
@@ -165,9 +165,8 @@ class TopicCatalog:
             more = max(partitions, 1) - sizes.get(name.full, 0)
             if more > 0 and used + more > limit:
                 raise InvalidArgument(
-                    f"topic limit of namespace {name.tenant}/{name.namespace} reached ({limit:,};"
-                    f" policy max_topics_per_namespace): it has {used:,} topics and partitions,"
-                    f" and topic {name.local} needs {more:,} more; delete topics or raise the"
+                    f"{name.full} would exceed its namespace's limit on topics and partitions"
+                    f" ({limit:,}; policy max_topics_per_namespace); delete topics or raise the"
                     " limit"
                 )
             yield
@@ -250,14 +249,18 @@ class TopicCatalog:
         return None if record.deleting else CatalogTopic(name.full, record.partitions)
 
     async def notify_changed(self, name: TopicName) -> None:
-        """Notify the watchers of the namespace that the topic was created, deleted or grown."""
+        """Notify the namespace's watchers that the topic was created, deleted or given more
+        partitions.
+        """
         try:
             await self._generations.advance(name.tenant, name.namespace)
         except MetadataError as error:
             _log.warning("clients watching topics will see the change of %s late: %s", name, error)
 
     def watch_namespace(self, tenant: str, namespace: str, callback: Callable[[], None]) -> Cancel:
-        """Call `callback` whenever topics of the namespace are created, deleted or grown."""
+        """Call `callback` whenever a topic of the namespace is created, deleted or given more
+        partitions.
+        """
         return self._generations.watch(tenant, namespace, callback)
 
     def watch_topic(self, name: TopicName, callback: Callable[[], None]) -> Cancel:

@@ -28,9 +28,10 @@ from metadata.subscriptions import SubscriptionRecord, SubscriptionRepository
 Subscribe = Callable[[PartitionedTopicRecord, OpenConsumer, Callable[[], bool]], Awaitable[int]]
 """A function that creates or changes a subscription in all partitions, as a consumer requests.
 
-The third argument is a callback. If it returns True, another request has already made the change,
-and the function does nothing. The function returns the number of stored messages that a new
-subscription skips.
+Its third argument is a callback that returns True if another request has already made the change.
+The function then does nothing.
+
+The function returns how many stored messages lie before a new subscription's start position.
 """
 
 

@@ -3,13 +3,13 @@
 Every message has an *ordinal*, which is its number within the topic, like Kafka's offset.
 
 - `topic_log`: assigns ordinals and append times, and searches by them.
-- `stored_entry`: one entry of the log.
-- `log_index`: estimates the byte offsets of ordinals.
+- `stored_entry`: one entry of the log, which holds a batch of messages.
+- `log_index`: estimates where in a ledger a message is stored, to compute backlog sizes.
 - `tail_cache`: caches the newest entries.
 - `log_reader`: reads ahead for one subscription.
 - `filtered_log`: applies a subscription's filter.
-- `cut_entry`: reduces an entry to some of its messages.
-- `holes`: finds the extent of lost entries.
-- `memory_log`: replaces the ledgers of a non-persistent topic.
-- `run_store`: the schedule's interface to its stored runs.
+- `cut_entry`: removes from an entry the messages that a consumer must not receive.
+- `holes`: finds where a range of lost entries ends.
+- `memory_log`: the in-memory log of a non-persistent topic.
+- `run_store`: the interface for storing delayed messages in ledgers sorted by due time.
 """

@@ -33,7 +33,7 @@ dispatch budget is charged.
 
 
 class FilterHost(Protocol):
-    """The part of a subscription that `FilteredLog` uses."""
+    """The members of `Subscription` that `FilteredLog` uses."""
 
     cursor: Cursor
 

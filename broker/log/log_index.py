@@ -100,9 +100,9 @@ class LogIndex:
         end_ordinal: int,
         size_bytes: int,
     ) -> None:
-        """Restore the totals for the start of the newest ledger, which recovery does not replay.
+        """Restore the totals for the first `entries` entries of the newest ledger.
 
-        The totals are the entry count, the range of ordinals (message numbers) and the size.
+        Recovery does not replay these entries, so they cannot be added to the index one by one.
         """
         self.set_first_ordinal(ledger_id, first_ordinal)
         samples = _Samples()

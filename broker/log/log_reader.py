@@ -25,10 +25,9 @@ class LogReader:
     If `next` returns None because a read is needed, `wake` is called when the read completes. One
     read of up to `read_ahead_bytes` runs at a time.
 
-    The reader stops at lost entries, and calls `on_held_up` with the reason every `LOST_RETRY_S`.
-    It continues once an operator has skipped the lost messages. It learns of the skip from the
-    callback `given_up_below`, which returns the ordinal (message number) of the first message after
-    the skipped range.
+    If entries are lost, the reader stops and calls `on_held_up` with the reason every
+    `LOST_RETRY_S`. It continues once an operator has skipped the lost messages. To detect this, it
+    calls `given_up_below`, which returns the number of the first message after the skipped ones.
     """
 
     def __init__(

@@ -73,10 +73,10 @@ class NoRuns:
         raise NotSupported("a non-persistent topic cannot delay messages")
 
     async def drop(self, ledger_ids: Sequence[LedgerId]) -> None:
-        """Do nothing, because no delayed messages are stored."""
+        """Do nothing, because there are no delayed messages to delete."""
 
     async def drop_unfinished(self) -> None:
-        """Do nothing, because no delayed messages are stored."""
+        """Do nothing, because there are no delayed messages to delete."""
 
     async def read(
         self, ledger_id: LedgerId, first: int, max_entries: int, max_bytes: int
@@ -87,7 +87,7 @@ class NoRuns:
 
 
 class MemorySchedule:
-    """An empty schedule log. Delayed messages need a persistent topic."""
+    """An always empty log of delayed messages. Only persistent topics can delay messages."""
 
     ledger_ids: tuple[LedgerId, ...] = ()
     pending_bytes = size_bytes = 0

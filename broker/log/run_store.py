@@ -26,10 +26,12 @@ class RunSink(Protocol):
         """Append an entry, waiting first if too many writes are pending."""
 
     async def complete(self, replaced: Sequence[LedgerId], covered: Covered | None) -> ScheduleRun:
-        """Commit this sorted run, and atomically remove the runs in `replaced`."""
+        """Commit this ledger of delayed messages, and atomically remove the ledgers in
+        `replaced`.
+        """
 
     def abandon(self, reason: str) -> None:
-        """Stop writing, without committing the sorted run."""
+        """Stop writing, without committing this ledger of delayed messages."""
 
 
 class RunStore(Protocol):
@@ -40,22 +42,22 @@ class RunStore(Protocol):
 
     @property
     def finished(self) -> tuple[ScheduleRun, ...]:
-        """The sorted runs of delayed messages that were completely written and committed."""
+        """The sorted ledgers of delayed messages that were completely written and committed."""
 
     @property
     def covered(self) -> Covered:
-        """The point in the schedule log up to which messages have been moved into sorted runs."""
+        """How far the log of delayed messages has been copied into ledgers sorted by due time."""
 
     async def begin(self) -> RunSink:
-        """Start writing a sorted run of delayed messages to a new ledger."""
+        """Start writing a new ledger of delayed messages, sorted by due time."""
 
     async def drop(self, ledger_ids: Sequence[LedgerId]) -> None:
-        """Delete the sorted runs that are stored in these ledgers."""
+        """Delete these sorted ledgers of delayed messages."""
 
     async def drop_unfinished(self) -> None:
-        """Delete the sorted runs that were started but never committed."""
+        """Delete the sorted ledgers of delayed messages that were started but never committed."""
 
     async def read(
         self, ledger_id: LedgerId, first: int, max_entries: int, max_bytes: int
     ) -> list[bytes]:
-        """Read entries from the ledger of a sorted run, starting at entry `first`."""
+        """Read entries from a sorted ledger of delayed messages, starting at entry `first`."""

@@ -30,11 +30,9 @@ from magnetar.runtime.network import Buffer
 OnStored = Callable[[StoredEntry | MagnetarError], None]
 
 NEAR_END_ENTRIES = 4
-"""The distance from the end of a ledger, in entries, at which a binary search makes its first
-probe.
+"""How many entries before the end of a ledger a binary search makes its first probe.
 
-Many searches look for a cursor's position after the topic has moved to another broker. The cursor
-is near the end if the consumers keep up.
+Many searches look for a subscription's cursor, which is near the end if the consumers keep up.
 """
 
 

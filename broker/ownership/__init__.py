@@ -3,12 +3,13 @@
 - `membership`: registers this broker in the cluster.
 - `ownership`: decides which broker serves a persistent topic.
 - `placement`: restricts the brokers that may serve a namespace.
-- `topic_registry`: the loaded topics.
-- `claims`: releases the topics whose records name this broker.
-- `takeovers`: tracks takeovers by and from this broker.
-- `cut_off`: detects that only this broker has lost the metadata store.
-- `memory_ownership`, `memory_topics`: place and load non-persistent topics.
-- `topic_scanner`: loads unused topics that need maintenance.
-- `schedule_scanner`: loads unowned topics that have delayed messages.
-- `replication_scanner`: loads unowned topics that are replicated.
+- `topic_registry`: the topics that this broker has loaded.
+- `claims`: gives up this broker's ownership of topics, so that other brokers can load them.
+- `takeovers`: handles a topic that changes owners while its old owner may still be running.
+- `cut_off`: detects that other brokers can reach the metadata store but this one cannot.
+- `memory_ownership`: decides which broker serves a non-persistent topic.
+- `memory_topics`: creates and discards non-persistent topics.
+- `topic_scanner`: loads unused topics to apply retention and message expiry.
+- `schedule_scanner`: loads topics without an owner to deliver their delayed messages.
+- `replication_scanner`: loads topics without an owner to keep them replicating.
 """

@@ -87,11 +87,11 @@ class Claims:
             await all_done(map(release, names[start : start + RELEASED_AT_ONCE]))
 
     async def release_before_load(self, name: str) -> bool:
-        """Give up ownership of a topic before it is loaded again. Return whether ownership was
+        """Give up ownership of a topic that is about to be loaded again, and return whether it was
         given up.
 
-        A draining broker cannot rely on `release_unloaded` alone. That method skips topics while
-        they are loading, and retrying clients can keep a topic loading indefinitely.
+        A draining broker needs this in addition to `release_unloaded`, which skips topics while
+        they are loading. Retrying clients can keep a topic loading indefinitely.
         """
         return name in self.names and await self._abandon(name, lambda _name: True)
 

@@ -29,8 +29,9 @@ _log = logging.getLogger(__name__)
 class CutOffWatch:
     """Calls `give_up` when this broker cannot reach the metadata store but other brokers can.
 
-    Both conditions must hold for a whole session timeout. Only then has this broker's session
-    certainly expired, because the store renews all sessions after an outage of its own.
+    This state must last for a whole session timeout, so that this broker's session has certainly
+    expired. Time during which no broker can reach the store does not count, because the store
+    renews all sessions after its own outage.
     """
 
     def __init__(

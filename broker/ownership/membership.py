@@ -65,7 +65,7 @@ class Membership:
         self.draining = False
         """Whether the broker is draining, that is, moving all its topics to other brokers.
 
-        The flag survives a new metadata session, but not a restart.
+        The flag is kept when the broker reconnects to the metadata store. A restart clears it.
         """
         self._unreachable_bookies: tuple[str, ...] = ()
         self._changing = asyncio.Lock()
@@ -89,9 +89,10 @@ class Membership:
         return self.registration
 
     async def join(self) -> None:
-        """Register this broker with a new incarnation, the random id of one registration.
+        """Register this broker in the cluster.
 
-        Raises ResourceInUse if a live broker has the same broker id.
+        Each registration gets a new random id, called its incarnation. Raises ResourceInUse if a
+        live broker has the same broker id.
         """
         registration = BrokerRegistration(
             self._settings.broker_id,

@@ -29,10 +29,10 @@ class Brokers(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """The broker that serves a topic. A broker of None means this broker.
+    """Where a non-persistent topic is served. `broker` is its owner, or None for this broker.
 
-    `relay` is true if the client cannot reach the serving broker. This broker must then relay the
-    client's streams.
+    `relay` is true if the client cannot reach the owner. This broker must then forward the client's
+    streams to the owner.
     """
 
     broker: BrokerRegistration | None
@@ -130,7 +130,7 @@ class MemoryOwnership:
         return True
 
     def forget_gone(self) -> None:
-        """Drop the probe results of brokers that have left."""
+        """Forget the probe results of brokers that have left the cluster."""
         present = {one.incarnation for one in self._brokers.all()}
         for incarnation in [one for one in self._probed if one not in present]:
             del self._probed[incarnation]

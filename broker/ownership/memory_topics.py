@@ -160,18 +160,18 @@ class MemoryTopics:
         return sum(topic.name.startswith(prefix) for topic in self._registry.all())
 
     def brokers_changed(self) -> None:
-        """Drop the topics that now belong to other brokers."""
+        """Discard the non-persistent topics that now belong to other brokers."""
         self._ownership.forget_gone()
         for topic in self._registry.all():
             if topic.memory is not None and self._ownership.known(topic.name) is not None:
                 topic.abandon()
 
     async def keep_or_drop(self, topic: Topic) -> bool:
-        """Drop a non-persistent topic if its namespace was deleted, and return whether the topic
-        was kept.
+        """Discard a non-persistent topic if its namespace was deleted. Return whether the topic was
+        kept.
 
-        The topic is dropped even if the namespace has since been created again. A persistent topic
-        is always kept.
+        The topic is discarded even if the namespace has since been created again. A persistent
+        topic is always kept.
         """
         if topic.memory is None:
             return True
@@ -183,7 +183,9 @@ class MemoryTopics:
         return not topic.closing
 
     async def keep_or_leave(self, topic: Topic) -> bool:
-        """Drop the topic if it now belongs to another broker, and return whether it was kept."""
+        """Discard a non-persistent topic if it now belongs to another broker. Return whether it was
+        kept.
+        """
         if await self._ownership.still_mine(topic.name):
             return True
         topic.abandon()

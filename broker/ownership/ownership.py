@@ -57,10 +57,10 @@ class Verdict(Enum):
 class Decision:
     """The outcome of deciding which broker serves a topic.
 
-    If this broker takes the topic from an owner that is still registered, `former` is that owner.
-    `hold_back` is true if the former owner may still be dispatching messages. This is assumed
-    unless its port refused the connection. If `hold_back` is true, exclusive dispatch pauses until
-    the former owner is gone or a session timeout has passed.
+    `former` is the previous owner, if this broker takes the topic from a broker that is still
+    registered. `hold_back` is true if that broker may still be delivering messages. Subscriptions
+    that must not be served by two brokers at once then pause, until that broker is gone or a
+    session timeout has passed.
     """
 
     verdict: Verdict
@@ -103,9 +103,11 @@ def preferred(
 ) -> BrokerRegistration | None:
     """Choose the broker for an unowned topic by rendezvous hashing.
 
-    All brokers make the same choice, and few topics move when a broker joins or leaves. `level` is
-    the feature level that all brokers of the cluster support, and selects the hash function. By
-    default, `level` is computed from `brokers`. Pass it if `brokers` is only part of the cluster.
+    All brokers make the same choice, and few topics move when a broker joins or leaves.
+
+    The hash function differs between releases. It is selected by `level`, the newest feature
+    version that all brokers support. By default, `level` is computed from `brokers`, so pass it if
+    `brokers` is only part of the cluster.
     """
     level = common_level(brokers) if level is None else level
     weight = _blake2 if level >= EVEN_PLACEMENT else zlib.crc32

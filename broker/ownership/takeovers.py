@@ -1,4 +1,4 @@
-"""Tracks the takeovers of loaded topics, both from this broker and by this broker."""
+"""Handles a loaded topic that changes owners while its old owner may still be running."""
 
 from __future__ import annotations
 
@@ -16,8 +16,11 @@ from metadata.topics import Owner, TopicRepository
 class TakeoverWatch:
     """Handles a topic changing owners while its former owner may still be running.
 
-    If another broker has taken a topic from this broker, the topic is closed here at once. If this
-    broker has taken a topic, exclusive dispatch is paused until the former owner is gone.
+    If another broker has taken a topic from this broker, the topic is closed here at once.
+
+    If this broker has taken a topic, the former owner may still be delivering its messages.
+    Subscriptions that must not be served by two brokers at once are paused until that owner is
+    gone.
     """
 
     def __init__(
@@ -61,14 +64,17 @@ class TakeoverWatch:
         self._watches[topic.name] = self._topics.watch(topic.name, changed)
 
     def hold_back(self, topic: Topic, former: Owner) -> None:
-        """Pause exclusive dispatch until the former owner is gone, but for at most one session
-        timeout.
+        """Pause the subscriptions that must not be served by two brokers at once.
+
+        They resume when the topic's former owner is gone, or after one session timeout.
         """
         self._former_owners[topic.name] = former
         topic.hold_back_exclusive(self._store.session_timeout_s)
 
     def brokers_changed(self) -> None:
-        """Resume exclusive dispatch on the topics whose former owners are no longer registered."""
+        """Resume the paused subscriptions of each topic whose former owner is no longer
+        registered.
+        """
         for name, former in list(self._former_owners.items()):
             alive = self._directory.get(former.broker_id)
             if alive is None or alive.incarnation != former.incarnation:

@@ -47,7 +47,8 @@ class TopicRegistry:
         """Raise ConnectionFailed if the broker has reached its limit of loaded topics."""
         if len(self._topics) + len(self._loading) >= self._limits.topics:
             raise ConnectionFailed(
-                f"topic limit reached ({self._limits.topics:,} per broker; setting topics)"
+                "this broker cannot load more topics: the limit is"
+                f" {self._limits.topics:,} (setting topics)"
             )
 
     async def obtain(self, name: str, decision: Decision = HERE) -> Topic:

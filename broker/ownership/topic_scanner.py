@@ -187,9 +187,9 @@ class TopicScanner:
 def dues_ms_of(record: TopicRecord, policies: TopicPolicies) -> list[int]:
     """Return the times at which maintenance may be able to free space in an unloaded topic.
 
-    The times are in ms since the epoch, and follow from the retention, TTL and backlog quota
-    policies. No other cause needs a time, because all other deletable data was deleted before the
-    topic was unloaded.
+    The times are in ms since the epoch. They follow from the retention, TTL and backlog quota
+    policies. Data that was deletable for any other reason was deleted before the topic was
+    unloaded.
     """
     oldest = record.ledgers[0]
     since_ms = oldest.last_append_ms or oldest.closed_ms

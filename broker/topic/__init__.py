@@ -2,13 +2,13 @@
 
 - `topic`: connects the log, the producers and the subscriptions.
 - `context`: the objects that all topics of a broker share.
-- `factory`: creates topics.
-- `topic_state`: writes and recovers the state ledger.
+- `factory`: creates `Topic` objects.
+- `topic_state`: stores and recovers the state of subscriptions and producers.
 - `retention`: deletes consumed ledgers.
 - `backlog_quota`: limits the backlog.
-- `expiry_timer`: dead-letters expired messages on time.
-- `truncation`: deletes all messages.
-- `space_report`: explains why each ledger is kept.
+- `expiry_timer`: moves messages to the dead-letter topic as soon as they expire.
+- `truncation`: deletes all messages of a topic.
+- `space_report`: explains why each ledger has not been deleted yet.
 - `dead_letter_detection`: recognises dead-letter topics.
 - `memory_keeper`: limits the memory of non-persistent topics.
 """

@@ -67,7 +67,7 @@ class BacklogStatus:
 
 
 class QuotaHost(Protocol):
-    """The part of a topic that `BacklogQuota` uses."""
+    """The members of `Topic` that `BacklogQuota` uses."""
 
     policies: TopicPolicies
     replication: TopicReplication

@@ -18,7 +18,8 @@ from magnetar.runtime.network import Buffer
 def is_dead_letter_batch(producer_name: str, batch: Buffer) -> bool:
     """Return whether a broker is publishing the batch as dead letters.
 
-    Return False for redriven messages, which a broker moves back out of a dead-letter topic.
+    Brokers also publish messages that they move back out of a dead-letter topic. For those, the
+    result is False.
     """
     if not is_forwarding(producer_name):
         return False
@@ -31,11 +32,11 @@ def is_dead_letter_batch(producer_name: str, batch: Buffer) -> bool:
 async def has_dead_letters(state: TopicState, log: TopicLog) -> bool:
     """Return whether the topic has received dead letters.
 
-    Brokers publish both dead letters and redriven messages through internal producers. To tell the
-    two apart, this function reads the last batch of each internal producer.
+    This reads the last batch from each of the brokers' internal producers, because these producers
+    also publish messages that are not dead letters.
 
-    If a batch is unreadable, the result is True. This is the safe answer, because a dead-letter
-    topic ignores inherited policies that would discard its messages.
+    If a batch is unreadable, the result is True. This answer cannot lose messages: a dead-letter
+    topic ignores inherited policies that discard messages, such as a TTL.
     """
     for name in filter(is_forwarding, state.sources.names):
         source = state.sources.get(name)

@@ -23,7 +23,7 @@ _log = logging.getLogger(__name__)
 
 
 class KeptTopic(Protocol):
-    """The part of a topic that `MemoryKeeper` uses."""
+    """The members of `Topic` that `MemoryKeeper` uses."""
 
     @property
     def name(self) -> str: ...

@@ -36,7 +36,7 @@ Without the extension, a quiet topic would need a new ledger for each message.
 
 
 class RetentionHost(Protocol):
-    """The part of a topic that `Retention` uses."""
+    """The members of `Topic` that `Retention` uses."""
 
     policies: TopicPolicies
     quota: BacklogQuota

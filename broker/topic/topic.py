@@ -104,8 +104,8 @@ class Topic:
         self.standby = ""
         """The reason why this cluster is a standby for the topic, or "" if it is not a standby.
 
-        A standby refuses producers. A topic enters standby only while it loads, before any producer
-        can connect.
+        A standby cluster refuses producers, because they must publish to the active cluster. A
+        topic enters standby only while it loads, before any producer can connect.
         """
         self._limits = limits
         self._clock = clock
@@ -202,7 +202,7 @@ class Topic:
 
     @property
     def is_forwarding(self) -> bool:
-        """Whether dead letters or redriven messages are waiting to be published to other topics."""
+        """Whether messages are waiting to be moved to a dead-letter topic, or back out of one."""
         return bool(
             self.forward_queues.waiting_messages
             or any(one.is_forwarding for one in self.state.subscriptions.values())
@@ -394,11 +394,11 @@ class Topic:
     def _refuse_if_deleted(self, request: OpenConsumer) -> None:
         """Raise an error if the consumer expects a subscription that has been deleted.
 
-        A reconnecting consumer may still create the subscription in two cases:
+        A reconnecting consumer is normally refused. It may create the subscription again in two
+        cases:
 
-        - The consumer subscribes by pattern, so the topic may have been deleted and created again.
-        - The consumer has never connected to this partition, which can happen with brokers of
-          release 0.2.
+        - It subscribes by pattern, so the whole topic may have been deleted and created again.
+        - It has connected only to other partitions so far. Brokers of release 0.2 allow this.
         """
         if request.joining is Joining.AGREED:
             raise ConnectionFailed(
@@ -595,24 +595,28 @@ class Topic:
     # --- ownership
 
     def guarded_dispatch_blocked(self) -> Block | None:
-        """Return why exclusive dispatch must wait, or None if it may proceed.
+        """Return why dispatch is paused for subscriptions that two brokers must not serve at once.
 
-        It must wait while another broker might also be dispatching this topic's messages.
+        They are paused while another broker might also be delivering this topic's messages. Return
+        None if they are not paused.
         """
         if self._exclusive_held_back:
             return Block.HELD_BACK
         return None if self._session_gate.open else Block.SESSION_SUSPENDED
 
     def hold_back_exclusive(self, seconds: float) -> None:
-        """Pause exclusive dispatch for `seconds`, or until `resume_exclusive` is called.
+        """Pause the subscriptions that must not be served by two brokers at once.
 
-        The previous owner may not know yet that it was replaced.
+        The topic's previous owner may not know yet that it was replaced. The pause lasts for
+        `seconds`, or until `resume_exclusive` is called.
         """
         self._exclusive_held_back = True
         self._held_back_end = asyncio.get_running_loop().call_later(seconds, self.resume_exclusive)
 
     def resume_exclusive(self) -> None:
-        """Resume exclusive dispatch, because the previous owner has stopped."""
+        """End the pause that `hold_back_exclusive` began, because the previous owner has
+        stopped.
+        """
         if self._held_back_end is not None:
             self._held_back_end.cancel()
             self._held_back_end = None

@@ -285,7 +285,7 @@ class TopicState:
         )
 
     def forget_sources(self, now_ms: int) -> None:
-        """Drop the deduplication state of long-idle producers that have generated names."""
+        """Delete the deduplication state of long-idle producers whose names a broker generated."""
         names = self.sources.expire(now_ms, self._limits.automatic_source_idle_ms)
         self.schedule.sources.forget(names)
         for start in range(0, len(names), SOURCES_PER_RECORD):

@@ -1,21 +1,21 @@
 """The format of a batch of messages, on the wire and on disk.
 
-A stored entry is the broker's prefix followed by the client part. The client part is one batch,
-which the SDK builds and which never changes afterwards. It has a CRC32C over all its bytes, and one
-over each uncompressed payload. Parsers raise only `InvalidFrame` for malformed input, and never
-allocate more than `MAX_UNCOMPRESSED_BYTES` beyond the input's size.
+A stored entry is a prefix with the broker's metadata, followed by one batch. The SDK builds the
+batch, and it never changes afterwards. It has a CRC32C over all its bytes, and one over each
+uncompressed payload. Parsers raise only `InvalidFrame` for malformed input, and never allocate more
+than `MAX_UNCOMPRESSED_BYTES` beyond the input's size.
 
 Modules, in reading order:
 
-- `layout`: the format of the client part, and the table of its columns
+- `layout`: the byte layout of a batch, which stores each message field as a column
 - `encode`: encodes a batch
 - `header`: parses the header and validates a batch
 - `view`: reads the messages of a batch
 - `compression`: compresses and decompresses payloads
-- `prefix`: the broker's prefix
+- `prefix`: the metadata that the broker stores before each batch
 - `select`: builds a batch from some messages of another
 - `gather`: builds a batch from messages of several others
-- `provenance`: the original producer of a copied message
+- `provenance`: records the original producer of a message that a broker has copied
 - `retime`: replaces the delivery times of a batch
 """
 

@@ -29,11 +29,11 @@ def gather(
 ) -> bytes:
     """Encode the given messages as one batch, in order.
 
-    Payloads and checksums are unchanged. The new batch records each message's original producer in
-    its provenance column. For each delayed message, `places` gives the position at which it was
-    stored while waiting, and the column records this position too. If `deliver_at_ms` is given, it
-    replaces the original delivery times. The batch is compressed only if all source batches use the
-    same codec.
+    Payloads and checksums are unchanged, and each message's original producer is recorded. The
+    batch is compressed only if all source batches use the same codec.
+
+    `places` has one item per message: where a delayed message was stored while it waited, or None.
+    If `deliver_at_ms` is given, it replaces the original delivery times.
     """
     if not messages:
         raise InvalidArgument("a batch must contain at least one message")

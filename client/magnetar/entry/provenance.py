@@ -56,6 +56,5 @@ def parse_provenance(text: str) -> Provenance:
         return Provenance(name, int(sequence_id), int(time_ms), scheduled)
     except ValueError:
         raise InvalidFrame(
-            f"invalid provenance {text!r}: cannot parse this record of the message's original"
-            " producer"
+            f"cannot parse the message's provenance (its original producer): {text!r}"
         ) from None

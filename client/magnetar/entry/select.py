@@ -25,9 +25,9 @@ def select(
 ) -> bytes:
     """Encode a batch that contains only the messages at `indexes`.
 
-    The indexes must be ascending and not empty. By default, the new batch is flagged as derived,
-    which means that its batch checksum is not the producer's. A producer that rebuilds its own
-    batch passes `derived=False`. It may also replace the producer name and shift the sequence ids.
+    The indexes must be ascending and not empty. `derived` flags the batch as rebuilt by someone
+    other than its producer. `producer_name`, if given, replaces the original name. `sequence_shift`
+    is added to each sequence id.
     """
     if not indexes:
         raise InvalidArgument("a batch must contain at least one message")

@@ -31,10 +31,9 @@ _PRODUCER_TEXTS = tuple(flag for flag in TEXT_COLUMNS if flag != Flag.PROVENANCE
 class EntryView:
     """Access to the messages of one batch by index.
 
-    The constructor verifies the batch's checksum and column sizes. If the batch is compressed or
-    was rebuilt from other batches, its checksum does not cover the producer's original payload
-    bytes. Each payload's own checksum is then verified too. Every method raises InvalidFrame for
-    malformed data.
+    The constructor verifies the batch's checksum and column sizes. Each payload's own checksum is
+    verified too if the batch is compressed or was rebuilt from other batches. Every method raises
+    InvalidFrame for malformed data.
     """
 
     picked = False

@@ -7,12 +7,12 @@
 - `attempts`: retries an operation until its deadline.
 - `backoff`: the delays between attempts.
 - `owner_calls`: single requests to the owner of a topic.
-- `kept_link`: replaces the lost stream of a producer or consumer.
+- `kept_link`: reconnects a producer or consumer when its stream is lost.
 - `keep_alive`: keeps streams active and detects a hung broker.
-- `relayed_owners`: brokers that are reachable only through a relay.
+- `relayed_owners`: remembers the brokers that are reachable only through another broker.
 - `topic_watch`: watches topics being created, deleted and given more partitions.
 - `renewals`: renews the credentials of open streams.
 - `credential_retries`: decides how long to wait for valid credentials.
-- `site_choice`: chooses the site that serves a namespace.
-- `sites`: routes lookups and streams to the chosen site.
+- `site_choice`: chooses a cluster for each namespace, if the service URL lists several.
+- `sites`: routes lookups and streams to the chosen cluster.
 """

@@ -63,10 +63,9 @@ Result = TypeVar("Result")
 
 _log = logging.getLogger(__name__)
 _HUNG_UP = re.compile("Socket closed|reset by peer|Broken pipe|End of TCP stream|_ALERT_")
-"""Matches gRPC's errors for a connection that the server dropped.
+"""Matches gRPC's errors for a connection that the server closed abruptly.
 
-A dropped connection may be the only sign that the client's and the server's TLS settings do not
-match.
+Such an error may be the only sign that the client's and the server's TLS settings do not match.
 """
 _NO_TLS = "if the broker requires TLS, begin its URL with magnetar+tls://"
 _NO_CERTIFICATE = (
@@ -257,12 +256,11 @@ def _owner(via: str, reply: pb.LookupReply) -> Owner:
     """Choose the address to connect to, given a lookup reply.
 
     `via` is the address to which the lookup was sent. If the broker there owns the topic, the
-    client keeps using this address. The broker's advertised address may be unreachable, for example
-    with port forwarding.
+    client keeps using `via`, because the broker's advertised address may be unreachable.
 
-    If `via` differs from the advertised address, it may belong to a load balancer. The next
-    connection could then reach another broker, so the client asks for its stream to be relayed to
-    the owner.
+    However, `via` may be a load balancer that sends the next connection to another broker. If `via`
+    is not the advertised address, the client therefore asks for its stream to be relayed to the
+    owner.
     """
     if reply.here or reply.relay:
         return Owner(via, via, relay=reply.relay or via != reply.owner_address)
@@ -389,8 +387,8 @@ class Connections:
         """Run the operation, and retry it for a while if the credentials are expired or
         unavailable.
 
-        The retries give the application time to renew the credentials. They happen only if a broker
-        has accepted this client's credentials before.
+        The retries give the application time to renew the credentials. If no broker has ever
+        accepted this client's credentials, the error is raised at once.
         """
         retries, backoff = self.credential_retries(), self.backoff()
         while True:
@@ -525,7 +523,9 @@ class Connections:
         await self._channels.close()
 
     def to_each_site(self) -> list[Connections]:
-        """Return new connections for each site in the service URL. The caller closes them."""
+        """Return new connections for each cluster (site) in the service URL. The caller closes
+        them.
+        """
         settings = replace(self.settings, site_provider=None)
         return [
             Connections(ServiceUrl(site, self._url.tls), settings, self.clock, self.random)
@@ -620,7 +620,7 @@ class Connections:
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """The addresses of the first site in the service URL."""
+        """The broker addresses of the first cluster (site) in the service URL."""
         return self._url.addresses
 
     async def _call(self, address: str, name: str, request: bytes) -> bytes:

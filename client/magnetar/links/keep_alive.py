@@ -31,8 +31,8 @@ LATE_SHARE: Final = 0.25
 LATE_S: Final = 0.1
 """The fixed part of the tolerance for a late keep-alive timer.
 
-The full tolerance is `LATE_S + LATE_SHARE * interval`. If the timer fires even later, the client
-itself was stalled. The missing frames are then not blamed on the broker.
+The full tolerance is `LATE_S + LATE_SHARE * interval`. A timer that fires even later shows that the
+client itself was stalled. The client then does not treat missing frames as a sign of a hung broker.
 """
 
 Watchdog = Coroutine[Any, Any, NoReturn]

@@ -28,10 +28,9 @@ class KeptLink(ABC):
     def __init__(self, connections: Connections) -> None:
         self._connections = connections
         self._cluster: int | None = None
-        """The number of times that the topic had changed clusters when the latest stream was
-        opened.
+        """The value of `Sites.cluster_of` when the latest stream was opened.
 
-        The value comes from `Sites.cluster_of`.
+        If the current value differs, the topic has since failed over to another cluster.
         """
         self._stream: Stream | None = None
         self._task: asyncio.Task[None] | None = None
@@ -74,8 +73,7 @@ class KeptLink(ABC):
     def _progress(self) -> object:
         """A value that changes whenever the stream makes progress with messages.
 
-        If the value changed while a stream was open, that stream is replaced without a backoff when
-        it is lost.
+        If a stream made progress before it was lost, the client reconnects without a backoff.
         """
 
     @abstractmethod

@@ -17,8 +17,9 @@ from magnetar.wire.renewal import MAX_STREAMS_PER_RENEWAL, STREAM_ID_HEADER, VAL
 MIN_PAUSE_S: Final = 0.1
 MAX_PAUSE_S: Final = 30.0
 PAUSE_SHARE: Final = 1 / 3
-"""The wait before checking for renewed credentials, as a fraction of the remaining lifetime of the
-current credentials.
+"""How long to wait before checking for renewed credentials.
+
+The wait is this fraction of the time until the current credentials expire.
 """
 
 Presented = tuple[str, bytes]
@@ -144,9 +145,9 @@ class Renewals:
     def _due_s(self, stream: _Stream) -> float:
         """Return the monotonic time at which to check for new credentials for the stream.
 
-        Checks become more frequent as the credentials near their expiry. A stream can outlive its
-        credentials if the broker only logs access violations. After the expiry, checks therefore
-        continue, but become less frequent again.
+        Checks are most frequent around the time when the credentials expire. They continue after
+        that time, because a broker may be configured to keep such a stream open and only log the
+        violation.
         """
         now_s = self._clock.monotonic_s()
         return now_s + min(max(abs(stream.ends_s - now_s) * PAUSE_SHARE, MIN_PAUSE_S), MAX_PAUSE_S)

@@ -1,4 +1,4 @@
-"""Chooses which site in the service URL serves a namespace. This module does no I/O."""
+"""Chooses which cluster (site) in the service URL serves a namespace. It does no I/O."""
 
 from __future__ import annotations
 

@@ -1,9 +1,11 @@
-"""Sends each namespace's lookups to one site, and closes the namespace's streams to other sites.
+"""Sends each namespace's lookups to one cluster (site), and closes its streams to other clusters.
 
 Message ids, producer names and sequence ids are valid only in the cluster that issued them. The
-client therefore counts how often each namespace has changed its cluster. A reconnecting producer or
-consumer checks this count. If the count has risen, its old ids are no longer valid. Clusters are
-compared by cluster id, so the count also rises if a host name now points to another cluster.
+client therefore counts how often each namespace has changed its cluster. If the count has risen
+when a producer or consumer reconnects, its old ids are no longer valid.
+
+Clusters are compared by cluster id, so the count also rises if a host name now points to another
+cluster.
 """
 
 from __future__ import annotations

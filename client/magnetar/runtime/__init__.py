@@ -6,16 +6,16 @@ simulator can pass deterministic ones.
 - `clock`: the `Clock` interface and the system clock.
 - `network`: the `Network` interface and addresses.
 - `tcp`: framed connections over TCP.
-- `ports`: opens listening sockets and explains failures.
-- `tls`: the TLS configuration of a server, with reloading.
+- `ports`: opens listening sockets, and explains why a port cannot be opened.
+- `tls`: the TLS configuration of a server, reloaded when its certificate changes.
 - `tls_server`: a port that accepts both TLS and plain connections.
 - `pem`: reads certificates and private keys.
 - `disk`: the `Disk` interface.
 - `file_disk`: a `Disk` backed by a real folder.
 - `file_sync`: makes files and folders durable.
-- `small_files`: reads settings, keys and credentials.
+- `small_files`: reads the files that hold settings, keys and credentials.
 - `openid`: HTTP requests to an identity provider.
-- `recent`: a bounded set of names that expire.
+- `recent`: a set that forgets each name after a fixed time.
 - `log_throttle`: limits repeated log messages.
 """
 

@@ -74,12 +74,11 @@ class Loaded:
 class Tls:
     """The thread-safe TLS configuration of a process, which reloads changed files.
 
-    The files are checked when they are loaded, and the constructor raises InvalidArgument if a
-    check fails:
+    The constructor raises InvalidArgument if the files fail one of these checks:
 
     - If `host` is given, the certificate must be valid for that name.
-    - `calls_peers` says that the process connects to other servers. If it is true, the process's
-      client certificate must pass the process's own checks for clients.
+    - If `calls_peers` is true, the process also connects to other servers. It must then have a
+      client certificate that it would accept from a client itself.
     - If `uses_grpc` is true, the keys must be of a type that gRPC supports.
     """
 
