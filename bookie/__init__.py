@@ -3,9 +3,9 @@
 Formats and files:
 
 - ``record``: the format of the log files
-- ``log_files``: the open log files
-- ``usage``: the live bytes of each ledger in each file
-- ``scan``: sequential reading of a file that may be damaged
+- ``log_files``: keeps the log files open and reads records from them
+- ``usage``: counts how many bytes each ledger has in each file
+- ``scan``: reads a log file from start to end, even if it is damaged
 - ``ledger_state``: the stored state of a ledger and of the bookie
 - ``checksummed``: checksums for small JSON files
 
@@ -13,32 +13,32 @@ Adds and reads:
 
 - ``storage``: the rules for adds, reads and fences
 - ``ledger_table``: the ledgers in memory
-- ``log``: group commit
+- ``log``: appends records, and syncs many of them at once (group commit)
 - ``pending``: the records that are not durable yet
-- ``states``: fencing, deletion and limbo
-- ``space``: read-only mode
+- ``states``: records that a ledger is fenced or deleted, or that data was lost
+- ``space``: refuses adds when the disk is nearly full
 - ``index``, ``rocks_index``: the index of entries and its RocksDB implementation
-- ``indexer``: batched writes to the index
-- ``catch_up``: recovery of the index after a failed write
-- ``entry_reader``: reads from the cache and the log files
+- ``indexer``: writes to the index in batches
+- ``catch_up``: repairs the index after a failed write
+- ``entry_reader``: reads entries from the cache and the log files
 
 Startup:
 
-- ``identity``: cookie validation
-- ``replay``: replay of the log
-- ``loss``: handling of lost data
-- ``restore_detector``: detection of a restored disk or metadata store
+- ``identity``: checks that the disk belongs to this bookie
+- ``replay``: replays the log to bring the index up to date
+- ``loss``: decides what to do if data is missing from the log
+- ``restore_detector``: detects that the disk or the metadata was restored from a backup
 
 Background work:
 
-- ``garbage``: garbage collection of deleted ledgers
-- ``compaction``: rewriting of files that are mostly dead
-- ``pace``, ``yielding``: pauses that leave time for requests
-- ``repair``: auditing, re-replication and scrubbing
+- ``garbage``: removes the data of deleted ledgers
+- ``compaction``: rewrites files that consist mostly of deleted data
+- ``pace``, ``yielding``: pause background work to leave time for requests
+- ``repair``: finds lost or damaged entries and copies them from other bookies
 
 The process:
 
-- ``node``: assembly, startup and shutdown
+- ``node``: creates, starts and stops the parts of a bookie
 - ``server``: the port for brokers
 - ``http``: the port for operators
 - ``settings``, ``limits``: configuration

@@ -58,7 +58,8 @@ async def catch_up(index: Index, files: LogFiles, reached: LogPosition) -> None:
 def _is_indexable(commit: FoundCommit) -> bool:
     """Return whether the commit is intact enough to be indexed.
 
-    All record headers must be intact. Only the records of entries may have a damaged body.
+    The index needs every record's header. It also needs every record's body, except an entry's
+    payload.
     """
     return commit.damaged_at is None and all(
         record.body_is_intact or record.header.kind == RecordKind.ADD for record in commit.records

@@ -1,20 +1,19 @@
 """Reclaims the space of deleted ledgers by rewriting the log files that are mostly garbage.
 
-An entry is live if the index still points to it. Compaction copies the live entries of some old
-files (the victims) into one new file that is sorted by ledger (a run). A crash is safe after each
+An entry is *live* if the index still points to it. Compaction picks some old files, the *victims*.
+It copies their live entries, sorted by ledger, into one new file, the *run*. A FILES record in the
+log lists the valid files, and startup deletes unlisted ones. A crash is therefore safe after each
 step:
 
-1. Write the run. After a crash, the next start deletes it, because no FILES record lists it.
-2. Write a FILES record (the list of the log's files) that includes the run.
-3. Point the index at the run and flush the index. After a crash, both copies exist.
-4. Write the newest states of the victims' ledgers, and a FILES record without the victims.
-5. Delete the victims. After a crash, the next start deletes them.
+1. Write the run. It is not listed yet.
+2. Write a FILES record that includes the run.
+3. Point the index at the run and flush the index. Both copies of each entry now exist.
+4. Write the current states of the victims' ledgers, then a FILES record without the victims.
+5. Delete the victims.
 
-The counters of live bytes only choose the victims. The index decides which entries are copied.
-
-A round continues until the files are small enough. Files without live entries go first, because
-deleting them needs no free space. The emptiest files follow, in batches that fit into one run. Each
-batch frees its space before the next one starts.
+Files without live entries are deleted first, because that needs no free space. The other victims
+follow in batches, emptiest first. Each batch frees its space before the next one starts. The
+counters of live bytes only choose the victims: the index decides which entries are copied.
 """
 
 from __future__ import annotations
@@ -172,8 +171,8 @@ class Compactor:
     async def rewrite(self, file_id: FileId) -> bool:
         """Copy a damaged file's entries to a new file. Return whether the damaged file is gone.
 
-        The damaged file is kept in three cases: a needed entry is unreadable, the disk is too full,
-        or the file may be the cause of an unrepaired data loss. Raises StorageError.
+        The damaged file is kept if a needed entry is unreadable or the disk is too full. It is also
+        kept if its damage caused a data loss that is not repaired yet. Raises StorageError.
         """
         storage = self._storage
         async with self._lock:
@@ -235,10 +234,10 @@ class Compactor:
             storage.indexer.write_all()
 
     def _next_batch(self, tried: set[FileId]) -> tuple[list[FileId], int]:
-        """Return the next files to compact, and the number of bytes of free space that are lacking.
+        """Return the next files to compact, and the shortage of free space in bytes.
 
-        The number refers to the first file that was skipped for lack of space. It is 0 if no file
-        was skipped.
+        A file is skipped if its live entries do not fit on the disk. The shortage is the extra
+        space that the first such file would need, or 0 if every file fits.
         """
         files = self._storage.files
         candidates = [one for one in self._candidates() if one not in tried]
@@ -316,8 +315,7 @@ class Compactor:
     ) -> list[bytes] | None:
         """Return the file's entries that are still needed, or None if one of them is damaged.
 
-        The set `ledgers` is an output: it receives every ledger that may have a state record in the
-        file.
+        Also adds to `ledgers` the id of every ledger that may have a state record in the file.
         """
         storage = self._storage
         live: list[bytes] = []

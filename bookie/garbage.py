@@ -1,15 +1,12 @@
 """Deletes the data of ledgers that no longer exist (R19), then compacts the log files.
 
-Ledger metadata is stored in folders of up to 4096 ledgers. Each round of garbage collection lists
-these folders to find ledgers that may be deleted. A ledger's data is deleted only after two direct
-reads, `absent_for_s` apart, found no metadata for it. Two reads are needed because a replica of the
-metadata store can return stale data, though not for that long. An error, a lost connection or an
-empty listing never counts as proof. A tombstone is kept for a while, so that a late add does not
-bring back a deleted ledger.
+The metadata store keeps ledgers in folders of up to 4096. Garbage collection lists these folders to
+find stored ledgers that seem to have no metadata. It then reads each such ledger's metadata twice,
+`absent_for_s` apart, and deletes the data only if both reads find nothing. One read is not enough,
+because a replica of the store can be stale for that long. An error never counts as proof of
+deletion.
 
-A round is cheap enough to run every few seconds. If there are too many folders for one round, it
-lists those of the newest ledgers, because most deleted ledgers are new. The older folders take
-turns.
+A deleted ledger leaves a tombstone for a while, so that a late add cannot bring it back.
 """
 
 from __future__ import annotations
@@ -31,9 +28,11 @@ FOLDER_BITS: Final = 12
 """Ledgers share a folder in the metadata store if their ids differ only in this many low bits."""
 NEWEST_LISTS: Final = 256
 OTHER_LISTS: Final = 256
-"""The number of metadata folders of older ledgers to list in each garbage collection round.
+"""The maximum number of older metadata folders that one round of garbage collection lists.
 
-The folders of the newest ledgers are listed in every round.
+A round lists folders of ledger metadata to find out which ledgers were deleted. It always lists the
+newest `NEWEST_LISTS` folders, because most deleted ledgers are new. The older folders take turns,
+which keeps each round cheap.
 """
 ROUNDS_PER_FULL_SCAN: Final = 240
 """The number of garbage collection rounds between two scans of the whole index.

@@ -1,16 +1,17 @@
 """Checks that the data folder belongs to this bookie, by comparing cookies (R17).
 
-A bookie that started with another disk under its old id would report entries as missing that it
-once acknowledged. So it refuses to start unless the cookie on disk matches the one in the metadata.
+A bookie that started with the wrong disk would report acknowledged entries as missing. So it
+compares the cookie on its disk with the one in the metadata. Below, C and D are different cookies,
+and C' is C with a damaged byte.
 
     on disk   in metadata
     none      none          a new bookie, provided that its folder contains no log
     C         none          without a log, the first start was interrupted: continue;
-                            with a log, continue only if the metadata is older than this disk
+                            with a log, continue only if the metadata is from an old backup
     C         C             continue
-    C'        C             C has a damaged byte: write C again and continue
-    none      C             the disk was lost or replaced: refuse, or accept the loss (limbo)
-    C         D             the disk of another bookie or cluster: always refuse
+    C'        C             write C again and continue
+    none      C             the disk was lost: refuse to start, unless --accept-loss is given
+    C         D             the disk of another bookie or cluster: always refuse to start
 """
 
 from __future__ import annotations
@@ -78,14 +79,12 @@ async def establish_identity(
 ) -> Cookie | None:
     """Check that the cookie on disk matches the metadata, or create a cookie for a new bookie.
 
-    `newer_than_metadata` means that the metadata was restored from a backup, which may be older
-    than this bookie.
+    Set `newer_than_metadata` if the metadata was restored from a backup, and so may not know this
+    bookie. Raises WrongIdentity.
 
-    Normally return None. If the disk was lost and `accept_loss` is true, return a new cookie. The
-    caller must first record the data loss durably, and then write the cookie with `adopt`. In the
-    opposite order, a crash could leave an empty disk with a valid cookie and no record of the loss.
-
-    Raises WrongIdentity.
+    The result is None, unless the disk was lost and `accept_loss` is true. Then it is a cookie for
+    the empty disk. The caller must record the data loss durably before it writes that cookie with
+    `adopt`. Otherwise a crash could leave an empty disk that looks complete.
     """
     await repair_cookie(disk, bookies, bookie_id)
     local = _read_local(disk)

@@ -60,14 +60,11 @@ class Index(Protocol):
         """Start a flush without waiting for it."""
 
     def reopen(self, reached: LogPosition | None) -> None:
-        """Reopen the index after an error, so that it accepts writes again.
+        """Reopen the index after an error, so that it accepts writes again. Raises StorageError.
 
-        `reached` is the log position up to which the index was complete before the error. Reopening
-        may lose the batches written since the last flush. The caller must write those batches
-        again, with `is_repeated` set. Until the index is complete up to that position again, new
-        batches and ledger lookups raise CorruptRecord.
-
-        Raises StorageError.
+        Reopening may lose the batches written since the last flush. The caller must write them
+        again, with `is_repeated` set, up to the log position `reached`. Until then, other batches
+        and ledger lookups raise CorruptRecord.
         """
 
     def close(self) -> None:

@@ -30,9 +30,9 @@ ALL_LEDGERS: Final = LedgerId(2**63 - 1)
 class LedgerState:
     """The stored state of one ledger on this bookie.
 
-    `version` counts the changes of this state. The bookie numbers its data losses in
-    `NodeState.limbo_epoch`. `limbo_cleared` is the number of the latest loss that is resolved for
-    this ledger. A loss is resolved once the ledger is verified or an operator accepts the loss.
+    `version` counts the changes of this state. The bookie numbers its data losses, and
+    `limbo_cleared` is the number of the latest loss that no longer affects this ledger. That is the
+    case once the ledger is repaired or an operator accepts the loss.
     """
 
     fenced: bool = False

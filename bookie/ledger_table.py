@@ -131,10 +131,10 @@ class LedgerTable:
         return ledger
 
     def _stored_confirmed(self, ledger_id: LedgerId, last: EntryId) -> EntryId:
-        """Return the last add confirmed (LAC) stored with the given entry.
+        """Return the last add confirmed (LAC) that is stored with the entry `last`.
 
-        Return -1 if the entry is unreadable. That is safe, because a bookie's LAC is only a lower
-        bound for the writer's LAC.
+        Return -1 if the entry is unreadable. That is safe, because a bookie may always report a LAC
+        that is too low.
         """
         try:
             for header, _ in self._files.read(self._index.locate(ledger_id, last, 1, 0)):

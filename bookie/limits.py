@@ -128,10 +128,10 @@ class BookieLimits:
         return min(self.reserve_bytes, total_bytes // 50)
 
     def state_reserve_at(self, total_bytes: int) -> int:
-        """Return the free disk space, in bytes, below which adds of topic state are refused.
+        """Return the free disk space, in bytes, below which even adds of topic state are refused.
 
-        Topic state includes consumers' acknowledgements. The remaining space is reserved for fences
-        and deletions.
+        Topic state is the data that brokers store about a topic, such as consumers'
+        acknowledgements. The remaining space is reserved for fences and deletions.
         """
         return self.reserve_at(total_bytes) // 2
 

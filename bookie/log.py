@@ -3,9 +3,9 @@
 While one commit is being synced, the next one collects records. So groups grow with the latency of
 the disk, and a record never waits on an idle disk.
 
-Each commit header stores the durable mark: the position up to which the log was already synced.
-Only one commit is in progress at a time, so that is the end of the previous commit. When the log
-becomes idle, an empty commit records that the last real one was synced.
+Each commit header stores the *durable mark*: the position up to which the log was already synced.
+Replay uses it to tell corruption from a write that a crash interrupted. The last commit has no
+successor to record that it was synced, so an idle log writes an empty commit.
 
     idle --append--> writing --synced, queue empty--> waiting --idle_mark_s--> empty commit
                      ^    |                                                          |
@@ -188,12 +188,11 @@ class Log:
         return self._mark
 
     async def begin(self, carried: Sequence[LogRecord]) -> None:
-        """Start a new log file, and write into it the records saved from the old log's tail.
+        """At startup, begin a new log file and write the `carried` records into it.
 
-        The tail is the part after the last position known to be synced. A crash may have left the
-        tail half written. New commit headers keep reporting the old synced position until `unpin`
-        is called. Otherwise, after another crash, replay would mistake the half-written tail for
-        corruption of synced data.
+        These are the intact records from the old log's tail, which a crash may have left half
+        written. Until `unpin` is called, commit headers do not advance the synced position. If they
+        did, replay after another crash would mistake that tail for corruption of synced data.
 
         Raises DiskFull or DiskFailure.
         """
@@ -302,8 +301,8 @@ class Log:
     async def _write_what_fits(self, batch: list[LogRecord]) -> list[LogRecord]:
         """Write the batch and return the written records.
 
-        If the disk is full, drop the message records and write the rest. The remaining records are
-        small, and they include ledger deletions, which free space.
+        If the disk is full, discard the records with producers' messages and write the rest. The
+        remaining records are small, and they include ledger deletions, which free space.
         """
         try:
             return await self._write(batch)

@@ -1,4 +1,4 @@
-"""The files of the log: their names, their descriptors and their live bytes.
+"""Names, opens and reads the log files, and tracks how much undeleted data they hold.
 
 A file stays open until it is deleted. Readers do not `await` between looking up a location and
 reading it, so compaction cannot delete the file in between.
@@ -134,7 +134,9 @@ class LogFiles:
             try:
                 data = file.read_at(first.offset, end - first.offset)
             except OutOfResources as error:
-                raise CorruptRecord(f"{error}; try again") from error  # the disk is not at fault
+                raise CorruptRecord(  # not DamagedRecord: the disk is not at fault
+                    f"too few system resources to read the log ({error}); try again"
+                ) from error
             except StorageError as error:
                 raise DamagedRecord(str(error)) from error
             for location in locations[at:after]:

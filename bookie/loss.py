@@ -18,13 +18,11 @@ def handle_loss(
 ) -> tuple[NodeState, LogRecord]:
     """Return the bookie's new state after a data loss, and the log record to write.
 
-    The bookie normally enters limbo: it stops reporting entries as absent. Ledger recovery then
-    waits for other bookies.
+    The new state is normally limbo, in which the bookie never reports an entry as absent. Ledger
+    recovery must then get its answer from other bookies.
 
-    The bookie skips limbo if `only_copy` is true and its disk was restored from an intact snapshot.
-    In that case no other bookie has the data, so recovery would wait forever. The snapshot lacks
-    only the newest entries, so recovery can close each ledger at its last stored entry without
-    losing more.
+    `only_copy` means that there are no other bookies, so recovery would wait forever. Such a bookie
+    keeps its state if it has only lost the end of its log, as after a restore from a snapshot.
     """
     if outcome.rolled_back:
         _log_rollback(outcome, only_copy=only_copy)

@@ -53,7 +53,10 @@ _log = logging.getLogger(__name__)
 
 
 class AdminServer(Protocol):
-    """The interface of `bookie.http.BookieHttp`, so that the node does not need aiohttp."""
+    """The methods of `bookie.http.BookieHttp` that `BookieNode` calls.
+
+    This protocol lets the node run without importing aiohttp.
+    """
 
     async def start(self, address: Address) -> Address: ...
 
@@ -240,7 +243,7 @@ class BookieNode:
         if replaced is not None:
             if not await self.storage.states.enter_limbo("the disk was lost and its loss accepted"):
                 raise DiskFull(
-                    "the disk is too full to record that data was lost; free some space first"
+                    "cannot start with --accept-loss: the disk is too full; free some space first"
                 )
             await adopt(self._disk, replaced)
         self._cookie, _ = await self._bookies.get_cookie(settings.bookie_id)
@@ -303,8 +306,9 @@ class BookieNode:
         await repair_cookie(self._disk, self._bookies, self.settings.bookie_id)
 
     async def stop(self) -> None:
-        """Remove the registration, close the port, finish accepted work, and release all
-        resources."""
+        """Unregister the bookie, close its ports, finish accepted work and release all
+        resources.
+        """
         async with self._closing:
             if self._index_watch is not None:
                 self._index_watch.cancel()

@@ -17,8 +17,9 @@ MAX_TOTAL_PAUSE_S: Final = 15.0
 class Pace:
     """Inserts pauses into one round of background work, so that client writes come first.
 
-    The work pauses only while the log is being written, that is, while the `commits` counter grows.
-    Once the pauses add up to `max_total_pause_s`, the work runs at full speed.
+    The work pauses only while the log is being written, which it detects from the growing count of
+    `commits`. Once the pauses add up to `max_total_pause_s`, the work runs at full speed, so that
+    it still finishes.
     """
 
     def __init__(self, clock: Clock, commits: Callable[[], int], max_total_pause_s: float) -> None:

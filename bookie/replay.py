@@ -4,8 +4,8 @@ A durable mark is a position up to which the log is known to have been synced. E
 stores one, and so does the index. The highest of them, M, divides the log:
 
     before M   The data was synced once, so anything unreadable is corruption. If a record's
-               header is intact, only that entry is unavailable. If records cannot be
-               identified, the bookie enters limbo: it stops reporting entries as absent.
+               header is intact, only that entry is unavailable. Otherwise any entry may be
+               lost, so the bookie enters limbo: it stops reporting entries as absent.
     after M    A crash may have torn the data. Unreadable records were never acknowledged and
                are dropped. Readable ones may have been acknowledged, so they are copied into a
                new file and synced before the port opens.
@@ -46,7 +46,7 @@ _log = logging.getLogger(__name__)
 
 @dataclass(slots=True)
 class ReplayOutcome:
-    """The findings of a replay, from which `BookieStorage` starts."""
+    """What the replay of the log found at startup, such as damage and records to copy."""
 
     mark: LogPosition = LOG_START
     end: LogPosition = LOG_START
@@ -70,7 +70,9 @@ class ReplayOutcome:
 
     @property
     def rolled_back(self) -> bool:
-        """Whether the log is shorter than the bookie once reported, as after a disk restore."""
+        """Whether the log ends before `reported_mark`, as it does after a restore from a
+        snapshot.
+        """
         return self.end < self.reported_mark
 
     @property

@@ -1,14 +1,14 @@
 """Detects that a bookie's disk or the metadata store was restored from a backup.
 
 Every second, the bookie writes a *mark* to the metadata store: the position up to which its log is
-synced (R17). It also saves the last reported mark on its disk (R1, R19). Comparing the two sides
-reveals a restore:
+synced (R17). It also saves the last reported mark on its disk (R1, R19). After a restore, one side
+is behind the other:
 
 - If the log ends before the mark in the metadata store, the disk was restored. The bookie then
   enters limbo: it stops reporting entries as absent.
-- If the mark in the metadata store is older than the mark on disk, the metadata was restored. The
-  same holds if the store's next ledger id is already in use. New ledger ids then skip ahead, and
-  garbage collection keeps the ledgers that have no metadata.
+- If the mark in the metadata store is older than the mark on disk, the metadata was restored. A
+  next ledger id that is already in use proves the same. The restored metadata may lack recent
+  ledgers, so their ids are skipped and their data is not garbage collected.
 
 Adds are acknowledged without waiting for the next mark. A restore that loses only entries after the
 last mark therefore goes unnoticed.
@@ -36,7 +36,8 @@ REPORTED_MARK_NAME: Final = "told.json"
 SAVE_EVERY: Final = 10
 """While the log is busy, only one in this many reports of the log position is also saved to disk.
 
-The reports go to the metadata store. Saving to disk is costly, because it takes two syncs.
+The bookie reports the position to the metadata store every second, to detect restores from a
+backup. Saving every report would be costly, because a save takes two syncs.
 """
 _FINAL_REPORT_TIMEOUT_S: Final = 1.0
 """The longest time that a stopping bookie waits for the metadata store."""
@@ -98,9 +99,8 @@ class RestoreDetector:
     async def check(self, seen: int = 0) -> LedgerId:
         """Detect and record a restore of the metadata, and return the next ledger id.
 
-        The caller knows that all ledger ids below the value of `seen` are allocated. If the store's
-        next id is lower than that value, the store was restored from a backup. Raises
-        MetadataError.
+        `seen` is a lower bound for the next ledger id. If the store's next id is below it, the
+        store was restored from a backup. Raises MetadataError.
         """
         reported = self._reported  # read first: another task may report a newer mark meanwhile
         seen = max(seen, reported.next_ledger)

@@ -1,9 +1,11 @@
 """The index in RocksDB: raw bytes in one column family, without a write-ahead log.
 
-e | u64 ledger | u64 entry      -> u64 file id | u64 offset | u32 length
-s | u64 ledger                  -> ledger state
-u | u64 file id | u64 ledger    -> u64 bytes
-n, f, p                         -> node state, list of files, replay position
+Each key starts with a letter that gives its kind. The keys and their values are:
+
+    e | u64 ledger | u64 entry      -> u64 file id | u64 offset | u32 length
+    s | u64 ledger                  -> ledger state
+    u | u64 file id | u64 ledger    -> u64 bytes that the ledger has in the file
+    n, f, p                         -> node state, list of files, replay position
 """
 
 from __future__ import annotations

@@ -118,13 +118,14 @@ class SpaceGuard:
             self.check()
 
     def refuses(self, size_bytes: int, *, recovery: bool = False, state: bool = False) -> bool:
-        """Return whether an add must be refused with READ_ONLY.
+        """Return whether an add of `size_bytes` must be refused with READ_ONLY.
 
-        Many bytes can arrive between two periodic checks, so this checks the disk again whenever a
-        threshold may have been crossed.
+        Set `recovery` for an add by ledger recovery, and `state` for topic state, such as
+        consumers' acknowledgements. Both kinds are still accepted on a disk that is too full for
+        messages.
         """
         self._left_bytes -= size_bytes
-        if self._left_bytes < 0:
+        if self._left_bytes < 0:  # the disk may have filled up since the last periodic check
             self.check()
         if state:
             return not self.write_status.takes_state

@@ -107,7 +107,8 @@ class StoredStates:
     async def enter_limbo(self, reason: str) -> bool:
         """Record, on an operator's command, that this bookie may have lost data.
 
-        The bookie then stops reporting entries as absent. `reason` is written to the log.
+        The bookie is then in limbo: it answers UNKNOWN for a missing entry, since the entry may
+        once have existed. `reason` is written to the log.
         """
         return await self._change_node(self.node_state.entered_limbo(), f"limbo: {reason}")
 

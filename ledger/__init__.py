@@ -1,19 +1,20 @@
 """The replication protocol: a topic is a chain of ledgers, each replicated on bookies.
 
-It guarantees that an acknowledged entry stays readable, that an entry has only one body, and that a
-ledger has only one end. The rules that the code cites (R1, M1 and so on) are in docs/protocol.md.
+It guarantees that an acknowledged entry stays readable, that all readers see the same entries, and
+that they agree on where a ledger ends. The rules that the code cites (R1, M1 and so on) are in
+docs/protocol.md.
 
 The protocol, as state machines and functions without I/O:
 
 - ``quorum``: ensemble size, write quorum and ack quorum
-- ``distribution``: write sets and fencing coverage
+- ``distribution``: which bookies store an entry, and how many must be fenced
 - ``ack_tracker``: acknowledgements and the last add confirmed (LAC)
 - ``writer``: the writer of a ledger
 - ``ensemble_change``: metadata updates for ensemble changes and closing
 - ``recovery``: ledger recovery
-- ``reader``: reads of a range of entries
-- ``placement``: the choice of bookies
-- ``invariant``: assertions of the protocol's rules
+- ``reader``: reads a range of entries
+- ``placement``: chooses the bookies for an ensemble
+- ``invariant``: asserts the protocol's rules
 
 The asyncio layer that runs them:
 
@@ -34,13 +35,13 @@ Connections to bookies:
 The logs of a topic:
 
 - ``position``, ``log_entry``, ``log_positions``: entries and their positions
-- ``topic_record``: ownership of the topic's metadata
-- ``chain``: rollover from one ledger to the next
-- ``managed_log``: the messages, like Pulsar's managed ledger
-- ``state_log``: the topic's state
-- ``schedule_log``, ``schedule_runs``: the delayed messages
-- ``doomed_ledgers``: deletion of ledgers that were removed from a topic
-- ``warm_start``: preparation for a hand-off
+- ``topic_record``: updates the topic's metadata, for as long as this broker owns the topic
+- ``chain``: rolls over from one ledger to the next
+- ``managed_log``: stores the messages, like Pulsar's managed ledger
+- ``state_log``: stores the topic's state, such as consumers' acknowledgements
+- ``schedule_log``, ``schedule_runs``: store the delayed messages
+- ``doomed_ledgers``: deletes the ledgers that were removed from a topic
+- ``warm_start``: prepares a broker to take over a topic quickly
 
 The subpackage ``repair`` re-replicates ledgers.
 """

@@ -134,7 +134,7 @@ class AckTracker:
     def fail_slot(self, slot: int) -> None:
         """Stop waiting for acknowledgements from the failed bookie at ensemble index `slot`.
 
-        The bookie's count of unacknowledged bytes keeps growing until the bookie is replaced.
+        New entries still add to that bookie's `behind_bytes` until it is replaced.
         """
         keep = ~(1 << slot)
         self._tracked &= keep

@@ -106,10 +106,10 @@ class BookieLink:
         self._retry_at_s = 0.0
         self._last_received_s = 0.0
         self._probe_started_s: float | None = None
-        """The time at which the first request after an idle period was sent.
+        """The time at which the first request after an idle period was sent, or None once answered.
 
-        It is reset to None when the bookie sends any frame. A long wait reveals that the connection
-        died while it was idle.
+        If the bookie stays silent for long after this time, the connection has probably died while
+        it was idle.
         """
         self._handshake: ClientHandshake | None = None
         self._takes_state = False

@@ -1,21 +1,20 @@
 """Appends to a chain of ledgers: one is open at a time, and the next is created when needed.
 
+The *topic record*, which is the topic's metadata, lists the ledgers. A ledger receives entries only
+after it is listed and its predecessor is closed. So a new owner has to recover only the last
+ledger.
+
     IDLE ── first append ──▶ OPENING ── record written ──▶ WRITING
       ▲                                                      │ full, rolled, stuck, closed
       └───────────────── record written ◀── ENDING ◀─────────┘
     any state ── another owner, or the session's end ──▶ FENCED            IDLE ──▶ CLOSED
 
-Appended entries wait in one ordered queue until they are stored. The chain closes a ledger at its
-last add confirmed (LAC), by compare-and-set. Entries that are still in flight are then certainly
-not part of that ledger, and go to the next one in order. If another process closed the ledger,
-their outcome is unknown and the chain is permanently fenced (M3).
+The chain closes a ledger at its last add confirmed (LAC). Entries that are still in flight are then
+certainly not part of that ledger, and go to the next one in order. If another process closes the
+ledger first, their outcome is unknown and the chain is permanently fenced (M3).
 
-The topic record, which is the topic's metadata, lists the ledgers. A ledger receives entries only
-after it is listed and its predecessor is closed. So a new owner has to recover only the last
-ledger.
-
-While the metadata store is unavailable, the open ledger grows past its limits, because a rollover
-would block all appends until the store returns (M8).
+A rollover needs the metadata store. While the store is unavailable, the open ledger therefore grows
+past its limits (M8).
 """
 
 from __future__ import annotations
@@ -54,7 +53,7 @@ stored).
 """
 
 CLOSE_TIMEOUT_S: Final = 5.0
-"""How long `close` waits for pending entries. Entries still pending then are left out."""
+"""How long `close` waits for pending entries before it closes the ledger without them."""
 
 
 class ChainState(Enum):
@@ -117,8 +116,8 @@ class _Pending(NamedTuple):
 class _Snapshot:
     """A snapshot of a topic's state that is waiting to be written.
 
-    The snapshot already includes the oldest queued appends. `covers` is the number of those
-    appends.
+    The first `covers` appends in the queue need not be written, because the snapshot already
+    includes their changes.
     """
 
     records: Sequence[bytes]
@@ -406,8 +405,8 @@ class LedgerChain:
         """Wait until the entries in flight are stored.
 
         If the writer is blocked, return early and leave the entries for the next ledger. Waiting
-        could deadlock when the bookies are full: they need free space to store the entries, but
-        this ledger's space can be freed only after the ledger is closed.
+        could deadlock on full bookies, because this ledger must be closed before it can be deleted
+        to free space.
         """
         loop, retry_s = asyncio.get_running_loop(), self._ledgers.limits.bookies_retry_s
         while self._sent and not self._stuck and self.state is ChainState.ENDING:

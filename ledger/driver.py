@@ -257,7 +257,7 @@ class LedgerStore:
             await self._records.repository.delete(ledger_id)
 
     async def inspect(self, ledger_id: LedgerId) -> tuple[int, bytes | None]:
-        """Return the entry count and the first entry's body of a ledger that has no metadata.
+        """Return the entry count and the first entry's body of a ledger whose metadata is lost.
 
         This queries all running bookies and does not fence the ledger.
         """

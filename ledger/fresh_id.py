@@ -1,9 +1,9 @@
 """Allocates ids for new ledgers, and makes sure that the ids are not in use on bookies (R1).
 
 A metadata store that was restored from a backup would hand out used ids again. Bookies detect a
-restore and advance the id counter, but that may take a second. So the first id after each new
-connection to the metadata store is checked: it is used only if the bookies have no ledger with that
-id.
+restore and advance the id counter, but that may take a second. A restore always interrupts the
+connection to the store. So the first id after each reconnect is used only if the bookies have no
+ledger with that id.
 """
 
 from __future__ import annotations
@@ -73,11 +73,10 @@ class FreshIds:
     async def _is_seen(
         self, ledger_id: LedgerId, ensemble: Sequence[BookieId], ack_quorum: int
     ) -> bool:
-        """Return whether any bookie of the ensemble has the ledger.
+        """Return whether any bookie of the ensemble reports that it has the ledger.
 
-        Return False as soon as an ack quorum of bookies report the ledger as absent. Fewer reports
-        are enough if the remaining bookies do not respond. Raises NotEnoughBookies if no bookie
-        responds.
+        This stops waiting once `ack_quorum` bookies have reported the ledger as absent. Raises
+        NotEnoughBookies if no bookie responds.
         """
         request = ReadLacRequest(ledger_id)
         requests = [

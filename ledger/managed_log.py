@@ -1,10 +1,12 @@
-"""A topic's log: a chain of ledgers that the topic record lists, with one owner at a time.
+"""A topic's log: a chain of ledgers with one owner at a time.
 
-Opening the log claims the record by compare-and-set (CAS), recovers the ledgers that the previous
-owner left open, and records their ends by CAS. Only then does the log serve (M1). The first append,
-or a hand-off, opens a new ledger. Reads never go past the last confirmed entry. A ledger is removed
-from the list by CAS before it is deleted (M6). The first sign of another owner permanently fences
-the log and its state (M2).
+The topic's metadata, called the *topic record*, lists the ledgers and names the owner. Every change
+to it is a compare-and-set.
+
+To open the log, a broker records itself as the owner, recovers the ledgers that the previous owner
+left open, and records their sizes. Only then does the log serve (M1). Reads never go past the last
+confirmed entry. As soon as the broker notices another owner, it permanently stops writing to the
+topic (M2).
 """
 
 from __future__ import annotations
@@ -86,7 +88,9 @@ class ManagedLog(LogPositions):
         self.last_confirmed = _last_of(owned.record)
         """The position of the last stored entry, or BEFORE_FIRST if there is none."""
         self.last_append_ms = 0
-        """The wall-clock time of the last append, or 0 if unknown. The caller sets it."""
+        """The wall-clock time of the last append, or 0 if unknown. The code that appends sets
+        it.
+        """
         self._learned_bytes: dict[LedgerId, int] = {}
         self._first_ordinals: dict[LedgerId, int] = {}
         self.state = StateLog(
@@ -143,7 +147,7 @@ class ManagedLog(LogPositions):
 
     @property
     def owner(self) -> Owner:
-        """This broker, with its ownership epoch."""
+        """The topic's owner: this broker, and the epoch in which it took the topic."""
         return self._owned.owner
 
     @property
@@ -288,9 +292,6 @@ class ManagedLog(LogPositions):
 
         Each ledger is first removed from the topic's list, and then deleted (M6). In the opposite
         order, a crash could leave a deleted ledger on the list, which would look like data loss.
-
-        Ledgers are trimmed in batches. This keeps the topic record small, because the record holds
-        the id of each ledger that awaits deletion.
         """
         count = 0
         while True:
@@ -300,7 +301,11 @@ class ManagedLog(LogPositions):
                 return count
 
     async def _trim_some(self, keep_from: Position) -> list[LedgerId]:
-        """Remove one batch of the oldest ledgers from the list, and return their ids."""
+        """Remove one batch of the oldest ledgers from the topic's list, and return their ids.
+
+        The topic's metadata keeps these ids until the ledgers are deleted. Working in batches keeps
+        it small.
+        """
         gone: list[LedgerId] = []
 
         def without_consumed(record: TopicRecord) -> TopicRecord:

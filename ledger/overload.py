@@ -1,9 +1,8 @@
 """Retries adds that a bookie refused because it was overloaded.
 
-A refusal does not count as a bookie failure. Otherwise heavy load would make all bookies count as
-failed at once, and the resulting ensemble changes would add load by resending entries. A bookie
-does count as failed once it has refused an add for `overload_timeout_s`, or lags
-`slow_bookie_bytes` behind the other bookies.
+A refusal is not treated as a bookie failure at first. Under heavy load, all bookies would otherwise
+fail at once, and the ensemble changes would add even more load. The bookie fails only if it keeps
+refusing an add for `overload_timeout_s`, or falls `slow_bookie_bytes` behind the other bookies.
 """
 
 from __future__ import annotations

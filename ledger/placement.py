@@ -82,9 +82,10 @@ class Placement:
         return ring[start:] + ring[:start]
 
     def _draw(self, candidate: Candidate, median_bytes: int) -> float:
-        """Return the candidate's sort key for weighted rendezvous hashing.
+        """Return the candidate's sort key for a random choice that is weighted by free space.
 
-        A small change in free space rarely changes the resulting order.
+        The key is computed as in rendezvous hashing, so a small change in free space rarely changes
+        the order of the candidates.
         """
         digest = blake2b(f"{self._rotation}/{candidate.bookie_id}".encode(), digest_size=6).digest()
         weight = min(candidate.free_bytes / median_bytes or 1.0, _MAX_WEIGHT)
@@ -92,11 +93,11 @@ class Placement:
 
 
 def _crowding(candidate: Candidate, ensemble: Sequence[Candidate]) -> tuple[int, ...]:
-    """Return a sort key that ranks candidates by how well they spread the ensemble over racks.
+    """Return a sort key that is lowest for the candidate that best spreads the ensemble over racks.
 
-    A lower key is better. The key first counts the ensemble's bookies in the candidate's region and
-    rack. Ties go to the region and rack that were chosen longest ago. This puts neighbors in the
-    ensemble into different racks, which matters because neighbors store copies of the same entries.
+    Regions and racks with fewer of the ensemble's bookies come first. Ties go to the one that was
+    chosen longest ago. That separates neighbors in the ensemble, which store copies of the same
+    entries.
     """
     if not candidate.rack:
         return 0, 0, -1, -1

@@ -1,12 +1,11 @@
 """Reads a range of entries, as a state machine without I/O.
 
 An entry is requested from the bookies of its write set, one after the other, until one returns it.
-If the ensemble is larger than the write quorum Qw, entries are striped, and one bookie has at most
-Qw consecutive entries. The range is then split into sub-ranges of that length, called runs, which
-are read in parallel.
+If the ensemble is larger than the write quorum, no bookie has all the entries. The range is then
+split into *runs*, each short enough for one bookie to serve. The runs are read in parallel.
 
-The result is EntryNotFound only if the whole write set reports the entry as absent, and otherwise
-EntryUnknown (R16). The caller must limit the range to confirmed entries (R15).
+A failed read gives EntryNotFound if the whole write set reports the entry as absent, and
+EntryUnknown otherwise (R16). The caller must limit the range to confirmed entries (R15).
 """
 
 from __future__ import annotations

@@ -11,10 +11,9 @@ such entry" responses. Each entry found is written again, in order, to an ack qu
 ledger is closed (R12). Ensemble changes stay in memory until the metadata write that closes the
 ledger (R13).
 
-Metadata that was restored from a backup may lack the ledger's later ensembles. In that case
-recovery reads from all bookies, as if they were one write set, starting at the last known fragment.
-It writes the entries that it finds to that fragment's ensemble. If the bookies have already deleted
-the ledger, it is closed just before that fragment.
+Metadata that was restored from a backup may lack the ledger's later ensembles, so the entries could
+be on any bookie. Recovery then reads from all bookies, and copies the entries to the last known
+ensemble.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The log in which a topic stores its delayed messages, in order of arrival.
 
-One topic record lists the ledgers of both this log and the message log, so a new owner fences both
-logs. Ledgers are created on demand, so a topic without delayed messages has no ledger in this log.
+The topic's metadata lists this log's ledgers along with those of the message log, so a new owner
+fences both logs. A topic without delayed messages has no ledger in this log.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Stores a topic's delayed messages in runs. A run is a closed ledger sorted by due time.
 
-Before a run's first entry is written, the topic record lists the run as unfinished. After a crash,
-the next owner can therefore find and delete the run. A run takes effect once the record marks it as
-finished. If the run was merged from older runs, the same compare-and-set removes the older runs.
+The topic's metadata lists a new run as unfinished before its first entry is written. After a crash,
+the next owner can therefore find and delete the run. The run is used only once it is marked as
+finished. If it was merged from older runs, the same metadata write removes those.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""The log of a topic's state records, which a snapshot replaces from time to time.
+"""The log of a topic's state, such as consumers' acknowledgements.
 
-The topic record lists the state ledgers, and replay reads them in order. A snapshot is first stored
-completely in a new ledger. Only then does that ledger replace the old ledgers in the list. So after
-a crash at any moment, either the old ledgers or the snapshot are in effect (M4).
+The topic's metadata lists the log's ledgers, and a new owner replays them in order. From time to
+time, a snapshot of the state is written to a new ledger. Only when it is complete does that ledger
+replace the old ones in the list. So after a crash at any moment, either the old ledgers or the
+snapshot are in effect (M4).
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ The records stay valid after the takeover, because confirmed entries never chang
 
 
 class StateLog:
-    """The log of a topic's state.
+    """The log of a topic's state, such as consumers' acknowledgements.
 
     `ManagedLog` creates it, and fences it along with the message log.
     """
@@ -67,8 +68,8 @@ class StateLog:
     ) -> list[bytes]:
         """Recover a topic's state ledgers, and return their records.
 
-        The `read` argument caches the records that were read in advance, so they are not read
-        again. Raises RecoveryAborted or EntryUnknown.
+        `read` holds the records that `read_ahead` has already fetched, which are not read again.
+        Raises RecoveryAborted or EntryUnknown.
         """
         readers = await asyncio.gather(*(ledgers.recover(one) for one in state_ledgers))
         for reader in readers:

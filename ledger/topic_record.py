@@ -106,8 +106,8 @@ class OwnedTopic:
     ) -> OwnedTopic:
         """Become the topic's owner, with a higher epoch than all earlier owners.
 
-        `grant` describes a planned hand-off. In a hand-off, the previous owner may already have
-        recorded this broker as the new owner. In that case no metadata write is needed.
+        Pass `grant` if the previous owner is handing the topic over. That owner may already have
+        recorded this broker as its successor, which saves a metadata write.
 
         Raises NotFound if the topic does not exist. Raises LedgerFenced if the `may_take` callback
         forbids the takeover, or if another broker takes the topic first. Also raises ConnectionLoss

@@ -1,4 +1,4 @@
-"""Prepares a topic's next owner before a hand-off, so that producers wait less (M16).
+"""Prepares a broker to take over a topic from its running owner, so producers wait less (M16).
 
 The preparation fences nothing and creates no ledger, so it can be discarded at any time.
 """

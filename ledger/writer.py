@@ -9,11 +9,10 @@ In CHANGING and CLOSING, the last add confirmed (LAC) must not advance, because 
 written depends on it: a new fragment starts at LAC + 1, and a closed ledger ends at the LAC (R6,
 R14).
 
-A slot is an index into the ensemble. A failed bookie stays in its slot if there is no replacement.
-The fragment is then marked as under-replicated, and entries reach their ack quorum on the other
-bookies. The slot is filled as soon as a bookie is available, which may be the same one. Each
-replacement increments the slot's generation number, so that late replies to earlier adds are
-ignored.
+A *slot* is an index into the ensemble. A failed bookie stays in its slot until a replacement is
+available or the bookie itself is back. Meanwhile the fragment is marked as under-replicated, and
+entries reach their ack quorum on the other bookies. Each replacement increments the slot's
+`generation`, so that late replies to earlier adds are ignored.
 
 The caller does all metadata I/O, one operation at a time. It reads the metadata, calls `repair` or
 `begin_close`, executes the returned `WriteMetadata`, and reports the outcome.

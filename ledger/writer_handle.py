@@ -145,8 +145,8 @@ class LedgerWriterHandle:
     def beyond_repair(self) -> bool:
         """Whether this ledger cannot reach its ack quorum, although a new ledger could.
 
-        A bookie that reports a conflicting entry is banned from this ledger, but a new ledger may
-        use it. So this is True when an ack quorum is possible only with banned bookies.
+        This happens if the quorum needs a bookie that is banned from this ledger only. A bookie is
+        banned if it already had an entry with the same id but a different body.
         """
         core = self._core
         if core.reaches_quorum or core.state is not WriterState.OPEN:

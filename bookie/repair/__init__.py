@@ -4,8 +4,8 @@
 - ``auditor``: re-replicates the ledgers of lost and decommissioned bookies
 - ``scrubber``: verifies this bookie's entries and replaces damaged ones
 - ``disk_check``: verifies this bookie's files and index
-- ``limbo``: refills a disk that has lost data, then ends the limbo
-- ``rejoining``: fetches the entries that the bookie missed while it was away
-- ``worklist``: visits ledgers and retries those that failed
+- ``limbo``: copies entries back from other bookies after this one has lost data
+- ``rejoining``: fetches the entries that the bookie missed while it was down
+- ``worklist``: a list of ledgers to repair, with retries
 - ``status``: counters for the metrics
 """

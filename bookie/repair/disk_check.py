@@ -84,9 +84,8 @@ class DiskCheck:
         return False
 
     async def _replace_damaged_entries(self, file_id: FileId) -> None:
-        """Replace the file's damaged entries with copies from other bookies.
-
-        This includes the entries in the last fragment of an open ledger.
+        """Replace the file's damaged entries with copies from other bookies, even in open
+        ledgers.
         """
         storage = self._storage
         storage.indexer.write_all()

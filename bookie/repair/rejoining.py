@@ -12,7 +12,7 @@ from metadata.unclaimed_ledgers import UnclaimedLedgers
 
 
 class Rejoining:
-    """Catches up after this bookie was away, or after the metadata was restored from a backup.
+    """Fetches missed entries after downtime, and reports unknown ledgers after a metadata restore.
 
     Its methods raise MetadataError.
     """

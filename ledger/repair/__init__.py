@@ -1,13 +1,14 @@
 """Re-replication, which restores the missing copies of ledgers (R18).
 
-A new bookie is added to a ledger's metadata only once it has its entries. Any number of processes
-may repair the same ledger at once. ``bookie.repair`` decides which bookie does it, and when.
+A new bookie is added to a ledger's metadata only after the entries are copied to it. Any number of
+processes may repair the same ledger at once. ``bookie.repair`` decides which bookie does it, and
+when.
 
-- ``roster``: the running, expected, lost and leaving bookies
+- ``roster``: tracks which bookies are running, down or being decommissioned
 - ``plan``: decides, without I/O, which copies a ledger needs
-- ``copying``: verifies and fills one bookie's copy of a fragment
+- ``copying``: finds the entries that a bookie lacks, and copies them to it
 - ``repairer``: carries out the plan for one ledger
-- ``restored``: the checks that follow a restore of the metadata
+- ``restored``: checks for ledgers whose metadata was lost in a restore from a backup
 - ``throttle``: limits the rate of background work
 - ``limits``: settings
 - ``assembly``: creates and connects these parts

@@ -22,7 +22,7 @@ _BATCH_ENTRIES: Final = 256
 _BATCH_BYTES: Final = 1 << 20
 _SLOW_READ_S: Final = 1.0
 _MAX_SLOW_FAILURES: Final = 8
-"""How many reads may fail slowly before the source bookies of a copy count as unreachable."""
+"""The number of slow, failed reads after which copying gives up on the source bookies."""
 _FAILED_READ_BYTES: Final = 16 << 10
 """The number of bytes that the throttle charges for a failed read."""
 

@@ -161,8 +161,8 @@ def _clear_mark(index: int, metadata: LedgerMetadata, roster: Roster) -> Change 
 def _widen(metadata: LedgerMetadata, roster: Roster) -> Change | None:
     """Plan to raise the write quorum of a ledger that was created with too few bookies.
 
-    Such a ledger is not striped: every bookie stores every entry. The added bookies also get every
-    entry, and no entry is moved. So readers with the old metadata still find every entry.
+    In such a ledger every bookie stores every entry, and so will the added bookies. No entry is
+    moved, so readers with the old metadata still find every entry.
     """
     size = metadata.ensemble_size
     wanted = metadata.wanted_write_quorum - size

@@ -81,9 +81,8 @@ class Repairer:
         """Ask the ledger's writer to close the ledger, and recover the ledger after a timeout.
 
         Call this repeatedly. It raises RepairIncomplete until `close_timeout_s` has passed since
-        the first call. After that, the writer is presumed dead. Recovery fences the ledger, so it
-        is safe even if the writer is still alive. A stalled recovery by another process is taken
-        over after the same timeout.
+        the first call. It then recovers the ledger, even if another process has begun to do so.
+        Recovery fences the ledger, so it is safe even if the writer is still alive.
         """
         ledger_id, waiting = metadata.ledger_id, self._waiting_since_s
         if metadata.state is LedgerState.OPEN and not metadata.close_requested:

@@ -1,12 +1,12 @@
 """Checks that every stored ledger is accounted for after a restore of the metadata (R8, R19).
 
 Restoring the metadata from a backup loses the metadata of newer ledgers, but bookies still store
-their entries. An operator must either attach each of these orphaned ledgers to a topic (adopt it)
-or delete it (drop it).
+their entries. An operator must either attach each of these *unclaimed* ledgers to a topic, or
+delete it.
 
-Adoption asks every bookie for the ledger's entries, and trusts each reply of "no such entry". Two
-rules therefore hold until all orphaned ledgers are handled. First, a bookie that has lost data must
-not reply "no such entry". Second, no bookie may be removed from the cluster.
+To attach a ledger, all bookies are searched for its entries. That search would silently miss
+entries if a bookie had been removed, or wrongly replied "no such entry". So while unclaimed ledgers
+remain, no bookie may be removed, and a bookie that has lost data must not give that reply.
 """
 
 from __future__ import annotations
