@@ -1,23 +1,28 @@
 """Distributes a subscription's messages to its consumers.
 
-A message is in flight to at most one consumer, and every deliverable message is delivered. A *mask*
-is a bitmap that selects messages of one log entry. A consumer's *capacity* is the number of
-messages that it may be sent now.
+A message is *in flight* from its delivery until it is acknowledged or needs redelivery. It is in
+flight to at most one consumer, and every deliverable message is delivered. A *mask* is a bitmap
+that selects messages of one log entry. A consumer's *capacity* is the number of messages that it
+may be sent now.
 
-- `dispatcher`: runs delivery in turns of limited size.
+- `dispatcher`: runs delivery in *turns*, yielding to the event loop between them.
 - `mode`: the delivery rules that follow from the subscription's type.
 - `consumer_session`: the broker's side of one consumer.
-- `plain_turn`, `ordered_turn`: one turn without and with key ordering.
-- `sender`: sends messages within permits and limits.
-- `picker`: picks the next consumer, using `ring` or `failover`.
-- `in_flight`: tracks delivered, unacknowledged messages.
+- `plain_turn`: runs a turn for a subscription without key ordering.
+- `ordered_turn`: runs a turn for a subscription with key ordering.
+- `sender`: sends messages to a consumer, up to its capacity.
+- `picker`: picks the consumer for the next message.
+- `ring`: the round-robin order of consumers.
+- `failover`: chooses the active consumer of a failover subscription.
+- `in_flight`: tracks the messages in flight.
 - `outcomes`: handles acknowledgement, redelivery and dead-lettering.
 - `waiting`: tracks messages that cannot be delivered yet.
-- `entry_cache`: caches the entries of waiting messages.
-- `key_order`: keeps each key in order, using `key_phase` and `sticky_slots`.
-- `expiry`: applies the time to live.
-- `throttle`: applies the dispatch rates.
-- `dead_letter_port`: the interface to the dead-letter topic.
+- `entry_cache`: caches the log entries of waiting messages.
+- `key_order`, `key_phase`: keep messages with the same key in order.
+- `sticky_slots`: assigns keys to consumers by hash.
+- `expiry`: skips messages whose time to live has passed.
+- `throttle`: enforces the dispatch rate limits.
+- `dead_letter_port`: the interface for sending messages to the dead-letter topic.
 - `subscription_stats`: statistics, and the reasons why delivery is blocked.
 - `masks`: helper functions for masks.
 """

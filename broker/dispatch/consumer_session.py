@@ -30,7 +30,7 @@ SPARE_BEGUN = 64
 
 
 class ConsumerHost(Protocol):
-    """The interface of a subscription that its consumers use."""
+    """The members of `Subscription` that `ConsumerSession` uses."""
 
     name: str
     dispatcher: Dispatcher
@@ -145,17 +145,13 @@ class ConsumerSession:
         """
         self.delivered_messages = 0
         self.unacknowledged = 0
-        """Number of messages in flight to this consumer.
-
-        `held` has the entries of these messages. The module `broker.dispatch.in_flight` updates
-        this count and `held`.
-        """
+        """Number of messages delivered to this consumer and not yet acknowledged."""
         self.held: dict[tuple[int, int], None] = {}
         self.reports_begun = False
-        """Whether the client tells the broker when its application starts to process a message.
+        """Whether the client can report that its application has started to process a message.
 
-        The client does this only for messages that may have crashed an earlier consumer. The same
-        flag shows that the client can resume its session after a reconnect, using `return_token`.
+        The broker uses these reports to find messages that crash consumers. Such a client can also
+        resume its session after a reconnect, by presenting `return_token`.
         """
         self.return_token = ""
         self.lost_access = False
@@ -198,8 +194,7 @@ class ConsumerSession:
         """Whether the client may delay acknowledgements to send them in groups.
 
         This is false with key ordering, because a message often cannot be sent until an earlier
-        message is acknowledged. Even if this is true, the broker can end the delay with the event
-        ACKNOWLEDGE_AT_ONCE.
+        message is acknowledged.
         """
         return not self._subscription.dispatcher.mode.ordered
 
@@ -251,9 +246,8 @@ class ConsumerSession:
     def begin(self, positions: Sequence[MessagePosition]) -> None:
         """Record that the application has started to process these messages.
 
-        The broker uses this record to find out which message crashes consumers. If this consumer
-        crashes, a recorded message counts as failed, provided that the message may also have
-        crashed an earlier consumer.
+        If this consumer crashes, the broker uses the record to work out which message caused the
+        crash.
         """
         if len(self.begun) > 2 * len(self.held) + SPARE_BEGUN:
             self.begun = {key: mask for key, mask in self.begun.items() if key in self.held}

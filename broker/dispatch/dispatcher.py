@@ -37,7 +37,7 @@ TURN_BYTES = 1 << 20
 
 
 class DispatchHost(SenderHost, OutcomeHost, FilterHost, Protocol):
-    """The interface of a subscription that the dispatcher and its parts use."""
+    """The members of `Subscription` that `Dispatcher` and its helper classes use."""
 
     def may_dispatch(self) -> bool: ...
 
@@ -46,9 +46,10 @@ class DispatchHost(SenderHost, OutcomeHost, FilterHost, Protocol):
 
 
 class Dispatcher:
-    """Delivers one subscription's messages.
+    """Delivers one subscription's messages to its consumers.
 
-    `tracked` is false for readers, which have no acknowledgements or redeliveries.
+    Pass `tracked=False` for a reader. A reader never acknowledges, so its messages are not tracked
+    after delivery.
     """
 
     def __init__(
@@ -129,10 +130,10 @@ class Dispatcher:
 
     @property
     def has_untracked(self) -> bool:
-        """Whether the dispatcher has stopped tracking some in-flight messages to save memory.
+        """Whether the dispatcher has stopped tracking some unacknowledged messages to save memory.
 
-        Untracked messages are not lost. If their consumer leaves, dispatch restarts from the cursor
-        and delivers them again.
+        These messages are not lost. If their consumer leaves, dispatch restarts from the
+        subscription's first unacknowledged message.
         """
         return self.sender.has_untracked
 
@@ -234,7 +235,7 @@ class Dispatcher:
         self.schedule()
 
     def offer_all(self) -> None:
-        """Schedule dispatch after a limit has changed, since any consumer may now have capacity."""
+        """Schedule dispatch to all consumers. Call this after a delivery limit has changed."""
         for consumer in self.consumers:
             self.sender.picker.offer(consumer)
         self.schedule()

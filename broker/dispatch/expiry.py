@@ -1,9 +1,9 @@
-"""Expires a subscription's messages when they are about to be delivered.
+"""Expires a subscription's messages when they are about to be delivered or redelivered.
 
-A message expires after its own time to live or the topic's, whichever is shorter, counted from when
-it was appended. It is then skipped and durably acknowledged. With the policy `dead_letter_expired`,
-it is dead-lettered first. Messages in flight are checked only if they are redelivered. Messages
-that reached `max_deliveries` always go to the dead-letter topic. Readers get every stored message.
+A message expires after its own time to live or the topic's, whichever is shorter. The time counts
+from when the message was appended. An expired message is acknowledged without being delivered. It
+is first copied to the dead-letter topic if the policy `dead_letter_expired` is set, or if it has
+reached `max_deliveries`. Messages never expire for readers.
 
 Append times never decrease, so setting a clock back makes messages expire late, never early.
 """
@@ -29,7 +29,7 @@ EXPIRED = "expired"
 
 
 class ExpiryHost(Protocol):
-    """The interface of a subscription that `Expiry` uses."""
+    """The members of `Subscription` that `Expiry` uses."""
 
     name: str
     durable: bool

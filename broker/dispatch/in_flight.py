@@ -59,8 +59,8 @@ class InFlightEntry:
 class InFlightEntries:
     """One subscription's entries that are delivered, but not fully acknowledged.
 
-    `on_capacity` is called when a full consumer's number of in-flight messages falls, so that
-    dispatch can try that consumer again.
+    `on_capacity` is called when a consumer was at its limit of unacknowledged messages and now has
+    fewer. Dispatch can then try that consumer again.
     """
 
     def __init__(self, on_capacity: Callable[[ConsumerSession], None]) -> None:

@@ -1,14 +1,13 @@
-"""Keeps the messages of each key in order, and each key at one consumer at a time.
+"""Keeps messages with the same key in order.
 
-There are two independent rules:
+There are two independent options:
 
-- `sticky`: a key goes to the consumer that owns its hash slot. When the owner changes, later
-  messages of the key wait until the former owner has none in flight (see `key_phase`).
-- `hold`: after a message fails, later messages of its key wait until it is acknowledged.
+- `sticky`: each key is hashed to a slot, and its messages go to the consumer that owns the slot.
+  When the owner changes, they wait until the former owner has finished its messages with that key.
+- `hold`: after a message fails, later messages with the same key wait until it is acknowledged.
 
-State is kept per key, so two keys of one slot never block each other. It is kept only for keys with
-in-flight, waiting or failed messages. This module does no I/O. The caller reports events and asks
-where messages may go.
+State is kept per key, so two keys in the same slot never block each other. This module does no I/O:
+the caller reports events, and asks which consumer may get a message.
 """
 
 from __future__ import annotations
@@ -281,7 +280,7 @@ class KeyOrder(Generic[C, T]):
             self._put_back(state, first + index, token, failed=failed, now=now)
 
     def kept(self, first: int, keys: Keys, mask: int, token: T, *, failed: bool, now: bool) -> None:
-        """Record that messages need redelivery, like `returned`, but for messages not in flight."""
+        """Queue messages for redelivery, like `returned`, when they are not in flight."""
         for index in set_bits(mask):
             key = keys[index]
             if key is not None:
@@ -382,7 +381,7 @@ class KeyOrder(Generic[C, T]):
             self._states.pop(state.key, None)
 
     def _mark_ready(self, state: KeyState[C, T]) -> None:
-        """Add the key to the queue of its next message's consumer. Skip a blocked key."""
+        """Queue the key for the consumer that may get its next message. Skip a blocked key."""
         target = self._target(state)
         if target is not NOWHERE:
             entry = (*_rank(state), state)

@@ -15,7 +15,7 @@ class Phase(IntEnum):
     FLOWING = auto()
     """Messages of the key are in flight to the key's owner, which also gets later messages."""
     DRAINING = auto()
-    """Messages of the key are in flight to a consumer that does not own the key.
+    """Messages of the key are in flight to a consumer that is not the key's current owner.
 
     Later messages of the key wait until that consumer has finished with the earlier messages.
     """

@@ -1,4 +1,4 @@
-"""Bitmaps over the messages of an entry."""
+"""Helpers for masks. A mask is a bitmap in which bit i selects message i of a log entry."""
 
 from __future__ import annotations
 

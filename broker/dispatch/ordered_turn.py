@@ -26,15 +26,11 @@ class Unrouted(NamedTuple):
 
 
 class OrderedTurn:
-    """Dispatches messages while keeping each key in order.
+    """Dispatches messages while keeping messages with the same key in order.
 
-    Waiting messages with a key are sent first, then waiting messages without a key, then new
-    messages. Up to `look_ahead_messages` messages of blocked keys are queued, so that other keys
-    can continue.
-
-    A consumer that accepts no messages can stall the subscription. If a stall lasts for
-    `idle_owner_s` with nothing in flight, the waiting messages go to other consumers. The callback
-    `wake_in` schedules dispatch after the given number of seconds.
+    Waiting messages are sent before new messages. If a key is blocked, its messages are queued so
+    that other keys can continue. The setting `look_ahead_messages` limits how many are queued. The
+    callback `wake_in` schedules dispatch after the given number of seconds.
     """
 
     def __init__(
@@ -145,7 +141,8 @@ class OrderedTurn:
     def _bypass_idle_owners(self, now_s: float) -> None:
         """Send waiting messages to another consumer if their key's owner accepts no messages.
 
-        Otherwise a consumer without permits could stall the whole subscription.
+        This happens after `idle_owner_s` with nothing in flight. Without it, one consumer that has
+        no permits could stall the whole subscription.
         """
         sender, order = self._sender, self._order
         if sender.in_flight.messages or order.first_of_all() is None:

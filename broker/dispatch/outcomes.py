@@ -45,19 +45,19 @@ class Failure:
 
 
 LEFT = Failure(holds=False)
-"""The consumer left. Its messages count as failed, but do not block later messages."""
+"""The outcome for messages whose consumer left. They count as failed, but block no others."""
 LOST = Failure(counted=False, holds=False, suspect=True)
-"""The consumer's connection was lost.
+"""The outcome for messages whose consumer lost its connection.
 
-Any of the consumer's messages may have crashed it. The messages do not count as failed, because the
+Any of these messages may have crashed the consumer. They do not count as failed, because the
 application may never have seen them.
 """
 UNUSED = Failure(counted=False, holds=False)
-"""The messages were only prefetched, so they do not count as failed."""
+"""The outcome for messages that were only prefetched. They do not count as failed."""
 
 
 class OutcomeHost(Protocol):
-    """The interface of a subscription that `OutcomeHandler` uses."""
+    """The members of `Subscription` that `OutcomeHandler` uses."""
 
     name: str
     epoch: int
@@ -98,7 +98,7 @@ class OutcomeHandler:
         self._dead_lettering: dict[Key, int] = {}
         """For each entry, a bitmap of the messages that are being dead-lettered.
 
-        `Dispatcher.restart` does not clear this.
+        The bitmaps survive `Dispatcher.restart`, which does not stop the dead-lettering.
         """
         self._closed = False
 
@@ -151,9 +151,9 @@ class OutcomeHandler:
     def take_back_lost(self, consumer: ConsumerSession) -> None:
         """Queue the messages of a disconnected or unresponsive consumer for redelivery.
 
-        Any of these messages may have crashed the consumer, so they are marked as suspects (see
-        `broker.state.suspects`). A message counts as failed only if it was already a suspect and
-        the application had started to process it.
+        Any of these messages may have crashed the consumer, so they are marked as suspects. A
+        message's redelivery count is incremented only if it was a suspect before, and the
+        application had started to process it.
         """
         if consumer.lost_access:
             self.take_all_back(consumer)
@@ -391,7 +391,10 @@ class OutcomeHandler:
     # --- settling
 
     def span_of(self, key: Key) -> tuple[int, int] | None:
-        """Return an entry's first offset and message count, or None if the entry is not tracked."""
+        """Return the offset of an entry's first message, and the entry's number of messages.
+
+        Return None if none of the entry's messages is in flight or waiting.
+        """
         known = self._in_flight.entries.get(key) or self._waiting.entries.get(key)
         return None if known is None else (known.first_ordinal, known.count)
 
@@ -423,9 +426,9 @@ class OutcomeHandler:
             self._withdraw(self._waiting.settle_below(floor))
 
     def settle_range(self, first: int, end: int) -> None:
-        """Drop the waiting messages with offsets in `range(first, end)`.
+        """Stop tracking the waiting messages with offsets in `range(first, end)`.
 
-        Messages in flight are kept.
+        Messages in flight are not affected.
         """
         if self._waiting.entries:
             self._withdraw(self._waiting.settle_range(first, end))

@@ -50,7 +50,7 @@ class PlainTurn:
         return True
 
     def _queue_redelivered(self, entry: StoredEntry, mask: int) -> None:
-        """Queue an entry for redelivery, because it has messages that failed on another broker."""
+        """Queue messages that were just read from the log, but have failed before."""
         sender, found = self._sender, []
         for part, history in sender.host.counts.split(entry.first_ordinal, mask) if mask else ():
             if not self._outcomes.defer_if_needed(entry, part, None, history):

@@ -65,7 +65,7 @@ EXPIRED_COST_BYTES = 1_000
 
 
 class SenderHost(Protocol):
-    """The interface of a subscription that a sender uses."""
+    """The members of `Subscription` that `Sender` uses."""
 
     cursor: Cursor
     epoch: int
@@ -233,10 +233,10 @@ class Sender:
 
     @property
     def _may_untrack(self) -> bool:
-        """Whether the records of the oldest in-flight entries may be dropped to save memory.
+        """Whether the dispatcher may stop tracking its oldest in-flight entries to save memory.
 
-        This requires a single consumer, no key ordering and no limit on unacknowledged messages. No
-        message is lost, because dispatch restarts from the cursor when that consumer leaves.
+        No message is lost: when the consumer leaves, dispatch restarts from the first
+        unacknowledged message.
         """
         return (
             self._consumer_bound == NO_BOUND and self.mode.single_consumer and not self.mode.ordered
@@ -286,9 +286,9 @@ class Sender:
         return self.redeliveries
 
     def in_message_order(self, pieces: list[Piece]) -> list[Piece]:
-        """Put one entry's groups of messages in message order, splitting groups as needed.
+        """Sort one entry's pieces by message offset, splitting pieces that interleave.
 
-        This is done only if the subscription's type requires delivery in order.
+        If the subscription's type does not require ordered delivery, return the pieces unchanged.
         """
         if not self.mode.in_order or len(pieces) < 2:
             return pieces

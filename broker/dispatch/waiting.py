@@ -126,7 +126,7 @@ class Waiting:
     def entry(
         self, key: Key, first_ordinal: int, count: int, keys: Sequence[str | None] | None
     ) -> WaitingEntry:
-        """Return the waiting entry with this key, creating the entry if needed.
+        """Return the `WaitingEntry` for the log entry `key`, creating it if needed.
 
         The caller must then add messages, so that the entry is not left empty.
         """

@@ -1,18 +1,19 @@
-"""Publishes dead letters and redriven messages to topics that any broker may own.
+"""Copies messages to other topics, for dead-lettering and redrive.
 
-A copy is published like a client's message, with lookup, resends and deduplication. It is durable
-before the original is acknowledged.
+A *redrive* moves dead letters back to their original topics. A copy is published like a client's
+message, so any broker may own the target topic. The original is acknowledged once the copy is
+durable.
 
 Modules, in reading order:
 
-- `forward_queue`: forwards one subscription's messages to one topic, exactly once
-- `batch`: the pending messages of a queue, and its next batch
-- `copies`: copies messages and encodes them as a new batch
-- `partitions`: routes messages to the partitions of the target
-- `topic_queues`: all forward queues of one topic
-- `dead_letters`: sends failed messages to the dead-letter topic
-- `redrive`: moves dead letters back to their topics
-- `port`: the interface for publishing to other topics
-- `sdk_forwarder`: implements that interface with the SDK
-- `byte_budget`: limits the memory that all queues use for batches
+- `forward_queue`: moves one subscription's messages to one target topic, exactly once.
+- `batch`: the messages that wait to be copied, and the next batch of copies.
+- `copies`: copies messages and encodes them as a new batch.
+- `partitions`: routes messages to the partitions of the target topic.
+- `topic_queues`: holds the `ForwardQueue` objects of one source topic.
+- `dead_letters`: sends failed messages to the dead-letter topic.
+- `redrive`: runs a redrive.
+- `port`: the `Forwarder` interface, which publishes to other topics.
+- `sdk_forwarder`: implements `Forwarder` with the client SDK.
+- `byte_budget`: limits the total memory for batches of copies.
 """

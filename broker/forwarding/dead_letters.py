@@ -27,15 +27,15 @@ from magnetar.message_id import MessageId
 from magnetar.topic import TopicName
 
 MAX_DEFAULT_TOPICS = 2
-"""How many default dead-letter topics a message may pass through under one subscription name.
+"""Limits how often a message moves on to a new, automatically named dead-letter topic.
 
-Without this limit, a pattern subscription that matches its own dead-letter topics would create new
-dead-letter topics forever.
+The count is per subscription name. Without this limit, a pattern subscription that matches its own
+dead-letter topics would create new dead-letter topics forever.
 """
 
 
 class DeadLetterSource(QueueHost, Protocol):
-    """The subscription interface that dead-lettering uses."""
+    """The members of `Subscription` that `TopicDeadLetters` uses."""
 
     dead_lettered_messages: int
     """The number of messages dead-lettered since the topic was loaded."""
@@ -49,7 +49,7 @@ class DeadLetterSource(QueueHost, Protocol):
 
 
 class DeadLetterHost(Protocol):
-    """The topic interface that dead-lettering uses."""
+    """The members of `Topic` that `TopicDeadLetters` uses."""
 
     @property
     def name(self) -> str: ...

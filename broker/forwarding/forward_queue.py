@@ -71,7 +71,7 @@ class ForwardCounters:
 
 
 class QueueHost(Protocol):
-    """The subscription interface that a forward queue uses."""
+    """The members of `Subscription` that `ForwardQueue` uses."""
 
     name: str
     durable: bool
@@ -105,7 +105,7 @@ class EntrySource(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class ForwardContext:
-    """The resources that all forward queues of a broker share."""
+    """The resources that all `ForwardQueue` objects of a broker share."""
 
     forwarder: Forwarder
     budget: ByteBudget
@@ -149,7 +149,9 @@ class ForwardQueue:
         self._sending = 0
         self._producer: ForwardProducer | None = None
         self._released = False
-        """Whether the last producer may be reused, because it was released without an error."""
+        """Whether the last producer was returned to the pool without an error, and may be
+        reused.
+        """
         self._wakeup = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self._closed = False
@@ -201,9 +203,9 @@ class ForwardQueue:
     def take_all(self) -> list[Piece]:
         """Remove and return the pending messages, so that another queue can send them.
 
-        Return nothing while the arrival of the last batch is unconfirmed, because the other queue
-        could send that batch a second time. If the target topic is gone, confirmation is
-        impossible, so the messages are returned anyway.
+        Return nothing while it is unknown whether the last batch arrived, because the other queue
+        could duplicate that batch. The exception is a target topic that is gone: the outcome can
+        then never be checked, so the messages are returned.
         """
         plan = self.plan
         if plan is not None:
@@ -526,7 +528,7 @@ class ForwardQueue:
             self._kept_bytes -= len(body.body)
 
     def _forget(self, queued: QueuedEntry) -> None:
-        """Drop the cached entry."""
+        """Remove the entry's body from the queue's cache."""
         if queued.body is not None:
             self._kept_bytes -= len(queued.body.body)
             queued.body = None

@@ -1,9 +1,8 @@
-"""Moves dead letters back to their original topics, in one pass over a dead-letter topic.
+"""Moves dead letters back to their original topics. This operation is called a *redrive*.
 
-Progress is stored in a subscription on the dead-letter topic, usually `redrive`. Each message is
-published exactly once and then acknowledged in that subscription, even across crashes. So an
-interrupted redrive continues where it stopped when it is started again. Messages that the filter
-rejects stay where they are.
+Each message is published exactly once, and then acknowledged in a subscription on the dead-letter
+topic. That subscription stores the progress, so an interrupted redrive continues where it stopped
+when it is started again. If the request has a filter, only matching messages are moved.
 """
 
 from __future__ import annotations
@@ -84,7 +83,7 @@ class RedriveLabels:
 
 
 class RedriveHost(Protocol):
-    """The interface of the dead-letter topic that a redrive uses."""
+    """The members of `Topic` that `Redrive` uses."""
 
     log: TopicLog
     forward_queues: TopicQueues
@@ -108,7 +107,10 @@ async def _permit_all(_: TopicName) -> None:
 
 
 class Redrive:
-    """One pass over a dead-letter topic. `run` may be cancelled at any time."""
+    """Moves the messages of a dead-letter topic back to their original topics.
+
+    `run` may be cancelled at any time.
+    """
 
     def __init__(
         self,

@@ -14,7 +14,7 @@ from broker.forwarding.partitions import PartitionRoutes
 
 
 class QueuesHost(Protocol):
-    """The topic interface that `TopicQueues` uses."""
+    """The members of `Topic` that `TopicQueues` uses."""
 
     @property
     def name(self) -> str: ...

@@ -1,11 +1,11 @@
-"""Takes a producer's batches into the log, and returns their receipts.
+"""Appends producers' batches to the log, and returns a receipt for each batch.
 
 - `publishing`: validates, deduplicates and appends batches.
 - `producer_session`: the broker's side of one producer.
-- `producer_admission`: admits producers according to their access modes.
-- `resends`: settles the receipts of duplicate batches.
-- `delayed_intake`: passes delayed batches to the schedule.
-- `publish_gate`: stops publishing after termination or above the backlog quota.
-- `throttle`: enforces the publish rate.
-- `storage_watch`: reports to producers why writes are blocked.
+- `producer_admission`: decides which producers may connect, such as only one exclusive producer.
+- `resends`: answers a duplicate batch with the message ids of the original.
+- `delayed_intake`: stores batches that are to be delivered at a later time.
+- `publish_gate`: stops publishing if the topic is terminated or exceeds its backlog quota.
+- `throttle`: enforces the publish rate limit.
+- `storage_watch`: tells producers why their writes are blocked.
 """

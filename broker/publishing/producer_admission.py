@@ -1,7 +1,7 @@
-"""Admits producers to one topic, and records durably which exclusive producer may reconnect.
+"""Admits producers to one topic, according to the rules in `broker.state.producer_access`.
 
-The admission rules are in `broker.state.producer_access`. This module applies them, and makes each
-producer wait until its turn has come and the record is durable.
+The identity of an exclusive producer is stored durably, so that the producer can regain its access
+after a reconnect.
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ class ProducerAdmission:
                 raise
             raise ConnectionFailed(
                 "the topic is briefly reserved for a producer that is reconnecting with new"
-                f" credentials (setting exclusive_return_s): {error}; try again"
+                f" credentials (setting exclusive_return_s); try again (cause: {error})"
             ) from None
         try:
             if entered.fenced:
@@ -152,7 +152,7 @@ class ProducerAdmission:
                 turn.set_result(None)
 
     def _record(self) -> None:
-        """Write the access record if it changed."""
+        """Store which producer has exclusive access, if that has changed."""
         record = self._access.record
         if record == self._last_written or self._close_error is not None:
             return
@@ -167,7 +167,7 @@ class ProducerAdmission:
         self._write(record, written)
 
     async def _durable(self) -> None:
-        """Wait until the current access record is durable. Do not wait for later records."""
+        """Wait until all changes to exclusive access so far are durable."""
         if self._writing is not None:
             error = await asyncio.shield(self._writing)
             if error is not None:

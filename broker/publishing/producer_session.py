@@ -20,7 +20,7 @@ _log = logging.getLogger(__name__)
 
 
 class PublishHost(Protocol):
-    """The part of `Publishing` that a producer session uses."""
+    """The members of `Publishing` that `ProducerSession` uses."""
 
     @property
     def name(self) -> str: ...

@@ -20,7 +20,7 @@ Refuse = Callable[[MagnetarError], None]
 
 
 class Quota(Protocol):
-    """The part of a backlog quota that affects producers."""
+    """The members of a topic's backlog quota that `PublishGate` uses."""
 
     @property
     def holds(self) -> bool:

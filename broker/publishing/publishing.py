@@ -1,6 +1,7 @@
-"""Manages a topic's producers, and takes their batches into the log.
+"""Manages a topic's producers, and appends their batches to the log.
 
-A batch is validated, checked for duplicates, appended, and acknowledged once Qa bookies hold it.
+A batch is validated, checked for duplicates and appended. It is acknowledged once an ack quorum of
+bookies has stored it.
 """
 
 from __future__ import annotations
@@ -75,7 +76,7 @@ class TopicCounters:
 
 
 class PublishingHost(Protocol):
-    """The part of a topic that `Publishing` uses."""
+    """The members of `Topic` that `Publishing` uses."""
 
     policies: TopicPolicies
     publish_gate: PublishGate
@@ -284,10 +285,10 @@ class Publishing:
     async def _take_name(
         self, session: ProducerSession, *, new_epoch: bool, permanently: bool
     ) -> None:
-        """Replace any older session with the same producer name.
+        """Register the session under its producer name, ending any older session with that name.
 
-        This waits until the older session's batches and the new producer epoch are durable. On
-        failure, the new session is closed with `close(permanently=permanently)`.
+        Wait until the older session's batches and the new producer epoch are durable. If this
+        fails, the new session is closed, and `permanently` is passed to its `close` method.
         """
         name, source = session.producer_name, session.source
         before = self.producers.pop(name, None)
@@ -583,11 +584,11 @@ class Publishing:
 
 
 def _taken_over(name: str, same_producer: bool) -> MagnetarError:
-    """Return the error for a session that has been replaced by a newer session.
+    """Return the error for a session that was replaced by a newer session with the same name.
 
-    The error is retryable if both sessions belong to the same producer. The reason is that an
-    abandoned connection attempt can reach the broker late, and replace the client's current
-    session. The client must then be able to reconnect.
+    If another producer took the name, the error is ProducerFenced. If both sessions belong to the
+    same producer, the error is retryable: the newer session may be just a stale connection attempt
+    that arrived late.
     """
     if same_producer:
         return ConnectionFailed(

@@ -1,9 +1,9 @@
 """Serves pull consumers, which fetch messages call by call instead of keeping a stream open.
 
-Fetched messages are leased to the consumer for a limited time. To its subscription, each pull
-session is an ordinary consumer.
+Fetched messages are *leased*: they are redelivered unless the consumer acknowledges them in time. A
+subscription treats a pull consumer like any other consumer.
 
-- `pull_sessions`: a topic's pull consumers, their limits and the expiry of leases.
+- `pull_sessions`: manages a topic's pull consumers, and expires their leases.
 - `pull_session`: one pull consumer and its leases.
 - `pull_trim`: trims a response to the requested size.
 """

@@ -1,8 +1,8 @@
-"""One pull consumer, which has permits only while a call is waiting.
+"""One pull consumer. The dispatcher sends it messages only while a pull call is waiting.
 
-The messages that a call returns are leased. When a lease expires, its messages count as failed and
-are redelivered to any consumer. Messages collected for a cancelled call are redelivered without
-counting as failed.
+The returned messages are leased to the client for a limited time. When a lease expires, its
+messages count as failed and are redelivered. If a call is cancelled, its messages are redelivered
+without counting as failed.
 """
 
 from __future__ import annotations

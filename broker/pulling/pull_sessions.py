@@ -45,7 +45,7 @@ class PullResult:
 
 
 class PullHost(Protocol):
-    """The interface of a topic that its pull sessions use."""
+    """The members of `Topic` that `PullSessions` uses."""
 
     @property
     def name(self) -> str: ...

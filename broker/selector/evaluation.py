@@ -49,7 +49,10 @@ Truth = bool | None
 
 
 class Fields(Protocol):
-    """Access to a message's properties and fields. Both methods return None for a missing value."""
+    """Gives a filter access to a message's properties and built-in fields, such as its key.
+
+    Both methods return None for a missing value.
+    """
 
     def property(self, name: str) -> str | None: ...
 

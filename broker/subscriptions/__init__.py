@@ -2,19 +2,20 @@
 
 Delivery itself is in `broker.dispatch`.
 
-- `subscription`: one subscription, which holds the other parts together.
-- `view`: the interface through which those parts use the subscription.
+- `subscription`: the `Subscription` class. Most other modules here are its helpers.
+- `view`: the members of `Subscription` that the helpers use.
 - `acknowledging`: applies acknowledgements and makes them durable.
 - `start`: chooses the start position of a new subscription.
-- `agreement`: decides which consumer may set the filter and the options.
-- `subscription_filter`, `subscription_options`: the stored filter and options.
-- `absences`: keeps the messages of a consumer that may reconnect.
-- `expected_consumers`: counts the consumers that may reconnect.
+- `agreement`: checks a joining consumer's settings against the subscription's settings.
+- `subscription_filter`: the stored message filter.
+- `subscription_options`: the stored options for failed messages.
+- `absences`: reserves a disconnected consumer's messages while it may still reconnect.
+- `expected_consumers`: counts the disconnected consumers that may reconnect.
 - `backlog`: skips, clears or expires the backlog on request.
-- `backlog_expiry`: applies the time to live to an idle backlog.
-- `dead_letter_recovery`: finishes the dead-lettering of an earlier owner.
-- `bounds`: detects and logs the limits that a subscription reaches.
+- `backlog_expiry`: expires old messages when no consumer is reading them.
+- `dead_letter_recovery`: finishes dead-lettering that the topic's previous broker began.
+- `bounds`: logs a warning when a limit blocks delivery.
 - `subscription_report`: builds a subscription's statistics.
-- `broadcast_groups`: the names of broadcast groups and their members.
-- `by_name`: a topic's subscriptions by name.
+- `broadcast_groups`: names the subscriptions of groups in which every member gets every message.
+- `by_name`: looks up a topic's subscriptions by name.
 """

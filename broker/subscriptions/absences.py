@@ -1,15 +1,11 @@
-"""Keeps the unacknowledged messages of disconnected consumers, in case they reconnect.
+"""Reserves the unacknowledged messages of a disconnected consumer for a grace period.
 
-During a grace period, no other consumer gets these messages. A reconnecting consumer lists the
-messages that its application is processing, and keeps them. Its other messages were only
-prefetched, and are redelivered. No redelivery count is incremented.
+If the consumer reconnects in time, it keeps the messages that its application is processing. Its
+prefetched messages are redelivered without counting as failed. If it does not reconnect, all its
+messages are redelivered, and are suspected of having crashed it (see `broker.state.suspects`).
 
-If a consumer does not reconnect in time, one of its messages may have crashed it. All its messages
-are therefore marked as suspects (see `broker.state.suspects`). A message counts as failed only if
-it was already a suspect and the application had started to process it.
-
-A consumer whose credentials expired gets a grace period even if it has no messages. It remains the
-exclusive or active consumer during that period.
+A consumer whose credentials expired gets a grace period even if it has no messages. This lets it
+remain the exclusive or active consumer while it renews them.
 """
 
 from __future__ import annotations

@@ -32,7 +32,7 @@ InvalidArgument if the position is invalid.
 
 
 class AcknowledgingHost(Protocol):
-    """The interface of a subscription that `Acknowledging` uses."""
+    """The members of `Subscription` that `Acknowledging` uses."""
 
     name: str
     durable: bool

@@ -1,9 +1,8 @@
 """Decides which filter and options a subscription has after a consumer joins.
 
-If no other consumer is connected or expected to reconnect, the new consumer's settings replace the
-stored settings. This holds even if the consumer only uses the defaults. Otherwise the new consumer
-must request the stored filter, and must either omit the options or request the stored options. A
-reconnecting consumer never changes the settings.
+A new consumer's settings replace the stored settings if no other consumer is connected or expected
+to reconnect. Otherwise the consumer's filter must match the stored filter, and any options that it
+sets must match the stored options. A reconnecting consumer never changes the settings.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from metadata.subscriptions import SubscriptionSettings
 
 
 class JoinedSubscription(Protocol):
-    """The subscription that a consumer joins."""
+    """The members of `Subscription` that `agreed_settings` uses."""
 
     name: str
     kind: SubscriptionKind

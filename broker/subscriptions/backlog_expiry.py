@@ -1,10 +1,8 @@
 """Expires the backlog of subscriptions whose consumers are absent or stuck.
 
-Normally messages expire on delivery (see `broker.dispatch.expiry`). This module periodically scans
-the oldest unacknowledged messages. The log is sorted by append time, so a binary search finds the
-messages that are older than the topic's time to live. For messages with their own time to live, the
-scan reads from the start of the backlog to the first unexpired message. The number of reads per
-scan is limited.
+Normally a message's time to live is checked on delivery (see `broker.dispatch.expiry`). When
+nothing is delivered, expired messages would stay forever. This module therefore scans the oldest
+unacknowledged messages periodically, with a limited number of reads per scan.
 """
 
 from __future__ import annotations
@@ -29,7 +27,7 @@ READ_BYTES = 1 << 20
 
 
 class BacklogHost(ExpiryHost, Protocol):
-    """The interface of a subscription that `BacklogExpiry` uses."""
+    """The members of `Subscription` that `BacklogExpiry` uses."""
 
     @property
     def backlog_messages(self) -> int: ...
@@ -93,8 +91,6 @@ class BacklogExpiry:
 
     async def run_without_consumers(self) -> int | None:
         """Scan the backlog of a subscription without consumers for expired messages.
-
-        Unlike `run`, this method also rescans if the cursor has moved since the last scan.
 
         Return the wall-clock time of the next scan in milliseconds, or 0 if the next scan should
         happen soon. Return None if no scan is needed until the backlog changes.

@@ -1,4 +1,4 @@
-"""Broadcast groups, in which each member is a subscription with its own cursor."""
+"""Broadcast groups, in which every member gets every message through its own subscription."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Finishes the dead-lettering that the topic's previous broker left incomplete.
 
-It covers the messages that reached `max_deliveries`. It runs when the topic is loaded, whether or
-not the subscription has consumers.
+When the topic is loaded, all messages that have reached `max_deliveries` are dead-lettered, even if
+the subscription has no consumers.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ READ_ENTRIES = 100
 
 
 class RecoveryHost(Protocol):
-    """The interface of a subscription that `DeadLetterRecovery` uses."""
+    """The members of `Subscription` that `DeadLetterRecovery` uses."""
 
     cursor: Cursor
     counts: RedeliveryCounts

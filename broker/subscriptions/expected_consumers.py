@@ -19,7 +19,7 @@ from tenants.policies import TopicPolicies
 
 
 class ExpectedConsumersHost(Protocol):
-    """The interface of a subscription that `ExpectedConsumers` uses."""
+    """The members of `Subscription` that `ExpectedConsumers` uses."""
 
     name: str
     kind: SubscriptionKind

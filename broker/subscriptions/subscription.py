@@ -75,7 +75,7 @@ from tenants.policies import TopicPolicies
 
 
 class SubscriptionHost(Protocol):
-    """The interface of a topic that a subscription uses."""
+    """The members of `Topic` that `Subscription` uses."""
 
     policies: TopicPolicies
     dispatch_rate: RateQueue
@@ -158,9 +158,8 @@ class Subscription:
         self.start = floor
         """The message offset at which the subscription started.
 
-        From this offset on, an acknowledged message was really consumed. Earlier messages also
-        count as acknowledged, but may never have been delivered. If the true start is unknown, a
-        later offset is used.
+        The cursor treats earlier messages as acknowledged, although they may never have been
+        delivered. If the true start is unknown, this is a later offset.
         """
         self.counts = RedeliveryCounts(recorded=durable)
         self.epoch = 0
@@ -184,14 +183,17 @@ class Subscription:
         self.absences = Absences(self)
         self.expected = ExpectedConsumers(self)
         self.delete_record: Callable[[], Awaitable[None]] | None = None
-        """A function that deletes the subscription's metadata record.
+        """A function that deletes the subscription from the metadata store.
 
-        It is set only if the subscription covers a whole partitioned topic.
+        It is None unless the subscription was created for all partitions of a partitioned topic.
         """
         self.is_new = False
         """Whether this broker created the subscription, and no consumer has joined yet."""
         self.last_seek = ""
-        """The id of the last seek on all partitions. A retry with the same id is ignored."""
+        """The id of the last admin operation that moved the cursors of all partitions.
+
+        A retry of that operation is ignored.
+        """
         self._start = asyncio.Lock()
         self._started = False
         self.deleted = False
@@ -550,7 +552,7 @@ class Subscription:
         self._acknowledging.close()
 
     def fail(self, error: MagnetarError) -> None:
-        """Fail the pending acknowledgements."""
+        """Fail the pending acknowledgements with `error`."""
         self._acknowledging.complete(error)
 
     # --- acknowledgements
@@ -582,7 +584,7 @@ class Subscription:
     def since_seek(
         self, individual: Sequence[MessagePosition], cumulative: MessagePosition | None
     ) -> tuple[Sequence[MessagePosition], MessagePosition | None]:
-        """Filter out the positions of messages that were delivered before the last seek.
+        """Return the acknowledgements without those for messages delivered before the last seek.
 
         The seek may require these messages to be delivered again, and a late acknowledgement would
         prevent that.
