@@ -182,10 +182,14 @@ class Dispatcher:
             self.order.join(consumer)
         self.paused = False
 
-    def leave(self, consumer: ConsumerSession) -> None:
-        """Remove a consumer, and redeliver its messages."""
+    def leave(self, consumer: ConsumerSession, *, lost: bool = False) -> None:
+        """Remove a consumer, and redeliver its messages.
+
+        If `lost` is true, only the messages that were suspected of a crash before count as failed.
+        """
         self.suspend(consumer)
-        self.remove_absent(consumer, self.outcomes.take_all_back)
+        outcomes = self.outcomes
+        self.remove_absent(consumer, outcomes.take_back_lost if lost else outcomes.take_all_back)
 
     def suspend(self, consumer: ConsumerSession) -> None:
         """Stop delivering to a disconnected consumer.

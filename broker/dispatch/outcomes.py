@@ -160,7 +160,8 @@ class OutcomeHandler:
             return
         suspects = self._host.counts.suspects
         for key in list(consumer.held):
-            begun = consumer.begun.get(key, 0)
+            # A client of 0.1 does not report which messages it has started to process.
+            begun = consumer.begun.get(key, 0) if consumer.reports_begun else -1
             if begun and (known := suspects.of(self._in_flight.entries[key].first_ordinal) & begun):
                 self.take_back(consumer, key, known, LEFT)
             self.take_back(consumer, key, -1, LOST)

@@ -489,7 +489,7 @@ class Subscription:
         """Handle a consumer's broken connection, and start its grace period if it can reconnect."""
         may_return = session.reports_begun or session.lost_access
         if self._closed or not may_return or session not in self.consumers:
-            self.detach(session)
+            self.detach(session, lost=True)
             return
         self.absences.begin(session)
         self.expected.expect()
@@ -503,8 +503,8 @@ class Subscription:
         self.dispatcher.remove_absent(session, self.dispatcher.outcomes.take_back_lost)
         self._acknowledging.schedule_flush()
 
-    def detach(self, session: ConsumerSession) -> None:
-        """Remove a consumer, and redeliver its messages."""
+    def detach(self, session: ConsumerSession, *, lost: bool = False) -> None:
+        """Remove a consumer, and redeliver its messages. `lost` means that its connection broke."""
         if session not in self.consumers:
             return
         if self._closed:
@@ -512,7 +512,8 @@ class Subscription:
             return
         if self.dispatcher.has_untracked:
             self._started = False
-        self.dispatcher.leave(session)
+        # The messages may never have arrived, so one broken connection must not dead-letter them.
+        self.dispatcher.leave(session, lost=lost and self.max_deliveries > 0)
         self.expected.store_soon()
         self._acknowledging.schedule_flush()
         if not self.consumers:

@@ -24,6 +24,7 @@ ONCE_FAILED = (
     (991304803, "cluster"),  # a draining broker releases a topic that failed to load
     (880698464, "cluster"),  # repair changes a ledger whose creation is being retried
     (767298307, "cluster"),  # repair recovers a new ledger while it is added to its topic
+    (767298614, "cluster"),  # the only allowed delivery is sent on a connection that breaks
     (285879735, "log"),  # a bookie reads the registrations from a metadata server that lags
     (432036190, "sites"),  # a broker loads a topic before it sees its own registration
     (320961985, "sites"),  # a cancelled message is left out, and sent after its successors

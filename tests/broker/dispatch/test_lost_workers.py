@@ -15,7 +15,7 @@ from magnetar.topic import TopicName
 from tenants.policies import TopicPolicies
 from tests.broker.dead_lettering import dead_payloads
 from tests.broker.served import Served, served
-from tests.broker.world import until, world
+from tests.broker.world import Publisher, Subscriber, until, world
 
 SOON = TopicPolicies(consumer_return_ms=50)
 MAX_DELIVERIES = 3
@@ -211,3 +211,23 @@ async def test_with_handlers_of_which_several_run_at_a_time() -> None:
 
         assert deaths == MAX_DELIVERIES + 1
         assert await dead_payloads(broker.node) == [POISON]
+
+
+async def test_a_lost_connection_of_a_0_1_client_makes_no_dead_letter_the_first_time() -> None:
+    """Such a client does not report which messages its application has received."""
+    async with world() as made:
+        node = await made.broker("b1")
+        options = {"shared": True, "max_deliveries": 1}
+        consumer = await Subscriber.open(node, **options)
+        await (await Publisher.open(node, "p")).publish(b"job")
+        await consumer.receive(1)
+
+        consumer.session.connection_lost()
+        consumer = await Subscriber.open(node, **options)
+
+        assert await consumer.receive(1) == [b"job"]
+        assert consumer.deliveries[0].redelivery_count == 0
+        consumer.session.connection_lost()
+        subscription = (await node.topic()).state.subscriptions["s"]
+        await until(lambda: subscription.backlog_messages == 0)
+        assert await dead_payloads(node) == [b"job"]
