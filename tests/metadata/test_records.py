@@ -187,7 +187,7 @@ def test_a_partitioned_topic_is_never_taken_for_a_log() -> None:
     stored = encode_partitioned_topic(PartitionedTopicRecord("persistent://t/n/x", 3))
 
     assert decode_any_topic(encode_topic(TOPIC)) == TOPIC
-    with pytest.raises(InvalidArgument, match="open persistent://t/n/x-partition-0"):
+    with pytest.raises(InvalidArgument, match="such as persistent://t/n/x-partition-0"):
         decode_topic(stored)
 
 

@@ -435,7 +435,7 @@ async def test_a_delayed_message_that_slips_in_only_postpones_the_termination(mo
 
         monkeypatch.setattr(LocalOperations, "prepare", then_delay)
 
-        with pytest.raises(ConnectionFailed, match=r"will be finished.*delayed messages"):
+        with pytest.raises(ConnectionFailed, match=r"delayed messages.*will be finished"):
             await here.admin.topics.terminate(TOPIC)
 
         with pytest.raises(TopicTerminated):

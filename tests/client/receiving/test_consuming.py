@@ -263,8 +263,8 @@ async def test_a_consumer_that_the_broker_released_has_ended_though_calls_still_
 ) -> None:
     consumer = await client.subscribe("t", "s")
     (session,) = cluster.topic("t").sessions
-    say, said = session.say, asyncio.Queue[pb.ConsumeReply]()
-    session.say = said.put_nowait  # type: ignore[method-assign]
+    say, said = session.send, asyncio.Queue[pb.ConsumeReply]()
+    session.send = said.put_nowait  # type: ignore[method-assign]
     receiving = asyncio.ensure_future(consumer.receive())
     ending = asyncio.ensure_future(getattr(consumer, end)())
     goodbye = await said.get()

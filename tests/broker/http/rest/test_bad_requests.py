@@ -85,7 +85,7 @@ JSON = {"Content-Type": "application/json"}
             f"{SPACE}/autoTopicCreation",
             {"json": {"allowAutoTopicCreation": True, "defaultNumPartitions": 3}},
             400,
-            "together",
+            "do not match",
         ),
         ("PUT", "persistent/public/default/a/partitions", {"json": 0}, 406, "at least 1"),
         (
