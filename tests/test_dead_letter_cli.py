@@ -6,7 +6,11 @@ import json
 import subprocess
 import sys
 
+import pytest
+
 from tests.documented_programs import run, url
+
+pytestmark = pytest.mark.extended
 
 MAGNETAR = (sys.executable, "-m", "magnetar")
 

@@ -20,6 +20,7 @@ from magnetar.runtime.disk import DiskFull
 from tests.bookie.collecting import Metadata, collector
 from tests.bookie.harness import LIMITS, Harness, harness, request
 from tests.bookie.memory_disk import MemoryDisk
+from tests.seeds import seeds
 
 SMALL_FILES = dataclasses.replace(LIMITS, file_bytes=2000, cache_bytes=0)
 
@@ -208,7 +209,7 @@ async def test_the_unlinking_is_recorded_after_the_moved_places_are_flushed() ->
         assert "unlink" in events
 
 
-@pytest.mark.parametrize("seed", range(25))
+@pytest.mark.parametrize("seed", seeds(25))
 async def test_a_crash_anywhere_in_a_compaction_loses_nothing(seed: int) -> None:
     chance = random.Random(seed)
     async with harness(SMALL_FILES) as it:
@@ -431,7 +432,7 @@ async def test_a_list_of_files_made_before_a_new_file_began_does_not_unlink_it()
         assert len(await it.bodies(0, 1000)) == entries + 10
 
 
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", seeds(30))
 @pytest.mark.parametrize("by_index", [False, True])
 async def test_crashes_between_many_compactions_lose_neither_entries_nor_fences(
     seed: int, by_index: bool, monkeypatch: pytest.MonkeyPatch

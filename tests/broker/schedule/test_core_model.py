@@ -31,6 +31,7 @@ from magnetar.entry import Columns, EntryView, ScheduleMark, SchedulePlace, enco
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import SystemClock
 from tests.broker.schedule.memory_runs import MemoryRuns
+from tests.seeds import seeds
 
 FIRST_LEDGER = 7
 RECORDS_A_LEDGER = 5
@@ -457,9 +458,7 @@ ScheduleMachine.TestCase.settings = settings(max_examples=80, stateful_step_coun
 TestScheduleMachine = ScheduleMachine.TestCase
 
 
-@pytest.mark.parametrize(
-    "seed", [*range(6), *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(6, 40))]
-)
+@pytest.mark.parametrize("seed", seeds(40))
 def test_long_lives(seed: int) -> None:
     model = Model()
     model.chance = random.Random(seed)

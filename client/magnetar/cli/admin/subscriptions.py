@@ -80,7 +80,7 @@ def stats(
 
 @app.command()
 def replicate(topic: Topic, subscription: Subscription, url: ServiceUrl = DEFAULT_URL) -> None:
-    """Replicate a subscription's acknowledgements to peer clusters."""
+    """Replicate a subscription's acknowledgements to peers."""
     with administration(url) as admin:
         admin.subscriptions.replicate(topic, subscription)
 

@@ -65,7 +65,7 @@ def list_(
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """List the dead letters that are not yet moved back, without consuming them."""
+    """List the remaining dead letters without consuming them."""
     rows = []
     for message in _waiting(url, topic, subscription, count, after):
         letter = DeadLetter.of(message.properties)

@@ -65,7 +65,7 @@ def end_to_end(
     seconds: Seconds = 10,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Publish and consume messages, and print the publish and end-to-end latencies as JSON."""
+    """Measure publish and end-to-end latencies, and print them as JSON."""
     from magnetar.cli.messaging.load import run_load
 
     _report(run_load(url, topic, rate, size, seconds, publish=True, consume=True))
