@@ -5,12 +5,14 @@
 
 Every mutant is a replacement of text that must match exactly once, so a change of the product
 that moves the text fails loudly here. A mutant is found when one of the ordinary seeds fails;
-the seed that found it is printed, with the first violation.
+the seed that found it is printed, with the first violation. The seed in `mutant_seeds.json` is
+tried first, and `--record` updates that file.
 """
 
 from __future__ import annotations
 
 import argparse
+import json
 import os
 import re
 import shutil
@@ -18,7 +20,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, as_completed
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -26,6 +28,7 @@ from tests.sim.mutant_catalog import CATALOG, Mutant
 from tests.sim.run import cpu_s
 
 ROOT = Path(__file__).resolve().parents[2]
+KNOWN_SEEDS = Path(__file__).with_name("mutant_seeds.json")
 COPIED = (
     "serverlib",
     "metadata",
@@ -125,18 +128,29 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--only", help="names that contain one of these, by commas")
     parser.add_argument("--keep", action="store_true", help="keep the mutated copies")
+    parser.add_argument("--record", action="store_true", help="save the seeds that find them")
     options = parser.parse_args()
+    known = json.loads(KNOWN_SEEDS.read_text())
     wanted = (options.only or "").split(",")
     chosen = [m for m in CATALOG if any(part in m.name for part in wanted)]
     started = time.perf_counter()
     missed = 0
+
+    def search(mutant: Mutant) -> Verdict:
+        if mutant.name in known:
+            verdict = try_mutant(mutant, 1, known[mutant.name], options.keep)
+            if verdict.seed is not None:
+                return verdict
+        return try_mutant(mutant, options.seeds, options.seed, options.keep)
+
     with ThreadPoolExecutor(options.jobs) as pool:
-        verdicts = pool.map(
-            lambda m: try_mutant(m, options.seeds, options.seed, options.keep), chosen
-        )
-        for verdict in verdicts:
+        for done in as_completed([pool.submit(search, mutant) for mutant in chosen]):
+            verdict = done.result()
             missed += verdict.seed is None
             _report(verdict)
+            if options.record and verdict.seed is not None:
+                known[verdict.mutant.name] = verdict.seed
+                KNOWN_SEEDS.write_text(json.dumps(known, indent=2, sort_keys=True) + "\n")
     print(
         f"\n{len(chosen) - missed} of {len(chosen)} mutants found in "
         f"{time.perf_counter() - started:.1f} s ({cpu_s():.1f} s of CPU)"
