@@ -9,14 +9,18 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from operator import itemgetter
+from typing import Any, Final
 
-from magnetar.errors import AlreadyExists, NotEmpty, NotFound
+from magnetar.errors import AlreadyExists, BadVersion, ConnectionLoss, NotEmpty, NotFound
 from metadata import paths
-from metadata.cas import create_settled, delete_settled, put_settled
+from metadata.cas import MAX_ATTEMPTS, create_settled, delete_settled, put_settled
 from metadata.partitioned_topics import PartitionedTopicRecord
 from metadata.records import Json, RecordReader, encode_record
 from metadata.store import MetadataStore, child_names
+
+MAX_DELETIONS: Final = 100
+_DELETED: Final = "deleted"
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +51,8 @@ class SubscriptionRecord:
     type: int
     settings: SubscriptionSettings
     replicated: bool = False
+    created_ms: int = 0
+    """The subscription's creation time, which later partitions inherit. 0 means unknown."""
     unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
 
 
@@ -65,6 +71,7 @@ def subscription_fields(record: SubscriptionRecord) -> dict[str, Json]:
         "max_deliveries": settings.max_deliveries,
         "dead_letter_topic": settings.dead_letter_topic,
         "roles": list(settings.roles),
+        **({"created_ms": record.created_ms} if record.created_ms else {}),
     }
 
 
@@ -84,6 +91,7 @@ def read_subscription(reader: RecordReader) -> SubscriptionRecord:
         reader.number("type"),
         settings,
         reader.flag("replicated"),
+        reader.number("created_ms", 0),
         reader.rest(),
     )
 
@@ -100,7 +108,7 @@ class SubscriptionRepository:
         """Return the node names of the topic's subscriptions. Each node name is a hash of the
         subscription's name.
         """
-        return await child_names(self._store, _folder(topic))
+        return [key for key in await child_names(self._store, _folder(topic)) if key != _DELETED]
 
     async def find(self, topic: PartitionedTopicRecord, key: str) -> SubscriptionRecord | None:
         try:
@@ -126,6 +134,34 @@ class SubscriptionRepository:
         """Delete a subscription's record, if it exists."""
         with contextlib.suppress(NotFound):
             await delete_settled(self._store, f"{_folder(topic)}/{paths.key_of(name)}")
+
+    async def deletions(self, topic: PartitionedTopicRecord) -> dict[str, int]:
+        """Return the time of deletion, in milliseconds, of each deleted replicated subscription."""
+        return (await self._read_deletions(topic))[0]
+
+    async def add_deletion(self, topic: PartitionedTopicRecord, name: str, time_ms: int) -> None:
+        """Record the deletion of a replicated subscription. Only the newest deletions are kept."""
+        path = f"{_folder(topic)}/{_DELETED}"
+        for _ in range(MAX_ATTEMPTS):
+            found, version = await self._read_deletions(topic)
+            newest = sorted({**found, name: time_ms}.items(), key=itemgetter(1))[-MAX_DELETIONS:]
+            value = encode_record({"deleted_ms": dict(newest)})
+            with contextlib.suppress(AlreadyExists, BadVersion):
+                if version is None:
+                    await create_settled(self._store, path, value)
+                else:
+                    await put_settled(self._store, path, value, version)
+                return
+        raise ConnectionLoss(f"cannot write {path}: it keeps changing; try again")
+
+    async def _read_deletions(
+        self, topic: PartitionedTopicRecord
+    ) -> tuple[dict[str, int], int | None]:
+        try:
+            node = await self._store.get(f"{_folder(topic)}/{_DELETED}")
+        except NotFound:
+            return {}, None
+        return RecordReader("deleted subscriptions", node.value).mapping("deleted_ms"), node.version
 
     async def delete_all(self, topic: PartitionedTopicRecord) -> None:
         await _delete_folder(self._store, _folder(topic))

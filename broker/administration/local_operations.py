@@ -113,6 +113,10 @@ class LocalOperations:
             for one in selected.subscriptions:
                 one.delete_record = None  # the operation has deleted it
             await delete_selected(selected)
+            if TopicName.parse(topic.name).partition == 0:
+                await self._broker.topic_subscriptions.record_deletion(
+                    topic, operation.subscription
+                )
             return 0
         discarded = 0
         for one in selected.subscriptions:

@@ -112,9 +112,15 @@ class Subscribing:
             if counts[one.name] < len(partitions):
                 continue
             stored = await self._records.find(topic, paths.key_of(one.name))
-            if stored is None or (stored.settings, stored.replicated) != (
-                one.settings,
-                one.replicated,
+            # The creation time decides whether a peer's deletion applies to a new partition.
+            if (
+                stored is None
+                or (one.replicated and not stored.created_ms)
+                or (stored.settings, stored.replicated)
+                != (
+                    one.settings,
+                    one.replicated,
+                )
             ):
                 await self._operations.run(
                     topic, Proposal(OperationKind.SUBSCRIBE, one.name), self._plan_storing
@@ -144,6 +150,7 @@ class Subscribing:
                 request.kind,
                 agreed[0].settings if agreed else proposal.settings,
                 replicated,
+                min((one.created_ms for one in found), default=0),
             ),
         )
 
@@ -192,4 +199,5 @@ def _record_of(
         found[0].type if found else proposal.type,
         found[0].settings if found else SubscriptionSettings(),
         any(one.replicated for one in found),
+        min((one.created_ms for one in found), default=0),
     )

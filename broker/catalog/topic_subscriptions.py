@@ -83,6 +83,19 @@ class TopicSubscriptions:
             record = await self.records.find(base, key)
             if record is not None and name.partition >= record.partitions:
                 await self.adopt(topic, base, record, None)
+        if topic.replication.routes:
+            # A peer may have given this partition a subscription that was deleted here before.
+            for deleted, time_ms in (await self.records.deletions(base)).items():
+                topic.replication.subscriptions.restore_deletion(deleted, time_ms)
+
+    async def record_deletion(self, topic: Topic, subscription: str) -> None:
+        """Store a partition's deletion of a replicated subscription for the whole topic.
+
+        Partitions that are loaded or added later then send the deletion to the peers too.
+        """
+        time_ms = topic.replication.subscriptions.deleted_ms(subscription)
+        if time_ms and (base := await self.base_of(TopicName.parse(topic.name))) is not None:
+            await self.records.add_deletion(base, subscription, time_ms)
 
     async def adopt(
         self,
@@ -96,10 +109,15 @@ class TopicSubscriptions:
         `floor` is the ordinal (message number) at which a new subscription starts. None means the
         earliest message.
         """
+        created_ms = record.created_ms if floor is None else 0
         if floor is None:
             _, floor = await topic.log.locate(None, InitialPosition.EARLIEST, 0)
         subscription = await topic.obtain_subscription(
-            record.name, SubscriptionKind(record.type), floor, record.settings
+            record.name,
+            SubscriptionKind(record.type),
+            floor,
+            record.settings,
+            created_ms=created_ms,
         )
         topic.replication.subscribed(subscription, requested=record.replicated)
         self._link(subscription, base)

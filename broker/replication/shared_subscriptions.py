@@ -101,6 +101,17 @@ class SharedSubscriptions:
         elif name in self:
             self._replica.record(SubscriptionShared(name, deleted=True))
 
+    def deleted_ms(self, name: str) -> int:
+        """Return the time of a subscription's deletion that peers receive, or 0 without one."""
+        shared = self._state.shared.get(name)
+        return shared.generation if shared is not None and shared.deleted else 0
+
+    def restore_deletion(self, name: str, time_ms: int) -> None:
+        """Record a deletion that happened before this partition ever had the subscription."""
+        is_known = name in self._state.shared or self._subscriptions.get(name) is not None
+        if not is_known and self._replica.is_listed:
+            self._replica.record(SubscriptionShared(name, time_ms, deleted=True))
+
     def keep_local(self) -> None:
         """Exclude all existing acknowledgements from replication.
 

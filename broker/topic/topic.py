@@ -431,15 +431,17 @@ class Topic:
         settings: SubscriptionSettings,
         *,
         durable: bool = True,
+        created_ms: int = 0,
     ) -> Subscription:
         """Return the named subscription, creating it if necessary, and wait until it is stored.
 
         The other arguments apply only to a new subscription. `floor` is the ordinal (message
-        number) at which it starts.
+        number) at which it starts. `created_ms` is its creation time, or 0 for now.
         """
         found = self.state.subscriptions.get(name)
         if found is None:
             found = self.state.subscriptions[name] = self._make(name, kind, floor, durable=durable)
+            found.created_ms = created_ms or found.created_ms
             found.is_new = True
             created = SubscriptionCreated(name, kind, floor, found.created_ms)
             records = [created, *found.set_settings(settings)]

@@ -86,3 +86,24 @@ async def test_a_late_broker_does_not_touch_the_next_operation(session):
     await operations.delete(OPERATION)
 
     assert await operations.find(OPERATION.key) == following
+
+
+async def test_only_the_newest_deletions_are_kept(session, monkeypatch):
+    monkeypatch.setattr("metadata.subscriptions.MAX_DELETIONS", 2)
+    subscriptions = SubscriptionRepository(session)
+
+    for name, time_ms in (("a", 1), ("b", 2), ("a", 3), ("c", 4)):
+        await subscriptions.add_deletion(TOPIC, name, time_ms)
+
+    assert await subscriptions.deletions(TOPIC) == {"a": 3, "c": 4}
+    assert await subscriptions.keys(TOPIC) == []
+    folder = paths.subscriptions_of(TOPIC.name, TOPIC.created_ms)
+    assert (await session.get(f"{folder}/deleted")).value == golden("deleted_subscriptions")
+
+
+async def test_the_creation_time_is_stored(session):
+    subscriptions, record = SubscriptionRepository(session), replace(RECORD, created_ms=5)
+
+    await subscriptions.put(TOPIC, record)
+
+    assert await subscriptions.find(TOPIC, KEY) == record

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import aiohttp
@@ -12,6 +14,7 @@ from broker.http.topic_metrics import TopicSnapshot
 from broker.meters import Meters
 from magnetar import Consumer, ConsumerType, DeadLetterPolicy, InitialPosition, Message
 from magnetar.cli.admin.topic_report import report
+from magnetar.errors import TopicNotFound
 from tests.broker.peers.sites import eventually
 from tests.broker.replication.clusters import TOPIC, WAIT_MS, Cluster, clusters
 
@@ -272,3 +275,42 @@ async def test_a_backlog_that_one_cluster_drops_stays_in_the_other(policies: Any
         await west.drained()
 
         assert await east.backlog() == ["one"]
+
+
+@pytest.mark.parametrize("grow_first", [True, False])
+@pytest.mark.parametrize("create_again", [False, True])
+async def test_a_deletion_covers_a_partition_that_is_added_before_the_peer_hears_of_it(
+    grow_first: bool, create_again: bool
+) -> None:
+    new = f"{TOPIC}-partition-2"
+    async with clusters("east", "west") as (east, west):
+        admin = east.client.admin
+        await admin.topics.create(TOPIC, 2)
+        await (await subscribe(east)).close()
+
+        async def has(cluster: Cluster, topic: str, names: list[str]) -> bool:
+            with suppress(TopicNotFound):
+                return [*await cluster.client.admin.subscriptions.list(topic)] == names
+            return False
+
+        for index in range(2):
+            await eventually(partial(has, west, f"{TOPIC}-partition-{index}", ["s"]))
+        await east.cut_off(west)
+        if grow_first:
+            await admin.topics.grow(TOPIC, 3)
+        await admin.subscriptions.delete(TOPIC, "s")
+        if not grow_first:
+            await admin.topics.grow(TOPIC, 3)
+        if create_again:
+            await (await subscribe(east)).close()
+        await west.client.admin.topics.grow(TOPIC, 3)
+        await west.client.admin.subscriptions.create(new, "witness")
+        await east.reconnect(west)
+        await (await east.client.create_producer(new)).send(b"one")
+        await east.drained(new)
+
+        names = ["s"] if create_again else []
+        await eventually(partial(has, west, TOPIC, [*names, "witness"]))
+        assert await has(east, TOPIC, names)
+        if create_again:
+            assert (await west.client.admin.subscriptions.stats(new, "s")).backlog_messages == 1
