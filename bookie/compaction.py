@@ -193,6 +193,7 @@ class Compactor:
             return await self._round()
 
     async def _round(self) -> CompactionResult:
+        await self._delete_unlisted()
         if self._storage.space.is_short:
             await self._roll_if_mostly_dead()
         done, pace = CompactionResult(), self._new_pace()
@@ -213,6 +214,14 @@ class Compactor:
                 done.freed_bytes + result.freed_bytes,
             )
         return done
+
+    async def _delete_unlisted(self) -> None:
+        """Delete the run or the victims that an interrupted compaction left behind."""
+        storage, files = self._storage, self._storage.files
+        unlisted = [file_id for file_id in files.ids() if file_id not in files.listed]
+        # The last FILES record may still list them.
+        if unlisted and await storage.pending.write([files_record(files)]):
+            await self._delete(unlisted)
 
     async def _roll_if_mostly_dead(self) -> None:
         """Start a new log file if the current one consists mostly of deleted data.
@@ -304,9 +313,7 @@ class Compactor:
         if not await storage.pending.write([files_record(files)]):
             files.listed |= set(victims)
             return CompactionResult()
-        self._forget_usage(victims)
-        for file_id in victims:
-            await files.unlink(file_id)
+        await self._delete(victims)
         _log.info("compacted %s", ", ".join(map(file_name, victims)))
         return CompactionResult(tuple(victims), len(live), freed)
 
@@ -446,9 +453,11 @@ class Compactor:
                 batch.usage[run_id, ledger_id] = size
         self._storage.index.write(batch)
 
-    def _forget_usage(self, victims: list[FileId]) -> None:
+    async def _delete(self, file_ids: list[FileId]) -> None:
         batch = IndexBatch()
-        for file_id in victims:
+        for file_id in file_ids:
             for ledger_id in self._storage.files.usage.in_file(file_id):
                 batch.usage[file_id, ledger_id] = 0
         self._storage.index.write(batch)
+        for file_id in file_ids:
+            await self._storage.files.unlink(file_id)

@@ -232,6 +232,24 @@ async def test_a_crash_anywhere_in_a_compaction_loses_nothing(seed: int) -> None
         assert len(present) == len(it.storage.files.listed)
 
 
+async def test_the_next_round_deletes_the_files_that_an_interrupted_compaction_left() -> None:
+    for turns in range(0, 400, 7):
+        async with harness(SMALL_FILES) as it:
+            await two_ledgers(it)
+            task = asyncio.create_task(collector(it, Metadata(2)).collect())
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            task.cancel()
+            await asyncio.gather(task, return_exceptions=True)
+
+            await collector(it, Metadata(2)).collect()
+
+            assert set(it.storage.files.ids()) == it.storage.files.listed, turns
+            await it.crash()
+            assert it.storage.states.node_state.limbo_epoch == 0
+            assert len(await it.bodies(0, 100, ledger=2)) == 60
+
+
 async def test_a_file_with_a_damaged_living_entry_is_never_unlinked() -> None:
     async with harness(SMALL_FILES) as it:
         await two_ledgers(it)
