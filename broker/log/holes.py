@@ -7,6 +7,7 @@ operator has skipped the lost messages.
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import dataclass
 from typing import Final
 
@@ -19,12 +20,7 @@ from metadata.topics import LedgerInfo
 
 LOST: Final = (EntryDamaged, EntryNotFound, LedgerNotFound)
 """The read errors that mean that an entry is lost, and not merely unavailable."""
-TRIED_ONE_BY_ONE: Final = 64
-"""The number of lost entries that are tried one by one in the search for a readable entry.
-
-After that many, the search doubles its step each time. Lost entries are usually contiguous, so this
-rarely skips a readable one.
-"""
+MAX_CONCURRENT_READS: Final = 64
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,6 +31,10 @@ class Hole:
     following: StoredEntry | None
     entries: int
     reason: str
+
+    def contains(self, position: Position) -> bool:
+        """Return whether the entry is known to be lost. The end of the log must be tried again."""
+        return self.following is not None and self.first <= position < self.following.position
 
     def __str__(self) -> str:
         return (
@@ -64,23 +64,17 @@ async def hole_at(log: AnyLog, first: Position, error: MagnetarError) -> Hole:
 async def _first_readable(
     log: AnyLog, info: LedgerInfo, start: int, end: int
 ) -> StoredEntry | None:
-    lost, step = start - 1, 1
-    while lost + step < end:
-        at = lost + step
-        entry = await _entry(log, info, at)
-        if entry is None:
-            lost = at
-            if lost - start >= TRIED_ONE_BY_ONE:
-                step = min(step * 2, max(end - 1 - lost, 1))
-            continue
-        while at - lost > 1:
-            middle = (lost + at) // 2
-            before = await _entry(log, info, middle)
-            if before is None:
-                lost = middle
-            else:
-                at, entry = middle, before
-        return entry
+    """Try every entry, because a skipped hole must not contain a readable one."""
+    count = 1
+    while start < end:
+        entry_ids = range(start, min(start + count, end))
+        reads = (_entry(log, info, entry_id) for entry_id in entry_ids)
+        for found in await asyncio.gather(*reads, return_exceptions=True):
+            if isinstance(found, BaseException):
+                raise found
+            if found is not None:
+                return found
+        start, count = entry_ids.stop, min(count * 2, MAX_CONCURRENT_READS)
     return None
 
 

@@ -338,7 +338,9 @@ class TopicLog:
         except LOST as error:
             if not self.has_ledger(ledger_id):
                 raise  # trimmed meanwhile
-            return (await hole_at(self.managed, wanted, error)).following
+            if self._hole is None or not self._hole.contains(wanted):
+                self._hole = await hole_at(self.managed, wanted, error)
+            return self._hole.following
         if not found or found[0].position != wanted:
             return None
         return parse_stored(wanted, found[0].body)

@@ -59,6 +59,20 @@ async def test_a_damaged_entry_is_named_and_skipped_by_an_operator() -> None:
         assert await consumer.receive(9) == [b"%d" % n for n in (0, 1, 2, 3, 6, 7, 8, 9)] + [b"new"]
 
 
+async def test_an_intact_entry_between_two_long_holes_is_delivered() -> None:
+    async with world() as made:
+        places = await published(made, 200)
+        damage(made, *places[1:101], *places[102:190])
+        node = await made.broker("b2", limits=FAST)
+        consumer = await Subscriber.open(node)
+        assert await consumer.receive(1) == [b"0"]
+        assert "100 entries are lost, starting at entry 1 " in await held_up(consumer)
+
+        await consumer.acknowledge(*map(position_of, consumer.deliveries))
+        assert await skip(node, 100) == 100
+        assert await consumer.receive(2) == [b"0", b"101"]
+
+
 async def test_the_next_owner_goes_on_behind_what_was_skipped() -> None:
     async with world() as made:
         places = await published(made, 4)
