@@ -112,16 +112,7 @@ class Subscribing:
             if counts[one.name] < len(partitions):
                 continue
             stored = await self._records.find(topic, paths.key_of(one.name))
-            # The creation time decides whether a peer's deletion applies to a new partition.
-            if (
-                stored is None
-                or (one.replicated and not stored.created_ms)
-                or (stored.settings, stored.replicated)
-                != (
-                    one.settings,
-                    one.replicated,
-                )
-            ):
+            if stored is None or _is_outdated(stored, one):
                 await self._operations.run(
                     topic, Proposal(OperationKind.SUBSCRIBE, one.name), self._plan_storing
                 )
@@ -188,6 +179,14 @@ def _require_name(name: str) -> str:
     if not name:
         raise InvalidArgument("the subscription name is missing")
     return name
+
+
+def _is_outdated(stored: SubscriptionRecord, current: PartitionSubscription) -> bool:
+    # The creation time decides whether a peer's deletion applies to a new partition.
+    lacks_time = current.replicated and not stored.created_ms
+    return (
+        lacks_time or stored.settings != current.settings or stored.replicated != current.replicated
+    )
 
 
 def _record_of(
