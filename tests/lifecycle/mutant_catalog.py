@@ -93,7 +93,8 @@ CATALOG = (
             ),
         ),
         sites=2,
-        symptom="has no subscription|is gone|lacks",
+        # The deletion arrives in the background, so also during a call that is refused.
+        symptom=r"has no subscription|is gone|lacks|a refused call changed something.*None\)",
     ),
     Mutant(
         "renewal_counts_as_failure",
