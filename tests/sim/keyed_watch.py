@@ -62,7 +62,6 @@ class OwnerView:
         self.seen: dict[Spot, str] = {}
         self.highest: dict[str, Spot] = {}
         self.acknowledged: set[Spot] = set()
-        self.durable: set[Spot] = set()
 
 
 class KeyedWatch:
@@ -76,6 +75,8 @@ class KeyedWatch:
         self._serving_epoch = 0
         """The epoch of the newest owner that has delivered a message. Older owners are fenced."""
         self._views: dict[object, OwnerView] = {}
+        self._durable: dict[Spot, int] = {}
+        """The epoch of the owner that confirmed each acknowledgement."""
         self._delayed: set[Spot] = set()
         """Messages given back with a delay, which later ones may overtake unless keys are held."""
 
@@ -121,7 +122,8 @@ class KeyedWatch:
                         f"I17 {spots} were acknowledged durably at {view.owner} after"
                         f" owner {self._serving_epoch} had begun to deliver"
                     )
-                view.durable.update(spots)
+                for spot in spots:
+                    self._durable.setdefault(spot, view.epoch)
             on_done(error)
 
         return done
@@ -143,10 +145,10 @@ class KeyedWatch:
     def _delivered(self, view: OwnerView, session: ConsumerSession, message: Delivered) -> None:
         spot, number = message.spot, "I17" if view.kind is SubscriptionKind.FAILOVER else "I18"
         key = message.key
-        if spot in view.durable:
+        if (epoch := self._durable.get(spot)) is not None and epoch <= view.epoch:
             self._report(
-                f"I16 {message.name} at {spot} was acknowledged durably at {view.owner}"
-                " and delivered again there"
+                f"I16 {message.name} at {spot} was acknowledged durably in epoch {epoch}"
+                f" and delivered again by the {view.owner}"
             )
         if view.kind is SubscriptionKind.SHARED or key is None:
             return

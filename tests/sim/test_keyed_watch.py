@@ -102,3 +102,18 @@ def test_what_is_durable_does_not_come_again() -> None:
     deliver(watch, one, 1)
 
     assert watch.violations[0].startswith("I16")
+
+
+def test_only_a_former_owner_may_deliver_an_acknowledged_message() -> None:
+    watch = KeyedWatch()
+    former, owner, later = (
+        session(Subscription(SubscriptionKind.SHARED, epoch), "one") for epoch in (1, 2, 3)
+    )
+    deliver(watch, owner, 1)
+    watch.acknowledged(owner, positions(1), lambda _: None)(None)
+    deliver(watch, former, 1)
+    assert watch.violations == []
+
+    deliver(watch, later, 1)
+
+    assert watch.violations[0].startswith("I16")
