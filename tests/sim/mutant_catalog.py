@@ -129,6 +129,7 @@ CATALOG: tuple[Mutant, ...] = (
             "                    try:\n                        absent = await self._absent(some)\n"
             "                    except MetadataError:\n                        absent = some\n",
         ),
+        workload="log",
     ),
     _mutant(
         "replaced_acks_kept",
@@ -138,6 +139,7 @@ CATALOG: tuple[Mutant, ...] = (
             "            self._acked[entry_id] = acked & keep\n",
             "            self._acked[entry_id] = acked\n",
         ),
+        workload="log",
     ),
     _mutant(
         "pending_not_resent",
@@ -148,6 +150,7 @@ CATALOG: tuple[Mutant, ...] = (
             "            for target in again:\n"
             "                self._acks.acknowledge(target.slot, entry_id)\n",
         ),
+        workload="log",
     ),
     _mutant(
         "recovery_commits_ensemble_early",
@@ -165,11 +168,13 @@ CATALOG: tuple[Mutant, ...] = (
             "        if self.state is RecoveryState.READING:\n            return NOTHING\n"
             "        self._move(RecoveryEvent.MARKED)\n",
         ),
+        workload="log",
     ),
     _mutant(
         "one_negative_ends_ledger",
         "R11: recovery stops at the first bookie without the entry",
         ("ledger/quorum.py", "return self.write_quorum - self.ack_quorum + 1", "return 1"),
+        workload="log",
     ),
     _mutant(
         "unknown_taken_for_no_entry",
@@ -179,6 +184,7 @@ CATALOG: tuple[Mutant, ...] = (
             "if reply.status in NEGATIVES and not reply.entries:",
             "if not reply.entries:",
         ),
+        workload="log",
     ),
     _mutant(
         "close_overwrites_end",
@@ -191,6 +197,7 @@ CATALOG: tuple[Mutant, ...] = (
             "        if version:\n            self.version = version\n"
             "            return self._write_end()\n",
         ),
+        workload="log",
     ),
     _mutant(
         "recovered_entries_not_stored_again",
@@ -205,6 +212,7 @@ CATALOG: tuple[Mutant, ...] = (
             "        return (SendAdd(request, self._targets(entry_id)),)\n",
             "        return ()\n",
         ),
+        workload="log",
     ),
     _mutant(
         "ack_quorum_lowered",
@@ -223,6 +231,7 @@ CATALOG: tuple[Mutant, ...] = (
             "        return Quorums(ensemble_size, min(self.write_quorum, ensemble_size), "
             "min(self.ack_quorum, ensemble_size))",
         ),
+        workload="log",
     ),
     _mutant(
         "torn_tail_is_corruption",
@@ -232,6 +241,7 @@ CATALOG: tuple[Mutant, ...] = (
             "(outcome.corrupt if damage.start < outcome.mark else outcome.torn).append(damage)",
             "outcome.corrupt.append(damage)",
         ),
+        workload="log",
     ),
     _mutant(
         "tail_beyond_mark_dropped",
@@ -241,6 +251,7 @@ CATALOG: tuple[Mutant, ...] = (
             "        for commit in self._tail:\n            self._carry(commit)\n",
             "",
         ),
+        workload="log",
     ),
     _mutant(
         "corruption_is_torn_tail",
@@ -255,6 +266,7 @@ CATALOG: tuple[Mutant, ...] = (
             "self._outcome.corrupt_entries.append((ledger_id, header.entry_id))",
             "return",
         ),
+        workload="log",
     ),
     _mutant(
         "mark_not_compared",
@@ -264,6 +276,7 @@ CATALOG: tuple[Mutant, ...] = (
             "        return self.end < self.reported_mark\n",
             "        return False\n",
         ),
+        workload="log",
     ),
     _mutant(
         "garbage_of_restored_metadata",
@@ -315,6 +328,7 @@ CATALOG: tuple[Mutant, ...] = (
             "            if since_s >= 0:\n",
         ),
         ("bookie/node.py", "        await self._restore_detector.check(ledger_id + 1)\n", ""),
+        workload="log",
     ),
     _mutant(
         "logged_not_indexed_unseen",
@@ -325,6 +339,7 @@ CATALOG: tuple[Mutant, ...] = (
             "            record = recent.get(entry_id)\n"
             "            if record is None or record.stage == LOGGED:\n",
         ),
+        workload="log",
     ),
     _mutant(
         "replay_position_ahead_of_index",
@@ -338,6 +353,7 @@ CATALOG: tuple[Mutant, ...] = (
             "                break\n"
             "        pairs = self._count(batch)\n",
         ),
+        workload="log",
     ),
     _mutant(
         "owner_ignores_version",
@@ -348,6 +364,7 @@ CATALOG: tuple[Mutant, ...] = (
             "                _, at = await self._topics.get(wanted.name)\n"
             "                return await self._topics.update(wanted, at)\n",
         ),
+        workload="log",
     ),
     _mutant(
         "trim_beyond_cursor",
@@ -368,6 +385,7 @@ CATALOG: tuple[Mutant, ...] = (
             "                record.name, [name for name in there if name not in names]))\n"
             "            fresh = await self._put_with_pages(record.name, value, version)\n",
         ),
+        workload="log",
     ),
     _mutant(
         "trim_deletes_before_record",
@@ -379,6 +397,7 @@ CATALOG: tuple[Mutant, ...] = (
             "            await self._ledgers.delete(ledger_id)\n"
             "        await self.update_record(without_consumed)\n        for ledger_id in gone:\n",
         ),
+        workload="cluster",
     ),
     _mutant(
         "deduplication_not_replayed",
@@ -407,6 +426,7 @@ CATALOG: tuple[Mutant, ...] = (
             "        self._pending.reverse()\n"
             "        for pending in islice(self._pending, count):\n            self._send(",
         ),
+        workload="log",
     ),
     _mutant(
         "acknowledgement_answered_before_durable",
@@ -416,6 +436,7 @@ CATALOG: tuple[Mutant, ...] = (
             "            self._waiting.append(complete)\n            self.schedule_flush()\n",
             "            self.schedule_flush()\n            complete(None)\n",
         ),
+        workload="cluster",
     ),
     _mutant(
         "key_moves_undrained",
@@ -492,6 +513,7 @@ CATALOG: tuple[Mutant, ...] = (
             "confirmed = max(confirmed, reply.last_add_confirmed)",
             "confirmed = max(confirmed, reply.last_entry_id)",
         ),
+        workload="log",
     ),
     _mutant(
         "lost_answer_taken_for_success",
@@ -501,6 +523,7 @@ CATALOG: tuple[Mutant, ...] = (
             "            return record.version == version and record.value == value\n",
             "            return True\n",
         ),
+        workload="log",
     ),
     _mutant(
         "fenced_bookie_takes_adds",
@@ -510,6 +533,7 @@ CATALOG: tuple[Mutant, ...] = (
             "            if not request.recovery:\n                return Status.FENCED\n",
             "",
         ),
+        workload="log",
     ),
     _mutant(
         "failed_sync_survived",
@@ -520,6 +544,7 @@ CATALOG: tuple[Mutant, ...] = (
             "        try:\n            await self._file.append_and_sync(parts)\n"
             "        except DiskFailure:\n            pass\n",
         ),
+        workload="log",
     ),
     _mutant(
         "dead_letter_fate_guessed",
@@ -529,6 +554,7 @@ CATALOG: tuple[Mutant, ...] = (
             "        if producer.last_sequence_id >= plan.first_sequence_id + plan.count - 1:\n",
             "        if producer.last_sequence_id < 0:\n",
         ),
+        workload="cluster",
     ),
     _mutant(
         "dead_letter_acknowledged_before_stored",
@@ -539,6 +565,7 @@ CATALOG: tuple[Mutant, ...] = (
             "            await self._acknowledge(plan)\n"
             "            await producer.publish(encoded)\n",
         ),
+        workload="cluster",
     ),
     _mutant(
         "waiting_counts_as_delivered",

@@ -5,8 +5,8 @@
 
 Every mutant is a replacement of text that must match exactly once, so a change of the product
 that moves the text fails loudly here. A mutant is found when one of the ordinary seeds fails;
-the seed that found it is printed, with the first violation. The seed in `mutant_seeds.json` is
-tried first, and `--record` updates that file.
+that seed must pass without the mutant, and is printed with the first violation. The seed in
+`mutant_seeds.json` is tried first, and `--record` updates that file.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 
 from tests.sim.mutant_catalog import CATALOG, Mutant
@@ -78,47 +79,48 @@ def copy_tree(target: Path) -> None:
     )
 
 
+def _run_seeds(root: Path, first: int, count: int, workload: str) -> tuple[int, str] | None:
+    """Return the first seed that fails below `root`, and its first violation."""
+    command = [sys.executable, "-m", "tests.sim.run", "--jobs", "1", "--stop-at-first"]
+    command += ["--seed", str(first), "--seeds", str(count)]
+    if workload:
+        command += ["--workload", workload]
+    environment = dict(
+        os.environ,
+        PYTHONHASHSEED="0",
+        PYTHONPATH=f"{root}:{root / 'client'}",
+        PYTHONDONTWRITEBYTECODE="",
+    )
+    run = subprocess.run(
+        command, cwd=root, env=environment, capture_output=True, text=True, check=False
+    )
+    if found := re.search(r"^seed (\d+) .*FAILED.*\n\s+(.*)", run.stdout, re.MULTILINE):
+        return int(found[1]), found[2]
+    if run.returncode:
+        raise RuntimeError(f"the simulator does not run: {(run.stderr or run.stdout)[-600:]}")
+    return None
+
+
+@cache
+def _fails_without_mutant(seed: int, workload: str) -> bool:
+    return _run_seeds(ROOT, seed, 1, workload) is not None
+
+
 def try_mutant(mutant: Mutant, seeds: int, first_seed: int, keep: bool) -> Verdict:
     """Run ordinary seeds on a mutated copy until one fails."""
     started = time.perf_counter()
     scratch = Path(tempfile.mkdtemp(prefix=f"mutant-{mutant.name}-"))
     try:
         copy_tree(scratch)
-        broken = plant(mutant, scratch)
-        if broken:
-            return Verdict(mutant, None, "", time.perf_counter() - started, broken)
-        environment = dict(
-            os.environ,
-            PYTHONHASHSEED="0",
-            PYTHONPATH=f"{scratch}:{scratch / 'client'}",
-            PYTHONDONTWRITEBYTECODE="",
-        )
-        command = [
-            sys.executable,
-            "-m",
-            "tests.sim.run",
-            "--seeds",
-            str(seeds),
-            "--seed",
-            str(first_seed),
-            "--jobs",
-            "1",
-            "--stop-at-first",
-        ]
-        if mutant.workload:
-            command += ["--workload", mutant.workload]
-        run = subprocess.run(
-            command, cwd=scratch, env=environment, capture_output=True, text=True, check=False
-        )
-        found = re.search(r"^seed (\d+) .*FAILED.*\n\s+(.*)", run.stdout, re.MULTILINE)
-        seconds = time.perf_counter() - started
-        if found:
-            return Verdict(mutant, int(found.group(1)), found.group(2), seconds)
-        wrong = "" if run.returncode == 0 else (run.stderr or run.stdout)[-600:]
-        return Verdict(mutant, None, "", seconds, wrong)
+        problem = plant(mutant, scratch)
+        failure = None if problem else _run_seeds(scratch, first_seed, seeds, mutant.workload)
     finally:
         if not keep:
             shutil.rmtree(scratch, ignore_errors=True)
+    if failure is not None and _fails_without_mutant(failure[0], mutant.workload):
+        failure, problem = None, f"seed {failure[0]} fails without the mutant too"
+    seed, evidence = failure or (None, "")
+    return Verdict(mutant, seed, evidence, time.perf_counter() - started, problem)
 
 
 def main() -> int:
@@ -167,7 +169,7 @@ def _report(verdict: Verdict) -> None:
             flush=True,
         )
     elif verdict.broken:
-        print(f"{name} CANNOT BE PLANTED: {verdict.broken}", flush=True)
+        print(f"{name} CANNOT BE CHECKED: {verdict.broken}", flush=True)
     else:
         print(f"{name} NOT FOUND in {verdict.seconds:.1f} s ({verdict.mutant.defect})", flush=True)
 
