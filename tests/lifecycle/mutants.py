@@ -67,15 +67,20 @@ def try_mutant(options: argparse.Namespace, mutant: Mutant) -> tuple[bool, str]:
             )
         if problem := plant(mutant, scratch):
             return False, f"CANNOT BE PLANTED: {problem}"
-        failure = _run_seeds(scratch, options.seed, options.seeds, mutant.sites, options.timeout_s)
-    if failure is None:
-        return False, f"NOT FOUND ({mutant.defect})"
-    seed, tried, violation = failure
-    if not re.search(mutant.symptom, violation):
-        return False, f"SEED {seed} FAILS IN ANOTHER WAY: {violation}"
-    if (control := _run_seeds(ROOT, seed, 1, mutant.sites, options.timeout_s)) is not None:
-        return False, f"SEED {seed} FAILS WITHOUT THE MUTANT TOO: {control[2]}"
-    return True, f"found by seed {seed}, number {tried}: {violation[:160]}"
+        return _search(options, mutant, scratch)
+
+
+def _search(options: argparse.Namespace, mutant: Mutant, root: Path) -> tuple[bool, str]:
+    first, left = options.seed, options.seeds
+    while left and (failure := _run_seeds(root, first, left, mutant.sites, options.timeout_s)):
+        seed, tried, violation = failure
+        first, left = seed + 1, left - tried
+        if (control := _run_seeds(ROOT, seed, 1, mutant.sites, options.timeout_s)) is not None:
+            return False, f"SEED {seed} FAILS WITHOUT THE MUTANT TOO: {control[2]}"
+        if re.search(mutant.symptom, violation):
+            return True, f"found by seed {seed}, number {options.seeds - left}: {violation[:160]}"
+        print(f"{mutant.name:36} seed {seed} has another symptom: {violation[:160]}", flush=True)
+    return False, f"NOT FOUND ({mutant.defect})"
 
 
 def main() -> int:
