@@ -56,13 +56,15 @@ class TestClock(SystemClock):
     """The machine's clock with a wall and a monotonic time that can be moved."""
 
     __test__ = False
+    frozen_ms: int | None = None
+    """If set, the wall time of all brokers moves only by their `wall_offset_ms`."""
 
     def __init__(self) -> None:
         self.wall_offset_ms = 0
         self.ahead_s = 0.0
 
     def wall_ms(self) -> int:
-        return super().wall_ms() + self.wall_offset_ms
+        return (self.frozen_ms or super().wall_ms()) + self.wall_offset_ms
 
     def monotonic_s(self) -> float:
         return super().monotonic_s() + self.ahead_s

@@ -18,6 +18,7 @@ HOUR_MS = 3_600_000
 
 
 @pytest.mark.parametrize("ahead_ms", [-HOUR_MS, HOUR_MS])
+@pytest.mark.usefixtures("running_wall_clock")
 async def test_a_delay_is_counted_by_the_broker(ahead_ms: int) -> None:
     async with world() as made, served(made) as broker, Client(broker.url) as client:
         broker.node.clock.wall_offset_ms = ahead_ms

@@ -40,6 +40,7 @@ async def test_a_delayed_message_reaches_the_log_when_it_is_due_and_not_before()
         assert message.append_time_ms >= due_ms
 
 
+@pytest.mark.usefixtures("running_wall_clock")
 async def test_the_timer_wakes_by_itself(monkeypatch: pytest.MonkeyPatch) -> None:
     """Every periodic wake-up is an hour away, so only the message's own timer can fire it."""
     monkeypatch.setattr("broker.schedule.schedule.SLEEP_MAX_S", 3_600)
