@@ -167,7 +167,8 @@ class Receiver:
             peer_of(self._replica.site.peers.record, sender)
             await self._until(self._has_capacity)
             self._topic.refuse_if_closing()
-            if not inbound.is_listed:
+            # A frame can be read after a policy change, before `follow` has ended the link.
+            if not (inbound.is_listed and self._replica.lists(sender)):
                 frame.ClearField("subscriptions")
             # First, so that no consumer here gets a message that arrives acknowledged.
             self._note_arriving(frame.copies)

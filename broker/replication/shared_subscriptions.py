@@ -189,15 +189,9 @@ class SharedSubscriptions:
         return update.before_start
 
     def _is_outdated(self, update: pb.SubscriptionUpdate) -> bool:
-        """Return whether a peer's update predates the subscription's latest known seek or deletion.
-
-        The result is always false if this cluster receives the topic but does not send it. Peers
-        never learn of such a cluster's seeks, so after one seek all their updates would look
-        outdated.
-        """
+        """Return whether a peer's update predates the subscription's last seek or deletion."""
         shared = self._state.shared.get(update.name)
-        sends = any(cursor.active for cursor in self._state.cursors.values())
-        return sends and shared is not None and update.generation < shared.generation
+        return shared is not None and update.generation < shared.generation
 
     def _acknowledge_beyond_seek(self, update: pb.SubscriptionUpdate) -> None:
         """Apply the acknowledgements that are still valid in an outdated update from a peer.

@@ -948,8 +948,8 @@ CATALOG: tuple[Mutant, ...] = (
         "G6: acknowledgements from before a seek are applied after it",
         (
             "broker/replication/shared_subscriptions.py",
-            "return sends and shared",
-            "return False and shared",
+            "return shared is not None and update.generation < shared.generation",
+            "return False",
         ),
         workload="sites",
     ),

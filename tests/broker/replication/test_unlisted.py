@@ -9,6 +9,7 @@ import pytest
 
 from broker.peers.links import PeerLinks
 from broker.peers.sharing import Sharing
+from broker.replication.receiver import Receiver
 from broker.replication.replica import Replica
 from magnetar import InitialPosition
 from magnetar.errors import InvalidArgument
@@ -16,6 +17,8 @@ from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.tls import TlsSettings
 from tests.broker.peers.sites import eventually, sites
 from tests.broker.replication.clusters import TOPIC, Cluster, clusters
+from tests.broker.replication.test_seeks import consume
+from tests.broker.replication.test_subscriptions import subscribe
 
 NAMESPACE = "public/default"
 
@@ -78,6 +81,24 @@ async def test_an_unlisted_cluster_sends_messages_and_changes_nothing_else(
             await west.drained()
             await east.drained()
             assert await east.backlog("s") == await east.backlog("t") == ["a", "b"]
+
+
+async def test_an_acknowledgement_on_a_link_that_is_about_to_close_is_ignored(monkeypatch) -> None:
+    monkeypatch.setattr(Receiver, "follow", lambda _self: None)  # the link stays open
+    async with clusters("east", "west", retention_minutes=-1) as (east, west):
+        await (await subscribe(east)).close()
+        await east.publish("a", "b")
+        await east.drained()
+        await west.drained()
+        await east.cut_off(west)
+        await east.client.admin.subscriptions.seek(TOPIC, "s", InitialPosition.Earliest)
+        await east.set(replication_clusters="east")
+        await follows(east, "east")
+
+        await consume(west, 2)
+        await west.drained()
+
+        assert await east.backlog() == ["a", "b"]
 
 
 async def test_a_cluster_that_leaves_the_list_notifies_its_peer_and_sends_nothing_later() -> None:
