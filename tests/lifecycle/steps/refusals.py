@@ -40,7 +40,13 @@ async def _occupy(world: World, subscription: Subscription) -> list[Worker]:
     """
     workers = world.workers_of(subscription)
     if any(not isinstance(one, Puller) for one in workers) and world.chance(0.5):
-        await world.until_connected(workers)
+
+        async def has_consumers() -> bool:
+            # A client may not have noticed yet that an unload has closed its stream.
+            await world.until_connected(workers)
+            return bool((await world.admin.subscriptions.stats(*path(subscription))).consumers)
+
+        await until(has_consumers, f"the broker lists a consumer of {subscription}")
         return []
     await world.leave(workers)
     options = replace(subscription.options or Options(), type=ConsumerType.Shared)
