@@ -106,7 +106,7 @@ class FaultInjector(DiskFaults, MetadataFaults):
 
     def _cut_at_write(self, bookie: BookieProcess) -> Undo:
         machine = bookie.machine
-        machine.on_append = lambda: bookie.stop(True)
+        machine.on_append = self._unless_healed(lambda: bookie.stop(True))
 
         def undo() -> None:
             machine.on_append = None

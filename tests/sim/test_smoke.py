@@ -26,6 +26,7 @@ ONCE_FAILED = (
     (767298307, "cluster"),  # repair recovers a new ledger while it is added to its topic
     (767298614, "cluster"),  # the only allowed delivery is sent on a connection that breaks
     (285879735, "log"),  # a bookie reads the registrations from a metadata server that lags
+    (674947242, "log"),  # a power cut is due just after the faults have ended
     (432036190, "sites"),  # a broker loads a topic before it sees its own registration
     (320961985, "sites"),  # a cancelled message is left out, and sent after its successors
     (305221450, "sites"),  # a subscription is replicated after its state was compacted
