@@ -9,6 +9,7 @@ its cost is bounded by the size of the expression.
 - `lexer`: splits an expression into tokens.
 - `parser`: builds the syntax tree and checks types.
 - `evaluation`: compiles the tree to a function.
+- `json_body`: reads values from JSON payloads, which only searches can use.
 - `like`: matches LIKE patterns.
 """
 

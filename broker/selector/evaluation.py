@@ -1,6 +1,7 @@
 """Compiles an expression to a function of a message, with SQL's three-valued logic.
 
-An *open* value (a property or a string field) is converted according to the other operand:
+An *open* value (a property, a string field or a value in the payload) is converted according to
+the other operand:
 
 - Compared with a number, or in arithmetic, it is parsed as a decimal number.
 - Compared with TRUE or FALSE, or used as a condition, it is parsed as `true` or `false`, ignoring
@@ -23,6 +24,7 @@ from broker.selector.expression import (
     And,
     Arithmetic,
     Between,
+    BodyValue,
     Calculate,
     Compare,
     Comparison,
@@ -51,12 +53,14 @@ Truth = bool | None
 class Fields(Protocol):
     """Gives a filter access to a message's properties and built-in fields, such as its key.
 
-    Both methods return None for a missing value.
+    The methods return None for a missing value.
     """
 
     def property(self, name: str) -> str | None: ...
 
     def field(self, name: FieldName) -> str | int | None: ...
+
+    def body(self, path: tuple[str, ...]) -> str | None: ...
 
 
 Evaluate = Callable[[Fields], Any]
@@ -256,6 +260,8 @@ def _value(expression: Expression) -> Evaluate:
             return lambda fields: fields.property(name)
         case Property(name=name, otherwise=own) if own is not None:
             return _property_or_own(name, own)
+        case BodyValue(path=path):
+            return lambda fields: fields.body(path)
         case Field(name=field):
             return lambda fields: fields.field(field)
         case Negative(operand=operand):

@@ -79,6 +79,13 @@ class Property:
 
 
 @dataclass(frozen=True, slots=True)
+class BodyValue:
+    """A value in a JSON payload. `path` has the member names and array indexes that lead to it."""
+
+    path: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
 class Field:
     name: FieldName
 
@@ -124,7 +131,7 @@ class Like:
 
 @dataclass(frozen=True, slots=True)
 class IsNull:
-    operand: Property | Field
+    operand: Property | BodyValue | Field
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,6 +153,7 @@ Expression = (
     Literal
     | TruthLiteral
     | Property
+    | BodyValue
     | Field
     | Negative
     | Calculate
@@ -165,7 +173,7 @@ def kind_of(expression: Expression) -> ValueKind:
     match expression:
         case Literal(value=value):
             return ValueKind.TEXT if isinstance(value, str) else ValueKind.NUMBER
-        case Property():
+        case Property() | BodyValue():
             return ValueKind.OPEN
         case Field(name=name):
             return name.kind
@@ -205,6 +213,11 @@ def height_of(expression: Expression) -> int:
 def size_of(expression: Expression) -> int:
     """Return the number of nodes, not counting the values in IN lists."""
     return sum(map(len, _levels(expression)))
+
+
+def reads_body(expression: Expression) -> bool:
+    """Return whether the expression uses a value of the payload."""
+    return any(isinstance(one, BodyValue) for level in _levels(expression) for one in level)
 
 
 def wildcards_of(expression: Expression) -> int:

@@ -36,6 +36,7 @@ class FilterSyntaxError(InvalidArgument):
 class Kind(Enum):
     KEYWORD = "keyword"
     NAME = "name"
+    BODY = "body"
     TEXT = "text"
     NUMBER = "number"
     SIGN = "sign"
@@ -73,6 +74,8 @@ _PATTERN = re.compile(
     r'|(?P<quoted>"(?:[^"]|"")*+")'
     r"|(?P<sign><>|<=|>=|[=<>+\-*/(),])"
 )
+_STEP = r'\.([\w$]+)|\."((?:[^"]|"")*+)"|\[([0-9]+)\]'
+_PATTERN_WITH_BODY = re.compile(rf"(?P<body>body(?![\w$])(?:{_STEP})*+)|{_PATTERN.pattern}")
 _ADVICE = {
     "!": "unexpected '!'; write <> for not equal",
     "'": "unterminated string; close it with '",
@@ -83,8 +86,11 @@ _ADVICE = {
 }
 
 
-def tokens_of(text: str) -> list[Token]:
-    """Return the tokens of `text`, followed by END. Raises FilterSyntaxError."""
+def tokens_of(text: str, *, with_body: bool = False) -> list[Token]:
+    """Return the tokens of `text`, followed by END. Raises FilterSyntaxError.
+
+    If `with_body` is true, `body` starts a path into the payload instead of a property name.
+    """
     if len(text) > MAX_FILTER_CHARACTERS:
         raise FilterSyntaxError(
             f"the filter is too long: {len(text)} characters, the limit is {MAX_FILTER_CHARACTERS}",
@@ -94,7 +100,7 @@ def tokens_of(text: str) -> list[Token]:
     found: list[Token] = []
     at = 0
     while at < len(text):
-        match = _PATTERN.match(text, at)
+        match = (_PATTERN_WITH_BODY if with_body else _PATTERN).match(text, at)
         if match is None:
             advice = _ADVICE.get(text[at], f"unexpected character {text[at]!r}")
             raise FilterSyntaxError(advice, text, at)
@@ -119,6 +125,14 @@ def _token(match: re.Match[str], text: str, at: int) -> Token | None:
             if match.end() < len(text) and (text[match.end()].isalnum()):
                 raise FilterSyntaxError("unexpected letter after a number", text, match.end())
             return Token(Kind.NUMBER, word, at)
+        case "body":
+            if text[match.end() : match.end() + 1] in (".", "["):
+                raise FilterSyntaxError(
+                    'incomplete path; write body.name, body."any name" or body.list[0]',
+                    text,
+                    match.end(),
+                )
+            return Token(Kind.BODY, word, at)
         case "name":
             upper = word.upper()
             return (
@@ -134,3 +148,8 @@ def _token(match: re.Match[str], text: str, at: int) -> Token | None:
     if word == "=" and text[at : at + 2] == "==":
         raise FilterSyntaxError("unexpected '=='; write = to test for equality", text, at)
     return Token(Kind.SIGN, word, at)
+
+
+def path_of(token: Token) -> tuple[str, ...]:
+    """Return the member names and array indexes in a BODY token."""
+    return tuple("".join(step).replace('""', '"') for step in re.findall(_STEP, token.text))

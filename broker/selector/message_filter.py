@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 
 from broker.selector.evaluation import Condition, condition_of
 from broker.selector.expression import Expression, FieldName, size_of, wildcards_of
+from broker.selector.json_body import text_at
 from broker.selector.parser import parse_expression
 from broker.selector.tags import parse_tags
 from magnetar.entry import EntryView
@@ -41,7 +42,7 @@ class MessageFilter:
         """Return whether message `index` matches. Raises InvalidFrame if it cannot be decoded."""
         if self.tags is not None and view.tag(index) not in self.tags:
             return False
-        return self.condition is None or self.condition(_MessageFields(view, index)) is True
+        return self.condition is None or self.condition(MessageFields(view, index)) is True
 
 
 def parse_filter(tags: str, expression: str) -> MessageFilter | None:
@@ -64,12 +65,16 @@ def parse_filter(tags: str, expression: str) -> MessageFilter | None:
     )
 
 
-class _MessageFields:
-    """One message's fields and properties. The properties are decoded on first use."""
+class MessageFields:
+    """One message's fields and properties. The properties are decoded on first use.
 
-    __slots__ = ("_index", "_properties", "_view")
+    `document` is the parsed JSON payload, if the expression needs it.
+    """
 
-    def __init__(self, view: EntryView, index: int) -> None:
+    __slots__ = ("_document", "_index", "_properties", "_view")
+
+    def __init__(self, view: EntryView, index: int, document: object = None) -> None:
+        self._document = document
         self._view = view
         self._index = index
         self._properties: dict[str, str] | None = None
@@ -78,6 +83,9 @@ class _MessageFields:
         if self._properties is None:
             self._properties = self._view.properties(self._index)
         return self._properties.get(name)
+
+    def body(self, path: tuple[str, ...]) -> str | None:
+        return text_at(self._document, path)
 
     def field(self, name: FieldName) -> str | int | None:
         view, index = self._view, self._index

@@ -14,6 +14,7 @@ from broker.selector.expression import (
     And,
     Arithmetic,
     Between,
+    BodyValue,
     Calculate,
     Compare,
     Comparison,
@@ -33,7 +34,7 @@ from broker.selector.expression import (
     height_of,
     kind_of,
 )
-from broker.selector.lexer import FilterSyntaxError, Kind, Token, tokens_of
+from broker.selector.lexer import FilterSyntaxError, Kind, Token, path_of, tokens_of
 
 MAX_DEPTH = 48
 """Maximum nesting of parentheses, NOT, signs and arithmetic."""
@@ -57,15 +58,19 @@ _TEXT = (ValueKind.TEXT, ValueKind.OPEN)
 Node = TypeVar("Node")
 
 
-def parse_expression(text: str) -> Expression:
-    """Parse a filter expression. Raises only FilterSyntaxError."""
-    return _Parser(text).parse()
+def parse_expression(text: str, *, with_body: bool = False) -> Expression:
+    """Parse a filter expression. Raises only FilterSyntaxError.
+
+    If `with_body` is true, names such as `body.order.id` refer to the JSON payload. In a
+    subscription's filter they are property names.
+    """
+    return _Parser(text, with_body).parse()
 
 
 class _Parser:
-    def __init__(self, text: str) -> None:
+    def __init__(self, text: str, with_body: bool) -> None:
         self._text = text
-        self._tokens = tokens_of(text)
+        self._tokens = tokens_of(text, with_body=with_body)
         self._at = 0
         self._nodes = 0
         self._depth = 0
@@ -168,6 +173,8 @@ class _Parser:
             return inside
         if token.kind is Kind.NAME:
             return self._name(token)
+        if token.kind is Kind.BODY:
+            return self._node(BodyValue(path_of(token)), token)
         return self._literal(token)
 
     def _name(self, token: Token) -> Property | Field:
@@ -238,7 +245,7 @@ class _Parser:
         if token.text == "IS":
             negated = self._skip("NOT")
             self._expect("NULL")
-            if not isinstance(left, Property | Field):
+            if not isinstance(left, Property | BodyValue | Field):
                 self._fail("IS NULL applies only to a property or a message field", start)
             return self._negated(self._node(IsNull(left), token), negated)
         negated = token.text == "NOT"
