@@ -398,6 +398,7 @@ class BookieNode:
             takes_state=write_status.read_only and write_status.takes_state,
             limbo=self.storage.states.node_state.in_limbo,
             free_bytes=self.storage.space.rough_free_bytes,
+            total_bytes=self.storage.disk.total_bytes(),
         )
         if self._admin_address is not None and self.settings.advertised is not None:
             admin = Address(self.settings.advertised.host, self._admin_address.port)

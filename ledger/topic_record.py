@@ -127,7 +127,7 @@ class OwnedTopic:
             if record.owner != found:
                 break
             owner = Owner(broker_id, incarnation, found.epoch + 1 if found is not None else 1)
-            claimed = replace(record, owner=owner)
+            claimed = replace(record, owner=owner, unloaded=None)
             try:
                 version = await topics.update(claimed, version)
             except BadVersion:

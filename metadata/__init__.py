@@ -18,6 +18,7 @@ Repositories:
 
 - `ledgers`: the ensembles and state of each ledger
 - `topics`: the owner and ledgers of each topic
+- `unloaded_state`: the size and backlogs of a topic that no broker has loaded
 - `topic_nodes`: keeps late writes for a deleted topic away from a new topic of the same name
 - `ledger_pages`: splits a topic's long ledger list over several nodes
 - `partitioned_topics`: the number of partitions of each topic

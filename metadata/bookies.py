@@ -42,6 +42,8 @@ class BookieRegistration:
     """Whether the bookie has lost data that has not yet been copied back from other bookies."""
     free_bytes: int = 0
     """The approximate free space on the bookie's disk, or 0 if unknown."""
+    total_bytes: int = 0
+    """The size of the bookie's disk, or 0 if unknown."""
 
 
 def encode_bookie(registration: BookieRegistration, session_id: int) -> bytes:
@@ -59,6 +61,7 @@ def encode_bookie(registration: BookieRegistration, session_id: int) -> bytes:
             **_read_only_fields(registration),
             **({"limbo": True} if registration.limbo else {}),
             **({"free_bytes": registration.free_bytes} if registration.free_bytes else {}),
+            **({"total_bytes": registration.total_bytes} if registration.total_bytes else {}),
         },
         registration.unknown_fields,
     )
@@ -83,6 +86,7 @@ def decode_bookie(value: bytes) -> BookieRegistration:
         reader.flag("takes_state"),
         limbo=reader.flag("limbo"),
         free_bytes=reader.number("free_bytes", 0),
+        total_bytes=reader.number("total_bytes", 0),
         unknown_fields=reader.rest(),
     )
 

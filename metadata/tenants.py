@@ -182,6 +182,10 @@ class TenantRepository:
         """Return the sorted names of all tenants."""
         return await _names(self._store, paths.TENANTS)
 
+    def watch_list(self, callback: Callable[[], None]) -> Cancel:
+        """Call `callback` after a tenant is created or deleted, and after a reconnect."""
+        return self._store.watch(paths.TENANTS, callback)
+
     def watch(self, name: str, callback: Callable[[], None]) -> Cancel:
         """Call `callback` after the record changes, and after a reconnect."""
         return self._store.watch(paths.tenant(name), callback)

@@ -27,6 +27,7 @@ from metadata.records import Json, RecordReader, encode_record
 from metadata.scheduled_topics import ScheduledTopics
 from metadata.store import Cancel, MetadataStore, child_names
 from metadata.topic_nodes import TopicNodes, TopicVersion
+from metadata.unloaded_state import UnloadedState, decode_unloaded, encode_unloaded
 
 TOPIC_FORMAT_VERSION: Final = 2
 """The format version of topic records whose oldest ledgers are listed in separate nodes (pages).
@@ -109,6 +110,8 @@ class TopicRecord:
     such a complete record.
     """
     unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
+    unloaded: UnloadedState | None = field(default=None, kw_only=True)
+    """The topic's size and backlogs, if the last owner has unloaded it cleanly."""
 
     @property
     def has_schedule(self) -> bool:
@@ -156,6 +159,8 @@ def encode_topic(record: TopicRecord) -> bytes:
         fields["deleting"] = True
     if record.doomed_ledgers:
         fields["doomed_ledgers"] = [*record.doomed_ledgers]
+    if record.unloaded is not None:
+        fields["unloaded"] = encode_unloaded(record.unloaded)
     fields |= _encode_schedule(record)
     if not record.pages:
         return encode_record(fields, record.unknown_fields)
@@ -193,9 +198,10 @@ def decode_topic(value: bytes) -> TopicRecord:
         raise InvalidArgument(
             f"{name} is partitioned; use one of its partitions, such as {name}-partition-0"
         )
+    owner, unloaded = _decode_owner(reader.take("owner")), decode_unloaded(reader.take("unloaded"))
     return TopicRecord(
         reader.text("name"),
-        _decode_owner(reader.take("owner")),
+        owner,
         tuple(decode_info(part) for part in reader.items("ledgers")),
         tuple(LedgerId(number) for number in reader.numbers("state_ledgers")),
         LedgerId(reader.number("last_ledger_id")),
@@ -212,6 +218,7 @@ def decode_topic(value: bytes) -> TopicRecord:
         reader.number("schedule_covered_sequence", 0),
         tuple(_decode_page_name(part) for part in reader.items("pages")),
         reader.rest(),
+        unloaded=unloaded if unloaded and owner and unloaded.epoch == owner.epoch else None,
     )
 
 
