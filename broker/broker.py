@@ -50,7 +50,10 @@ from magnetar.errors import (
     NotOwner,
     Unauthorized,
 )
+from magnetar.message_id import MessageId
+from magnetar.outgoing_message import OutgoingMessage
 from magnetar.runtime.network import Address
+from magnetar.scheduled_id import ScheduledId
 from magnetar.topic import TopicName
 from magnetar.wire.broker_pb2 import OpenReplication
 from metadata.store import Cancel, SessionState
@@ -90,6 +93,10 @@ class Broker:
         self.lifecycle = parts.topic_lifecycle
         self.topic_subscriptions = parts.topic_subscriptions
         self.balancer = parts.balancer
+        self.inventory = parts.inventory
+        self.history = parts.history
+        self.departures = parts.departures
+        self.ledger_census = parts.ledger_census
         self._store = context.store
         self._membership = parts.membership
         self._locator = parts.locator
@@ -260,15 +267,19 @@ class Broker:
     async def redrive_everywhere(
         self, principal: Principal, request: RedriveRequest
     ) -> RedriveProgress:
-        """Republish the dead letters of all partitions of a topic, and return the message counts.
-
-        The request must not have a filter.
-        """
+        """Republish the dead letters of all partitions of a topic, and return the counts."""
         await self._authorize(principal, CONSUME, request.topic, request.subscription)
         try:
             return await self.parts.forwarding.forwarder.redrive(principal, request)
         except Unauthorized as error:
             raise NotPermitted(str(error)) from error
+
+    async def publish_one(
+        self, principal: Principal, topic: str, message: OutgoingMessage
+    ) -> MessageId | ScheduledId:
+        """Publish one message as a client of any broker would, and wait until it is durable."""
+        name = await self._authorize(principal, PRODUCE, topic)
+        return await self.parts.forwarding.forwarder.publish_one(principal, name.full, message)
 
     async def replicate(self, principal: Principal, opening: OpenReplication, link: Link) -> None:
         """Store the messages that another cluster sends. Raises the error that ends the link."""
@@ -367,6 +378,10 @@ class Broker:
                 topic. If it is None, an operator must repeat an interrupted deletion.
         """
         await self._runner.start(sharing, finish_partitioned)
+
+    def start_monitoring(self) -> None:
+        """Start collecting what the console, `magnetar doctor` and some metrics show."""
+        self._runner.start_monitoring()
 
     def spawn(self, work: Coroutine[object, object, None], name: str) -> None:
         """Run `work` in a task that is cancelled when the broker stops."""

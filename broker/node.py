@@ -117,6 +117,7 @@ class BrokerNode:
                     settings.admin_listen,
                     settings.broker_id,
                     self._health,
+                    self.keys,
                     settings.advertised,
                     self._tls,
                 )
@@ -221,6 +222,7 @@ class BrokerNode:
             Sharing(self._store, self.broker.peers, self._peer_links.transport, self._clock),
             resume_deletion,
         )
+        self.broker.start_monitoring()
         self.broker.spawn(
             self._health.watch_links(
                 self._client.check_links,

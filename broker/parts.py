@@ -22,6 +22,10 @@ from broker.forwarding.forward_queue import ForwardContext, ForwardCounters
 from broker.log.tail_cache import TailCache
 from broker.maintenance import Maintenance, SessionGate
 from broker.meters import MeterRegistry
+from broker.monitoring.departures import Departures
+from broker.monitoring.history import BrokerHistory
+from broker.monitoring.inventory import TopicInventory
+from broker.monitoring.ledger_census import LedgerCensus
 from broker.ownership.claims import Claims
 from broker.ownership.cut_off import CutOffWatch
 from broker.ownership.membership import Membership
@@ -46,6 +50,7 @@ from broker.topic_locator import TopicLocator
 from magnetar.errors import MagnetarError
 from magnetar.topic import TopicName
 from metadata.deletion_marks import DeletionMarks
+from metadata.ledgers import LedgerRepository
 from metadata.levels import SteadyLevel
 from metadata.topics import TopicRepository
 
@@ -65,6 +70,7 @@ class BrokerParts:
         self._build_ownership(context)
         self._build_scanners(context)
         self._build_topic_management(context)
+        self._build_monitoring(context)
 
     def _build_metadata_views(self, context: BrokerContext) -> None:
         store, clock, limits = context.store, context.clock, context.settings.limits
@@ -251,6 +257,14 @@ class BrokerParts:
             takeovers=self.takeovers,
             maintenance=self.maintenance,
         )
+
+    def _build_monitoring(self, context: BrokerContext) -> None:
+        store, clock, settings = context.store, context.clock, context.settings
+        rate = settings.limits.administration.inventory_reads_per_second
+        self.inventory = TopicInventory(store, self.directory, settings.broker_id, clock, rate)
+        self.history = BrokerHistory(self.registry, self.inventory, clock)
+        self.departures = Departures(self.directory, clock)
+        self.ledger_census = LedgerCensus(LedgerRepository(store), clock)
 
     # --- callbacks through which a component reaches components that are created after it
 

@@ -243,6 +243,19 @@ class AdministrationLimits:
         section="Administration",
     )
     timeout_s: float = setting(60.0, 1, 3_600, "Timeout for an administration call.")
+    search_share: float = setting(
+        0.5,
+        0.01,
+        1,
+        "Share of the time in which searches may read and examine messages, all searches of a"
+        " broker together. They pause for the rest.",
+    )
+    inventory_reads_per_second: float = setting(
+        1_000.0,
+        1,
+        100_000,
+        "Topic records read per second to keep the sizes and backlogs of unloaded topics current.",
+    )
 
 
 @dataclass(frozen=True, slots=True)

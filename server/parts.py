@@ -368,4 +368,9 @@ async def serve_standalone(settings: Standalone) -> AsyncIterator[str]:
                 _running_bookie(bookie, store, network, clock),
             )
         )
-        yield f"magnetar standalone ready on {node.address}"
+        assert node.admin_address is not None
+        scheme, page = "http" if tls is None else "https", node.admin_address.for_local_clients
+        yield (
+            f"the console is at {scheme}://{page}/console\n"
+            f"magnetar standalone ready on {node.address}"
+        )

@@ -148,6 +148,15 @@ class AccessControl:
             if self._enforced:
                 raise refusal
 
+    async def allows(self, principal: Principal, operation: str, resource: Resource) -> bool:
+        """Return whether `check` would pass, without recording a refusal.
+
+        Use it to leave out of a result what the caller may not see.
+        """
+        if not self._enforced or principal.is_broker:
+            return True
+        return await self._refusal(principal.current, operation, resource) is None
+
     async def _refusal(
         self, principal: Principal, operation: str, resource: Resource
     ) -> Unauthorized | None:
@@ -186,7 +195,9 @@ class AccessControl:
                 " of the tenant; an administrator or a superuser can run: magnetar admin"
                 f" permissions grant {quote(role)} admin --tenant {quote(resource.tenant)}"
             )
-        grants = await self._grants_cache.of_namespace(resource.tenant, resource.namespace)
+        grants: tuple[Grant, ...] = ()
+        if resource.namespace:
+            grants = await self._grants_cache.of_namespace(resource.tenant, resource.namespace)
         if any(one.role in roles and _allows(one, need, resource) for one in grants):
             return None
         return NotPermitted(_missing(role, need, resource, grants))

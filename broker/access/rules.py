@@ -27,6 +27,8 @@ PRODUCE: Final = "topics.produce"
 CONSUME: Final = "topics.consume"
 LOOKUP: Final = "topics.lookup"
 WATCH: Final = "topics.watch"
+SEARCH: Final = "messages.search"
+STATS: Final = "topics.stats"
 REPLICATE: Final = "topics.replicate"
 SET_RATES: Final = "policies.set_rates"
 RATE_POLICIES: Final = frozenset(
@@ -61,7 +63,7 @@ PEER_OPERATIONS: Final = frozenset(
         "topics.create",
         "topics.grow",
         "topics.list",
-        "topics.stats",
+        STATS,
     }
 )
 """The operations that a peer cluster needs to replicate a tenant and to fail over."""
@@ -69,6 +71,7 @@ PEER_OPERATIONS: Final = frozenset(
 RULES: Final[Mapping[str, Need]] = {
     "cluster.health": Need.NOTHING,
     "cluster.get": Need.ROLE,
+    "cluster.diagnose": Need.ROLE,
     METRICS: Need.ROLE,
     "cluster.state": Need.CLUSTER,
     "clusters.change": Need.CLUSTER,
@@ -102,7 +105,7 @@ RULES: Final[Mapping[str, Need]] = {
     REPLICATE: Need.CLUSTER,
     "topics.list": Need.USE,
     "topics.get": Need.USE,
-    "topics.stats": Need.USE,
+    STATS: Need.USE,
     "topics.create": Need.TENANT,
     "topics.grow": Need.TENANT,
     "topics.delete": Need.TENANT,
@@ -122,6 +125,8 @@ RULES: Final[Mapping[str, Need]] = {
     "subscriptions.expire": Need.CONSUME,
     "subscriptions.peek": Need.CONSUME,
     "messages.get": Need.CONSUME,
+    SEARCH: Need.CONSUME,
+    "messages.trace": Need.CONSUME,
     "messages.first_ids": Need.USE,
     "messages.last_ids": Need.USE,
     "schedule.list": Need.CONSUME,

@@ -18,6 +18,11 @@ Modules, in reading order:
 - `patterns`: records subscriptions that select topics by a name pattern
 - `stats`, `merging`: statistics, and their sums over partitions
 - `stored_messages`: reads messages without consuming them
+- `search`: finds messages by key, content or expression
+- `routed_trace`, `local_trace`: report the state of one message
+- `diagnosis`: finds the problems of the cluster, for `magnetar doctor`
+- `cluster_view`: lists all topics with their figures, and the cluster's last hour
+- `inspection`, `local_inspection`: what each broker contributes to those four
 - `failover`, `backlog_comparison`: switch a namespace's producers to another cluster
 - `access`: revokes tokens, and lists refused requests
 - `unclaimed`: recovers or deletes ledgers that were left over after a metadata restore

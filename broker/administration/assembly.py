@@ -17,6 +17,8 @@ from broker.access.rules import (
 )
 from broker.administration.access import AccessAdministration
 from broker.administration.catalog import AdministeredCatalog
+from broker.administration.cluster_view import ClusterView
+from broker.administration.diagnosis import Diagnosis
 from broker.administration.failover import Failover
 from broker.administration.local import LocalAdministration
 from broker.administration.operation_values import PeerAdministration
@@ -24,7 +26,9 @@ from broker.administration.partitioned_operations import PartitionedOperations
 from broker.administration.patterns import Patterns
 from broker.administration.requests import Administration, AdministrationApi
 from broker.administration.routed import RoutedAdministration
+from broker.administration.routed_trace import RoutedTrace
 from broker.administration.routing import Routing
+from broker.administration.search.topic_search import TopicSearch
 from broker.administration.subscribing import Subscribing
 from broker.administration.unclaimed import UnclaimedAdministration
 from broker.api import SYSTEM
@@ -91,6 +95,8 @@ def administration_of(
     tenants = TenantAdministration(store, defaults=defaults, permit=permit_policies, clock=clock)
     links = links or PeerLinks(broker.peers, clock, broker.random, TlsSettings())
     sharing = Sharing(store, broker.peers, links.transport, clock)
+    search = TopicSearch(routing, catalog, broker.access, clock)
+    cluster = ClusterView(broker, store, routing)
     api = AdministrationApi(
         topics,
         here,
@@ -106,6 +112,10 @@ def administration_of(
         broker.balancer,
         subscribing,
         Patterns(store, broker.topic_subscriptions, clock),
+        search,
+        RoutedTrace(routing, catalog, search, clock),
+        cluster,
+        Diagnosis(broker, routing, topics.topics, cluster),
         clock,
     )
     return AssembledAdministration(Administration(broker, api), resume_deletion)

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import asyncio
+from collections.abc import Mapping, Sequence
 
-from broker.administration.limits import PROPERTIES_BYTES
+from broker.administration.limits import MAX_CONCURRENT_PARTITIONS, PROPERTIES_BYTES
 from broker.administration.listing import check_page, page_of, split_namespace
 from broker.catalog.topic_catalog import TopicCatalog
 from magnetar.admin.topic_values import TopicInfo, TopicPage, TopicSummary
@@ -38,6 +39,19 @@ class AdministeredCatalog:
         Raises TopicNotFound.
         """
         return await self._catalog.partitions_of(name)
+
+    async def created_ms(self, name: TopicName) -> int:
+        """Return the topic's creation time. Raises TopicNotFound."""
+        return (await self._catalog.existing(name)).created_ms
+
+    async def existing_among(self, topics: Sequence[str]) -> list[str]:
+        """Return the topics that exist, in the given order."""
+        found = []
+        for start in range(0, len(topics), MAX_CONCURRENT_PARTITIONS):
+            some = topics[start : start + MAX_CONCURRENT_PARTITIONS]
+            records = await asyncio.gather(*map(self._catalog.find, map(TopicName.parse, some)))
+            found += [name for name, record in zip(some, records, strict=True) if record]
+        return found
 
     async def create(
         self, topic: str, partitions: int = 0, properties: Mapping[str, str] | None = None

@@ -28,6 +28,8 @@ PAYLOAD_BYTES: Final = 1 << 20
 PEEK_ENTRIES: Final = 10_000
 """Maximum number of entries that one peek reads to find unacknowledged messages."""
 PEEK_READ_BYTES: Final = 1 << 20
+SEARCH_STEP_S: Final = 0.5
+"""The time after which a search returns its matches and progress."""
 PATTERN_CHARACTERS: Final = 1_024
 PROPERTIES_BYTES: Final = 64 << 10
 """Maximum total size of a topic's properties."""

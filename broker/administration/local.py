@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from broker.administration.listing import page_of
+from broker.administration.local_inspection import LocalInspection
 from broker.administration.local_operations import LocalOperations
 from broker.administration.local_schedule import LocalSchedule
 from broker.administration.local_subscriptions import LocalSubscriptions
@@ -43,6 +44,7 @@ class LocalAdministration:
         self.messages = LocalMessages(broker)
         self.schedule = LocalSchedule(broker)
         self.operations = LocalOperations(broker, store, clock)
+        self.inspection = LocalInspection(broker, store, clock)
 
 
 class LocalTopics:

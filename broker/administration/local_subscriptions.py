@@ -134,6 +134,7 @@ class LocalSubscriptions:
 
     async def stats(self, topic: str, subscription: str, *, member: str = "") -> SubscriptionStats:
         selected = await self._select(topic, subscription, member)
+        await selected.topic.backlogs.read_ages()
         return stats_of(
             subscription,
             selected.subscriptions,

@@ -78,6 +78,11 @@ def sum_of_topics(topic: str, partitions: Sequence[TopicStats]) -> TopicStats:
 
 def _sum_of_peer(cluster: str, partitions: Sequence[TopicStats]) -> ReplicationStats:
     parts = [peer for one in partitions for peer in one.replication if peer.cluster == cluster]
+    return sum_of_links(cluster, parts)
+
+
+def sum_of_links(cluster: str, parts: Sequence[ReplicationStats]) -> ReplicationStats:
+    """Sum the replication of one or more topics or partitions to one peer."""
     lags: dict[str, list[SubscriptionLag]] = {}
     for part in parts:
         for lag in part.subscriptions:
@@ -154,5 +159,6 @@ def _sum_of(name: str, parts: Sequence[SubscriptionStats]) -> SubscriptionStats:
         outgoing=sum((one.outgoing for one in parts), Traffic()),
         consumers=tuple(consumer for one in parts for consumer in one.consumers),
         blocked=tuple(reasons),
+        oldest_backlog_ms=min(filter(None, (one.oldest_backlog_ms for one in parts)), default=0),
         **sums,
     )

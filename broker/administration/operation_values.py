@@ -8,6 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Protocol
 
+from broker.administration.inspection import Inspection
 from broker.api import InitialPosition, Joining, SubscriptionKind
 from magnetar.admin.admin import Admin
 from magnetar.admin.transport import Transport
@@ -89,6 +90,9 @@ class PartitionOperations(Protocol):
 class PeerAdministration(Admin):
     """The admin calls that this broker can make to another broker, including broker-only calls."""
 
-    def __init__(self, transport: Transport, operations: PartitionOperations) -> None:
+    def __init__(
+        self, transport: Transport, operations: PartitionOperations, inspection: Inspection
+    ) -> None:
         super().__init__(transport)
         self.operations = operations
+        self.inspection = inspection

@@ -12,10 +12,14 @@ from broker.access.audit import audited
 from broker.access.context import acting_as, require_principal
 from broker.access.rules import Resource
 from broker.administration.access import AccessAdministration
+from broker.administration.cluster_view import ClusterView
+from broker.administration.diagnosis import Diagnosis
 from broker.administration.failover import Failover
 from broker.administration.local import LocalAdministration
 from broker.administration.patterns import Patterns
 from broker.administration.routed import RoutedAdministration
+from broker.administration.routed_trace import RoutedTrace
+from broker.administration.search.topic_search import TopicSearch
 from broker.administration.subscribing import Subscribing
 from broker.administration.unclaimed import UnclaimedAdministration
 from broker.api import Principal
@@ -55,6 +59,10 @@ class AdministrationApi:
     balancer: Balancer
     subscribing: Subscribing
     patterns: Patterns
+    search: TopicSearch
+    trace: RoutedTrace
+    cluster: ClusterView
+    diagnosis: Diagnosis
     clock: Clock
 
     if not TYPE_CHECKING:  # mypy would accept any attribute name

@@ -84,7 +84,7 @@ class RoutedTopics:
         """
         stored = await self._catalog.list(namespace, pattern, page_size=page_size, page=page)
         in_memory, unreachable = await self._routing.at_every_broker(
-            lambda broker: broker.topics.list(namespace, pattern, page_size=page_size, page=page)
+            lambda broker, _: broker.topics.list(namespace, pattern, page_size=page_size, page=page)
         )
         return replace(joined([*in_memory, stored], page_size), unreachable_brokers=unreachable)
 

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Protocol, TypeVar
 
+from broker.administration.inspection import Inspection
 from broker.administration.interface import (
     MessageOperations,
     ScheduleOperations,
@@ -26,6 +27,7 @@ from magnetar.errors import (
     ConnectionFailed,
     MagnetarError,
     NotOwner,
+    NotSupported,
     OperationTimeout,
     ResourceExists,
     SubscriptionNotFound,
@@ -85,6 +87,9 @@ class Owner(OwnerAdministration, Protocol):
 
     @property
     def operations(self) -> PartitionOperations: ...
+
+    @property
+    def inspection(self) -> Inspection: ...
 
 
 class OwnerUnreachable(ConnectionFailed):
@@ -254,20 +259,19 @@ class Routing:
             raise reported or SubscriptionNotFound(f"{topic} has no such subscription")
         return _all_done(there)
 
-    async def at_every_broker(
-        self, work: Callable[[OwnerAdministration], Awaitable[Result]]
-    ) -> tuple[list[Result], tuple[str, ...]]:
-        """Run `work` at every broker.
+    async def at_every_broker(self, work: Work[Result]) -> tuple[list[Result], tuple[str, ...]]:
+        """Run `work` at every broker. It gets the broker's id instead of a topic name.
 
-        Return the results, and the ids of the unreachable brokers.
+        Return the results, and the ids of the brokers that are unreachable or lack the call.
         """
 
         async def at(broker: BrokerRegistration) -> Result | None:
             mine = broker.broker_id == self._broker.settings.broker_id
             try:
                 async with asyncio.timeout(ALL_BROKERS_TIMEOUT_S):
-                    return await work(self._here if mine else self._peer(str(broker.address)))
-            except (ConnectionFailed, OperationTimeout, NotOwner, TimeoutError):
+                    there = self._here if mine else self._peer(str(broker.address))
+                    return await work(there, broker.broker_id)
+            except (ConnectionFailed, OperationTimeout, NotOwner, NotSupported, TimeoutError):
                 return None
 
         brokers = self._broker.directory.all()

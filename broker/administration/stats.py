@@ -1,4 +1,4 @@
-"""Collects the statistics of a loaded topic and its subscriptions."""
+"""Collects the statistics of a topic and its subscriptions."""
 
 from __future__ import annotations
 
@@ -6,7 +6,8 @@ from collections.abc import Iterator, Sequence
 
 from broker.administration.merging import group_of_members
 from broker.api import SubscriptionKind
-from broker.state.subscription_name import group_of
+from broker.dispatch.subscription_stats import Block
+from broker.state.subscription_name import group_of, member_of
 from broker.subscriptions.subscription import Subscription
 from broker.subscriptions.subscription_report import abbreviate_names, snapshot_of
 from broker.topic import space_report
@@ -26,12 +27,14 @@ from magnetar.admin.topic_values import (
 )
 from magnetar.enums import ConsumerType
 from magnetar.errors import MagnetarError
+from metadata.unloaded_state import UnloadedState
 
 UNKNOWN = -1
 
 
 async def topic_stats(topic: Topic, owner: str, now_s: float) -> TopicStats:
     """Return the statistics of a loaded topic. `owner` is this broker's id."""
+    await topic.backlogs.read_ages()
     log, record = topic.log.managed, topic.log.managed.record
     subscriptions = _subscriptions(topic, now_s)
     return TopicStats(
@@ -72,6 +75,26 @@ async def topic_stats(topic: Topic, owner: str, now_s: float) -> TopicStats:
         replication=topic.replication.peers(),
         origins=topic.replication.origins(),
     )
+
+
+def unloaded_stats(topic: str, state: UnloadedState) -> TopicStats:
+    """Return the statistics that the record of an unloaded topic has."""
+    by_name: dict[str, list[SubscriptionStats]] = {}
+    for name, messages, oldest_ms in state.backlogs:
+        by_name.setdefault(group_of(name), []).append(
+            SubscriptionStats(
+                member_of(name) or name,
+                ConsumerType.Broadcast if member_of(name) else ConsumerType.Exclusive,
+                backlog_messages=messages,
+                blocked=(Blocked(Block.NO_CONSUMERS.name.lower(), Block.NO_CONSUMERS.value),),
+                oldest_backlog_ms=oldest_ms,
+            )
+        )
+    subscriptions = tuple(
+        group_of_members(name, found) if found[0].type is ConsumerType.Broadcast else found[0]
+        for name, found in by_name.items()
+    )
+    return TopicStats(topic, storage_bytes=state.size_bytes, subscriptions=subscriptions)
 
 
 def _quota(topic: Topic) -> QuotaStats:
@@ -232,6 +255,7 @@ def _stats(subscription: Subscription, topic: Topic, now_s: float) -> Subscripti
         max_deliveries=now.max_deliveries,
         dead_letter_topic=now.dead_letter_topic,
         replicated=name in topic.replication.subscriptions,
+        oldest_backlog_ms=topic.backlogs.oldest_ms(subscription),
     )
 
 

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
 from broker.administration.limits import PAYLOAD_BYTES, PEEK_BYTES, PEEK_ENTRIES, PEEK_READ_BYTES
 from broker.api import MessagePosition
+from broker.forwarding.copies import view_of
 from broker.log.stored_entry import StoredEntry
+from broker.schedule.runs.due import Due
 from broker.state.cursor import full_mask
 from broker.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
 from ledger.position import Position
 from magnetar.admin.topic_values import PeekedMessages, StoredMessage
-from magnetar.entry import EntryView, indexes_of, parse_prefix
+from magnetar.entry import EntryView, SchedulePlace, indexes_of
 from magnetar.errors import InvalidArgument, MessageNotFound
 from magnetar.ids import EntryId, LedgerId
 from magnetar.message_id import MessageId
@@ -21,14 +24,51 @@ from magnetar.topic import TopicName
 
 
 def message_of(
-    entry: StoredEntry, view: EntryView, index: int, topic: TopicName, redelivery_count: int = 0
+    entry: StoredEntry,
+    view: EntryView,
+    index: int,
+    topic: TopicName,
+    redelivery_count: int = 0,
+    max_data_bytes: int = PAYLOAD_BYTES,
 ) -> StoredMessage:
     """Decode one message of an entry. Raises InvalidFrame if the entry is malformed."""
+    message_id = MessageId(topic.partition, entry.ledger_id, entry.entry_id, index)
+    place = view.origin(index).scheduled
+    return _decoded(
+        view,
+        index,
+        topic,
+        message_id,
+        place,
+        max_data_bytes,
+        entry.append_time_ms,
+        redelivery_count,
+    )
+
+
+def delayed_message_of(
+    due: Due, due_ms: int, topic: TopicName, max_data_bytes: int = PAYLOAD_BYTES
+) -> StoredMessage:
+    """Decode a delayed message that is not due yet, and so has no position in the log."""
+    message_id = MessageId(topic.partition, -1, -1, -1)
+    message = _decoded(due.view, due.batch_index, topic, message_id, due.name, max_data_bytes)
+    return replace(message, deliver_at_ms=due_ms)
+
+
+def _decoded(
+    view: EntryView,
+    index: int,
+    topic: TopicName,
+    message_id: MessageId,
+    place: SchedulePlace | None,
+    max_data_bytes: int,
+    append_time_ms: int = 0,
+    redelivery_count: int = 0,
+) -> StoredMessage:
     payload, origin = view.payload(index), view.origin(index)
-    place = origin.scheduled
     return StoredMessage(
-        message_id=MessageId(topic.partition, entry.ledger_id, entry.entry_id, index),
-        data=payload[:PAYLOAD_BYTES],
+        message_id=message_id,
+        data=payload[:max_data_bytes],
         data_bytes=len(payload),
         topic_name=topic.full,
         properties=view.properties(index),
@@ -39,15 +79,10 @@ def message_of(
         sequence_id=origin.sequence_id,
         publish_timestamp=origin.publish_time_ms,
         event_timestamp=view.event_time_ms(index),
-        append_timestamp=entry.append_time_ms,
+        append_timestamp=append_time_ms,
         redelivery_count=redelivery_count,
         scheduled_id=None if place is None else ScheduledId(topic.partition, *place),
     )
-
-
-def _view_of(entry: StoredEntry) -> EntryView:
-    _, batch = parse_prefix(entry.body)
-    return EntryView(batch)
 
 
 def check_ledger_of(topic: Topic, position: MessagePosition) -> None:
@@ -69,6 +104,13 @@ async def message_at(topic: Topic, position: MessagePosition) -> StoredMessage:
     Raises MessageNotFound if the message was deleted or never existed, or InvalidArgument if the
     ledger does not belong to this topic.
     """
+    entry = await entry_of(topic, position)
+    index = max(position.batch_index, 0)
+    return message_of(entry, view_of(entry), index, TopicName.parse(topic.name))
+
+
+async def entry_of(topic: Topic, position: MessagePosition) -> StoredEntry:
+    """Return the entry that holds a message. Raises the same errors as `message_at`."""
     log, name = topic.log, TopicName.parse(topic.name)
     shown = f"{position.ledger_id}:{position.entry_id}"
     check_ledger_of(topic, position)
@@ -83,7 +125,7 @@ async def message_at(topic: Topic, position: MessagePosition) -> StoredMessage:
             )
     except InvalidArgument as error:
         raise MessageNotFound(f"{name.full} has no message {position}: {error}") from None
-    return message_of(entry, _view_of(entry), index, name)
+    return entry
 
 
 async def peek(
@@ -113,7 +155,7 @@ async def peek(
         for entry in read:
             entries += 1
             for message in _wanted_of(entry, subscription, topic, start):
-                size_bytes += _size_of(message)
+                size_bytes += size_of(message)
                 if found and size_bytes > PEEK_BYTES:
                     return PeekedMessages(found, [found[-1].message_id])
                 found.append(message)
@@ -130,7 +172,7 @@ def _last_of(entry: StoredEntry, topic: Topic) -> MessageId:
     return MessageId(partition, entry.ledger_id, entry.entry_id, entry.count - 1)
 
 
-def _size_of(message: StoredMessage) -> int:
+def size_of(message: StoredMessage) -> int:
     """Estimate the size of a message in a response, counting its variable-length fields."""
     properties = sum(len(name) + len(text) for name, text in message.properties.items())
     keys = len(message.partition_key or "") + len(message.ordering_key or "")
@@ -146,7 +188,7 @@ def _wanted_of(
     mask &= ~subscription.cursor.mask(entry.first_ordinal, entry.count)
     if not mask:
         return
-    view, name = _view_of(entry), TopicName.parse(topic.name)
+    view, name = view_of(entry), TopicName.parse(topic.name)
     wanted = subscription.filter.compiled()
     for part, history in subscription.counts.split(entry.first_ordinal, mask):
         for index in indexes_of(part):

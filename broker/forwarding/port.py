@@ -6,6 +6,9 @@ from typing import Protocol
 
 from broker.api import Principal, RedriveProgress, RedriveRequest
 from magnetar.errors import NotSupported
+from magnetar.message_id import MessageId
+from magnetar.outgoing_message import OutgoingMessage
+from magnetar.scheduled_id import ScheduledId
 
 
 class ForwardProducer(Protocol):
@@ -64,9 +67,14 @@ class Forwarder(Protocol):
     async def redrive(self, principal: Principal, request: RedriveRequest) -> RedriveProgress:
         """Redrive all partitions of a dead-letter topic, with the permissions of `principal`.
 
-        Each partition is redriven by the broker that owns it. The request must have no filter.
-        Raises the same errors as `Broker.redrive`.
+        Each partition is redriven by the broker that owns it. Raises the same errors as
+        `Broker.redrive`.
         """
+
+    async def publish_one(
+        self, principal: Principal, topic: str, message: OutgoingMessage
+    ) -> MessageId | ScheduledId:
+        """Publish a message with the permissions of `principal`, and wait until it is durable."""
 
 
 class NoForwarder:
@@ -93,5 +101,13 @@ class NoForwarder:
     async def redrive(self, principal: Principal, request: RedriveRequest) -> RedriveProgress:
         raise NotSupported(
             f"cannot redrive topic {request.topic}: this broker was started without support for"
+            " publishing to other topics"
+        )
+
+    async def publish_one(
+        self, principal: Principal, topic: str, message: OutgoingMessage
+    ) -> MessageId | ScheduledId:
+        raise NotSupported(
+            f"cannot publish to topic {topic}: this broker was started without support for"
             " publishing to other topics"
         )

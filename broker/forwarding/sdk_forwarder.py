@@ -21,8 +21,11 @@ from magnetar.client import Client
 from magnetar.enums import InitialPosition
 from magnetar.errors import AlreadyClosed, ConsumerBusy, MagnetarError
 from magnetar.links.trust import ClientTls
+from magnetar.message_id import MessageId
+from magnetar.outgoing_message import OutgoingMessage
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address
+from magnetar.scheduled_id import ScheduledId
 from magnetar.sending.partitioned_producer import AnyProducer
 from magnetar.topic import TopicName
 
@@ -84,6 +87,8 @@ class SdkForwarder:
                 subscription=request.subscription,
                 to=request.to or None,
                 max_messages=request.max_messages or None,
+                filter=request.filter.expression_text if request.filter else "",
+                tags=(request.filter and request.filter.tags_text) or "*",
                 patience_millis=round(request.stall_timeout_s * 1000),
             )
         return RedriveProgress(
@@ -95,6 +100,14 @@ class SdkForwarder:
             done.targets,
             done=True,
         )
+
+    async def publish_one(
+        self, principal: Principal, topic: str, message: OutgoingMessage
+    ) -> MessageId | ScheduledId:
+        timeout_ms = round(self._limits.send_timeout_s * 1000)
+        async with self._new_client(principal) as client:
+            producer = await client.create_producer(topic, send_timeout_millis=timeout_ms)
+            return await producer.send(**message._asdict())
 
     async def _log_of(self, topic: str) -> str:
         """Return the name of partition 0 for a partitioned topic, otherwise the topic's name."""

@@ -29,19 +29,24 @@ OPERATIONS: Final = {
 Only superusers may open a page that is not listed.
 """
 REST: Final = ("/admin/", "/lookup/")
+CONSOLE: Final = "/console"
+"""The REST API and the console authorize their own requests."""
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
-async def principal_of(access: AccessControl, request: web.Request) -> Principal:
+async def principal_of(access: AccessControl, request: web.Request, session: str = "") -> Principal:
     """Authenticate an HTTP request, and return the caller's principal.
+
+    `session` is the header with which a user has signed in to the console. It replaces the
+    request's own header.
 
     Raises ConnectionFailed if an authentication provider is unavailable.
     """
     tls = request.get_extra_info("ssl_object")
     return await access.principal(
         request.remote or "",
-        request.headers.get("Authorization", ""),
+        session or request.headers.get("Authorization", ""),
         (tls and tls.getpeercert(binary_form=True)) or b"",
     )
 
@@ -58,7 +63,7 @@ def authorize_pages(control: Callable[[], AccessControl | None]) -> Any:
     async def authorize(request: web.Request, handler: Handler) -> web.StreamResponse:
         resource, access = request.match_info.route.resource, control()
         page = "" if resource is None else resource.canonical
-        if not page or page.startswith(REST) or access is None:
+        if not page or page.startswith((*REST, CONSOLE)) or access is None:
             return await handler(request)
         operation = OPERATIONS.get(page, page)
         if RULES.get(operation) is Need.NOTHING:  # must not depend on a provider

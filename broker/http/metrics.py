@@ -63,7 +63,8 @@ BROKER_METRICS: Final = MetricTable(
             "cursor_chunks": "Blocks of memory that record individual acknowledgements.",
         },
         "Consuming": {
-            "backlog_messages": "Messages not acknowledged yet, summed over all subscriptions.",
+            "backlog_messages": "Messages not acknowledged yet, summed over all subscriptions."
+            " Each unloaded topic counts at one broker.",
             "unacknowledged_messages": "Messages delivered to consumers and not acknowledged yet.",
             "in_flight_entries": "Entries delivered to consumers and not fully acknowledged yet.",
             "waiting_messages{wait}": (
@@ -135,11 +136,14 @@ class BrokerMetrics(Collector):
         broker, handlers = context.broker, [handler.counters for handler in context.handlers]
         topics = broker.registry.all()
         subscriptions = [one for topic in topics for one in topic.subscriptions()]
+        unloaded = [one for one in broker.inventory.unloaded() if not broker.registry.get(one[0])]
         values: dict[str, Value] = {
             **_totals(broker),
             **_of_topics(topics),
             **_of_subscriptions(subscriptions),
             **dispatch_metrics(subscriptions),
+            "backlog_messages": sum(one.backlog_messages for one in subscriptions)
+            + sum(state.backlog_messages for _, state in unloaded),
             "schedule_held_topics": broker.parts.schedule_memory.held_topics,
             "topic_watchers": broker.parts.topic_watches.watchers,
             "tail_cache_bytes": broker.parts.cache.size_bytes,
@@ -151,6 +155,7 @@ class BrokerMetrics(Collector):
             "serving": broker.serving,
         }
         snapshot = TopicSnapshot(topics, broker.settings.metrics.subscriptions)
+        snapshot.add_unloaded(unloaded, broker.settings.metrics)
         yield from BROKER_METRICS.families(values)
         yield from TOPIC_METRICS.families(
             snapshot.values | snapshot.discarded(broker.parts.site.discarded)
@@ -196,7 +201,6 @@ def _of_subscriptions(subscriptions: list[Subscription]) -> dict[str, Value]:
     return {
         "subscriptions": len(subscriptions),
         "consumers": sum(len(one.consumers) for one in subscriptions),
-        "backlog_messages": sum(one.backlog_messages for one in subscriptions),
         "expired_messages": sum(one.expiry.expired_messages for one in subscriptions),
         "cursor_chunks": sum(one.cursor.chunk_count for one in subscriptions),
     }

@@ -5,12 +5,16 @@ from __future__ import annotations
 import heapq
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
-from typing import Final, Generic, TypeVar
+from typing import Final, Generic, TypeVar, cast
 
 from broker.meters import Meters
+from broker.settings import MetricLimits
+from broker.state.subscription_name import group_of, member_of
 from broker.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
 from magnetar.admin.topic_values import ReplicationStats, SubscriptionLag
+from magnetar.dead_letter import REDRIVE
+from metadata.unloaded_state import UnloadedState
 from serverlib.histogram import Histogram
 from serverlib.metric_table import MetricTable, Value
 
@@ -18,6 +22,8 @@ BY_TOPIC: Final = "{namespace,topic}"
 BY_SUBSCRIPTION: Final = "{namespace,topic,subscription}"
 BY_PEER: Final = "{namespace,topic,peer}"
 BY_SUBSCRIPTION_AND_PEER: Final = "{namespace,topic,subscription,peer}"
+
+_UNATTENDED: Final = "topic_backlog_without_consumers_messages"
 
 Source = TypeVar("Source")
 Labels = tuple[str, ...]
@@ -72,6 +78,11 @@ _TOPIC: Final[Mapping[str, _Line[Series]]] = {
     "topic_backlog_messages": _of_subscriptions(
         "Messages not acknowledged yet, summed over the subscriptions.",
         lambda one: one.backlog_messages if one.name else 0,
+    ),
+    _UNATTENDED: _of_subscriptions(
+        "Messages not acknowledged yet by subscriptions that have no consumer, without dead letters"
+        " that wait for a redrive.",
+        lambda one: 0 if one.consumers or one.name == REDRIVE else one.backlog_messages,
     ),
     "topic_backlog_bytes": _of_topics(
         "Size of the backlog, as the backlog quota counts it.",
@@ -205,16 +216,46 @@ class TopicSnapshot:
             if meters.topic:
                 named += topic.state.subscriptions.values()
         self.subscriptions: dict[Labels, Subscription] = {
-            (
-                one.meters.namespace,
-                one.topic_name,
-                f"{one.group} ({one.member})" if one.member else one.name,
-            ): one
+            (one.meters.namespace, one.topic_name, _subscription_label(one.name)): one
             for one in heapq.nlargest(max_subscriptions, named, lambda one: one.backlog_messages)
         }
         self.values = _read(_TOPIC, self.series) | _read(_SUBSCRIPTION, self.subscriptions)
         self._linked: list[Labels] = []
         self.values |= self._replication()
+
+    def add_unloaded(
+        self, topics: Iterable[tuple[str, UnloadedState]], limits: MetricLimits
+    ) -> None:
+        """Add the sizes and backlogs of unloaded topics, within the limits on series.
+
+        The largest backlogs get the topic labels that the loaded topics leave.
+        """
+        topics_left = limits.topics - sum(bool(topic) for _, topic in self.series)
+        subscriptions_left = limits.subscriptions - len(self.subscriptions)
+        namespaces = {namespace for namespace, topic in self.series if namespace and not topic}
+        stored = (one for one in topics if one[1].size_bytes or one[1].backlog_messages)
+        for name, state in sorted(stored, key=lambda one: -one[1].backlog_messages):
+            namespace = name.removeprefix("persistent://").rpartition("/")[0]
+            if (topics_left := topics_left - 1) >= 0:
+                labels: Labels = namespace, name
+                for one in state.backlogs[: max(subscriptions_left, 0)]:
+                    own = (*labels, _subscription_label(one.subscription))
+                    self._add("subscription_backlog_messages", own, one.messages)
+                    self._add("subscription_consumers", own, 0)
+                subscriptions_left -= len(state.backlogs)
+            else:
+                if len(namespaces) < limits.namespaces:
+                    namespaces.add(namespace)
+                labels = namespace if namespace in namespaces else "", ""
+            letters = sum(one.messages for one in state.backlogs if one.subscription == REDRIVE)
+            self._add("topic_backlog_messages", labels, state.backlog_messages)
+            self._add(_UNATTENDED, labels, state.backlog_messages - letters)
+            self._add("topic_backlog_bytes", labels, state.backlog_bytes)
+            self._add("topic_stored_bytes", labels, state.size_bytes)
+
+    def _add(self, metric: str, labels: Labels, amount: int) -> None:
+        series = cast("dict[Labels, float]", self.values[metric])
+        series[labels] = series.get(labels, 0) + amount
 
     def discarded(self, counts: Mapping[tuple[str, str], int]) -> dict[str, Value]:
         """Return the metric that counts the messages that replication has discarded.
@@ -243,6 +284,10 @@ class TopicSnapshot:
                     }
         self._linked = [(namespace, peer) for namespace, _, peer in links]
         return _read(_PEER, links) | _read(_ORIGIN, origins) | _read(_LAG, lags)
+
+
+def _subscription_label(name: str) -> str:
+    return f"{group_of(name)} ({member_of(name)})" if member_of(name) else name
 
 
 def _read(lines: Mapping[str, _Line[Source]], sources: Mapping[Labels, Source]) -> dict[str, Value]:

@@ -18,6 +18,7 @@ from magnetar.concurrency.together import all_done
 from magnetar.errors import BadVersion, InvalidArgument, MetadataError, NotFound
 from metadata.brokers import BrokerRegistration
 from metadata.topics import Owner, TopicRepository
+from metadata.unloaded_state import UnloadedState
 
 RELEASED: Final = ""
 """Marks a topic that its owner closed cleanly.
@@ -57,20 +58,22 @@ class Claims:
         """Close the topic gracefully and release it, so that any broker may load it."""
         await self._registry.unload(topic)
         if topic.memory is None:
-            await self.release(topic.name, topic.log.managed.owner)
+            await self.release(topic)
 
-    async def release(self, name: str, mine: Owner) -> None:
+    async def release(self, topic: Topic) -> None:
         """Give up ownership of a cleanly closed topic, so that another broker can load it at once.
 
-        The ownership epoch in the topic's record stays the same. The next owner increments it.
+        The same write stores the topic's size and backlogs. The ownership epoch in the topic's
+        record stays the same. The next owner increments it.
         """
+        mine, unloaded = topic.log.managed.owner, topic.backlogs.unloaded_state()
 
         def released(owner: Owner) -> Owner | None:
-            is_closed = owner == mine and self._registry.get(name) is None
+            is_closed = owner == mine and self._registry.get(topic.name) is None
             return replace(owner, incarnation=RELEASED) if is_closed else None
 
         with suppress(MetadataError):
-            await self._replace_owner(name, released)
+            await self._replace_owner(topic.name, released, unloaded)
 
     async def release_unloaded(self) -> None:
         """Give up ownership of each unloaded topic whose record still names this broker as the
@@ -116,9 +119,14 @@ class Claims:
             self._on_abandoned(name)
         return changed
 
-    async def _replace_owner(self, name: str, change: Callable[[Owner], Owner | None]) -> bool:
+    async def _replace_owner(
+        self,
+        name: str,
+        change: Callable[[Owner], Owner | None],
+        unloaded: UnloadedState | None = None,
+    ) -> bool:
         record, version = await self._topics.get(name)
         owner = record.owner and change(record.owner)
         if owner is not None:
-            await self._topics.update(replace(record, owner=owner), version)
+            await self._topics.update(replace(record, owner=owner, unloaded=unloaded), version)
         return owner is not None

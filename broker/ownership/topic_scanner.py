@@ -165,6 +165,8 @@ class TopicScanner:
             return True
         if record.oldest_ledger == NO_LEDGER_ID:
             return False
+        if record.unloaded is None and name.full not in self._visited:
+            return True  # an older release unloaded it, without recording its backlogs
         if record.pages:
             record, _ = await self._topics.get(name.full)
         dues_ms = dues_ms_of(record, await self._resolver.resolve(name))

@@ -17,17 +17,19 @@ from broker.replication.selection import Selection
 from broker.replication.sender import PendingFrame, Sender
 from broker.schedule.core import NOTHING
 from broker.schedule.records import decode_schedule_record
-from broker.state.origin_map import key_of
+from broker.state.origin_map import Run, cluster_of, key_after, key_of, place_of
 from broker.state.replication_records import PeerCursor, Progress
 from broker.state.replication_state import Watermarks
 from broker.traffic import TrafficCounter
+from magnetar.admin.inspection_values import PeerTrace
 from magnetar.admin.topic_values import ReplicationStats
-from magnetar.entry import ScheduleMark
+from magnetar.entry import ScheduleMark, SchedulePlace
 from magnetar.errors import ConnectionFailed, MagnetarError, NotOwner, TopicNotFound
 from magnetar.links.backoff import Backoff
 from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
 from metadata.partitioned_topics import PartitionedTopicRecord
+from tenants.policies import ReplicationStart
 
 SCAN_PAGE_MESSAGES: Final = 1_000
 
@@ -260,6 +262,46 @@ class Replicator:
             if self._has_missed:
                 return
             self._scanned = page[-1][0] if page else None
+
+    def trace(self, ordinal: int) -> PeerTrace:
+        """Return whether the peer has the message with this offset."""
+        cursor, peer = self.cursor, self._peer
+        run = self._replica.state.log.at(ordinal)
+        if run is not None and not self._selection.may_want(run):
+            if cluster_of(run.ledger.origin) == peer:
+                return PeerTrace(peer, "origin")
+            if not self._route.carries(run.ledger.origin):
+                return PeerTrace(peer, "sent_by_origin")
+            if run.ledger.scheduled:
+                return self._trace_fired(run)
+        if ordinal >= cursor.confirmed.ordinal:
+            return PeerTrace(peer, "waiting", self.stats().waiting)
+        from_latest = self._replica.topic.policies.replication_start is ReplicationStart.LATEST
+        if ordinal < cursor.check.start if cursor.check else cursor.dropped_messages or from_latest:
+            return PeerTrace(
+                peer, "unknown", "replication began after this message, or dropped a later one"
+            )
+        return PeerTrace(peer, "confirmed")
+
+    def _trace_fired(self, run: Run) -> PeerTrace:
+        """Trace a delayed message that is due, which was sent when it was scheduled."""
+        known = next(self._replica.state.schedule.find(run.ledger, run.number, 1), None)
+        if known is None:
+            return PeerTrace(self._peer, "confirmed")
+        return self.trace_delayed(place_of(known.first))
+
+    def trace_delayed(self, place: SchedulePlace) -> PeerTrace:
+        """Return whether the peer has the delayed message with this id."""
+        key, peer = key_of(place), self._peer
+        run = self._replica.state.schedule.at(key)
+        if run is not None and not self._route.carries(run.ledger.origin):
+            is_origin = cluster_of(run.ledger.origin) == peer
+            return PeerTrace(peer, "origin" if is_origin else "sent_by_origin")
+        if self._selection.was_missed(key):
+            return PeerTrace(peer, "waiting", "it is sent when it is due")
+        if key >= key_after(self.cursor.confirmed.record):
+            return PeerTrace(peer, "waiting", self.stats().waiting)
+        return PeerTrace(peer, "confirmed")
 
     def stats(self) -> ReplicationStats:
         log, clock, sender = self._replica.log, self._replica.clock, self.sender

@@ -19,8 +19,9 @@ from broker.state.origin_map import Run, key_after
 from broker.state.replication_records import LedgerOffset, PeerCursor, Progress, Received
 from broker.subscriptions.subscription import Subscription
 from broker.traffic import TrafficCounter
+from magnetar.admin.inspection_values import PeerTrace
 from magnetar.admin.topic_values import OriginStats, ReplicationStats
-from magnetar.entry import parse_prefix
+from magnetar.entry import SchedulePlace, parse_prefix
 from magnetar.errors import InvalidArgument, MagnetarError, NotSupported
 from magnetar.wire import broker_pb2 as pb
 from metadata.levels import REPLICATION, VERIFIED_REPLICATION
@@ -287,6 +288,18 @@ class TopicReplication:
             )
             for route in self.routes
         )
+
+    def trace(self, message: int | SchedulePlace) -> tuple[PeerTrace, ...]:
+        """Return whether each peer has a message, given by its offset or its delayed id."""
+
+        def at(route: Route) -> PeerTrace:
+            if (replicator := self._replicators.get(route)) is None:
+                return PeerTrace(route.peer, "waiting", self._problem)
+            if isinstance(message, int):
+                return replicator.trace(message)
+            return replicator.trace_delayed(message)
+
+        return tuple(map(at, self.routes))
 
     def origins(self) -> tuple[OriginStats, ...]:
         return tuple(OriginStats(*one) for one in sorted(self._state.complete_until_ms.items()))

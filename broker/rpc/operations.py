@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from broker.access.rules import CONSUME, LOOKUP, PRODUCE, REPLICATE, SHARE_SETTINGS, WATCH
+from broker.access.rules import CONSUME, LOOKUP, PRODUCE, REPLICATE, SEARCH, SHARE_SETTINGS, WATCH
 
 OPERATIONS: Final[Mapping[str, str]] = {
     "Hello": "cluster.health",
@@ -70,6 +70,13 @@ OPERATIONS: Final[Mapping[str, str]] = {
     "GetMessage": "messages.get",
     "FirstMessageIds": "messages.first_ids",
     "LastMessageIds": "messages.last_ids",
+    "SearchMessages": SEARCH,
+    "SearchPartition": SEARCH,
+    "TraceMessage": "messages.trace",
+    "Diagnose": "cluster.diagnose",
+    "ListTopicUsage": "cluster.diagnose",
+    "ListSymptoms": "cluster.diagnose",
+    "GetBrokerHistory": "cluster.state",
     "ListScheduled": "schedule.list",
     "CountScheduled": "schedule.count",
     "CancelScheduled": "schedule.cancel",

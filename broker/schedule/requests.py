@@ -119,6 +119,20 @@ class Requests:
             )
             return ScheduleResult.MOVED
 
+    async def find(self, place: SchedulePlace) -> tuple[Known | None, Due | None]:
+        """Return a message's state, and its content if it is pending. Nothing is changed."""
+        while True:
+            self._schedule.refuse_if_closing()
+            elsewhere = await self._mark_elsewhere(place)
+            known = self._look_up(place, elsewhere)
+            if known is None or known.state is not State.WAITING:
+                if await self._settled(place, known) is not None:
+                    return known, None
+                continue
+            message = self._schedule.core.message(place)
+            if message or (message := await self._schedule.message_in_runs(known.mark)):
+                return known, message
+
     async def _settled(self, place: SchedulePlace, known: Known | None) -> ScheduleResult | None:
         """Return the result of a cancel or move request for a message that is not in the WAITING
         state.

@@ -19,7 +19,7 @@ from typing import Protocol, TypeVar
 from broker.log.stored_entry import StoredEntry
 from broker.log.topic_log import TopicLog
 from broker.schedule.compaction import Compactor
-from broker.schedule.core import NOTHING, ScheduleCore, Taken
+from broker.schedule.core import NOTHING, Known, ScheduleCore, Taken
 from broker.schedule.interface import SchedulePage, ScheduleResult
 from broker.schedule.late import LateMessageMover
 from broker.schedule.loading import BlockLoader
@@ -381,6 +381,14 @@ class Schedule:
         return await self._requests.list(
             from_ms=from_ms, until_ms=until_ms, limit=limit, cursor=cursor
         )
+
+    async def find(self, place: SchedulePlace) -> tuple[Known | None, Due | None]:
+        return await self._requests.find(place)
+
+    async def until_taken_are_stored(self) -> None:
+        """Wait until every message that has left the schedule is in the topic's log."""
+        async with self._firing_paused():
+            pass
 
     async def waiting(
         self, after: ScheduleMark, limit: int, convert: Callable[[ScheduleMark, Due], T]

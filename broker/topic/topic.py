@@ -52,6 +52,7 @@ from broker.subscriptions.start import (
 )
 from broker.subscriptions.subscription import Subscription
 from broker.topic.backlog_quota import BacklogQuota
+from broker.topic.backlog_summary import BacklogSummary
 from broker.topic.context import TopicContext
 from broker.topic.dead_letter_detection import has_dead_letters, is_dead_letter_batch
 from broker.topic.expiry_timer import ExpiryTimer
@@ -118,6 +119,7 @@ class Topic:
         self.write_state = self.state.write
         self.retention = Retention(self, log, self.state, clock)
         self.quota = BacklogQuota(self, log, clock)
+        self.backlogs = BacklogSummary(log, lambda: self.state.subscriptions.values())
         self._expiry_timer = ExpiryTimer(self, clock)
         self.publish_gate = PublishGate(log, self.quota, self.release_producers)
         self.schedule = Schedule(
@@ -678,6 +680,8 @@ class Topic:
         await self.schedule.maintain()
         if self.state.compaction_is_due:
             await self.state.compact()
+        if not self.needs_owner:
+            await self.backlogs.read_ages()  # for the topic's record, when it is unloaded
 
     async def _expire_backlogs(self) -> None:
         for subscription in list(self.state.subscriptions.values()):

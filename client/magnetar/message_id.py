@@ -6,6 +6,7 @@ import struct
 from dataclasses import dataclass
 from typing import ClassVar
 
+from magnetar.abridge import quoted
 from magnetar.entry.layout import MAX_MESSAGES_A_BATCH
 from magnetar.errors import InvalidArgument
 
@@ -72,6 +73,32 @@ class MessageId(_FromCluster):
 
     def __str__(self) -> str:
         return f"{self.ledger_id}:{self.entry_id}:{self.partition}:{self.batch_index}"
+
+    @classmethod
+    def parse(cls, text: str) -> MessageId:
+        """Restore an id from its string form.
+
+        Args:
+            text: The result of `str(message_id)`, or `LEDGER:ENTRY` for a whole batch in a topic
+                without partitions.
+
+        Returns:
+            The message id.
+
+        Raises:
+            InvalidArgument: The text is not a message id.
+        """
+        try:
+            numbers = [int(part) for part in text.split(":")]
+            partition, index = numbers[2:] or (-1, -1)
+            found = cls(partition, numbers[0], numbers[1], index)
+            found.serialize()
+        except (ValueError, IndexError, struct.error):
+            raise InvalidArgument(
+                f"invalid message id {quoted(text)}; write LEDGER:ENTRY:PARTITION:INDEX, or"
+                " LEDGER:ENTRY for a topic without partitions"
+            ) from None
+        return found
 
 
 _MAX_I32 = 2**31 - 1

@@ -6,6 +6,7 @@ import struct
 from dataclasses import dataclass
 
 from magnetar.errors import InvalidArgument
+from magnetar.message_id import MessageId
 
 _FORMAT = struct.Struct(">Biqqi")
 _VERSION = 1
@@ -83,3 +84,9 @@ class ScheduledId:
                 f"invalid scheduled id {text!r}; expected {_PREFIX}LEDGER:ENTRY:PARTITION:INDEX"
             ) from None
         return found
+
+
+def parse_any_id(text: str) -> MessageId | ScheduledId:
+    """Parse the id of a message or of a delayed message. Raises InvalidArgument."""
+    text = text.strip()
+    return ScheduledId.parse(text) if text.startswith(_PREFIX) else MessageId.parse(text)

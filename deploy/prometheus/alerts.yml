@@ -110,6 +110,14 @@ groups:
           summary: "Producers of {{ $labels.instance }} wait because of a quota (topics: {{ $value }})"
           page: docs/operating/troubleshooting.md#producers-time-out
 
+      - alert: MagnetarBacklogWithoutConsumers
+        expr: sum by (namespace) (magnetar_topic_backlog_without_consumers_messages) > 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} messages in {{ $labels.namespace }} wait for subscriptions without a consumer"
+          page: docs/operating/troubleshooting.md#messages-do-not-arrive
+
       - alert: MagnetarDeadLettersStuck
         expr: magnetar_broker_forward_problems > 0
         for: 10m

@@ -11,6 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
+from broker.monitoring.ledger_census import is_unreadable
 from ledger.repair.assembly import RepairParts
 from ledger.repair.restored import require_all_claimed
 from ledger.repair.throttle import Throttle
@@ -28,7 +29,6 @@ from metadata.ledgers import LedgerMetadata, LedgerState
 from metadata.levels import REPAIR
 from metadata.restorations import Restorations
 from server.tools.fsck import Report, all_topics, count_copies
-from server.tools.health import is_unreadable
 
 SHOWN_TOPICS: Final = 5
 

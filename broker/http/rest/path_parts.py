@@ -42,6 +42,7 @@ PARTS: Final[dict[str, Part]] = {
     "seconds": Part(Count, "Age in seconds"),
     "milliseconds": Part(Count, "Time in milliseconds since the epoch"),
     "number": Part(Count, "Position in the backlog, starting at 1"),
+    "messageId": Part(str, "Id of a message or delayed message, as `send` returned it"),
     "scheduled": Part(str, "Id of the delayed message, as `send` returned it"),
 }
 _ADAPTERS: Final = {name: TypeAdapter(part.type) for name, part in PARTS.items()}

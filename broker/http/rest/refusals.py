@@ -10,43 +10,21 @@ from typing import Any, Final
 from aiohttp import web
 from pydantic import ValidationError
 
-from broker.api import NotPermitted, NotServing
+from broker.api import NotServing
 from broker.http.rest.route import Route
 from broker.http.rest.unsupported import missing_feature
+from broker.http.statuses import status_of
 from broker.request_limits import shortened
 from magnetar.errors import (
-    AlreadyExists,
-    BadVersion,
     InvalidArgument,
     InvalidTopicName,
     LedgerError,
     MagnetarError,
-    MessageNotFound,
-    NotSupported,
-    ResourceExists,
     ResourceInUse,
-    ResourceNotFound,
-    SubscriptionNotFound,
-    TopicNotFound,
-    TopicTerminated,
-    Unauthorized,
 )
 
 OUT_OF_RANGE: Final = {"greater_than_equal", "less_than_equal"}
 """The pydantic error types for a well-formed number that is out of range."""
-
-STATUSES: Final = (
-    (
-        (TopicNotFound, SubscriptionNotFound, MessageNotFound, ResourceNotFound),
-        HTTPStatus.NOT_FOUND,
-    ),
-    ((ResourceExists, BadVersion, AlreadyExists), HTTPStatus.CONFLICT),
-    ((InvalidTopicName, TopicTerminated), HTTPStatus.PRECONDITION_FAILED),
-    ((NotSupported,), HTTPStatus.METHOD_NOT_ALLOWED),
-    ((NotPermitted,), HTTPStatus.FORBIDDEN),
-    ((Unauthorized,), HTTPStatus.UNAUTHORIZED),
-)
-"""The status code for each error class. Other Magnetar errors are temporary, and return 503."""
 
 _log = logging.getLogger(__name__)
 
@@ -75,9 +53,8 @@ def refusal(error: Exception, route: Route) -> web.Response:
         return refused(route.in_use, str(error))
     if isinstance(error, InvalidArgument) and not isinstance(error, InvalidTopicName):
         return refused(route.bad_value, str(error))
-    for kinds, status in STATUSES:
-        if isinstance(error, kinds):
-            return refused(status, str(error))
+    if status := status_of(error):
+        return refused(status, str(error))
     if isinstance(error, MagnetarError | NotServing | LedgerError):
         return refused(HTTPStatus.SERVICE_UNAVAILABLE, str(error))
     _log.error("%s failed", what, exc_info=error)

@@ -15,11 +15,12 @@ from broker.access.control import AccessControl
 from broker.administration.limits import CONNECT_TIMEOUT_S
 from broker.administration.operation_values import PeerAdministration
 from broker.administration.routing import OwnerUnreachable
+from broker.rpc.administration.inspection_calls import RemoteInspection
 from broker.rpc.administration.operation_calls import RemoteOperations
 from broker.rpc.credentials import Metadata, forwarding_metadata
 from broker.rpc.peer_channels import OpenChannel, plain_channel
 from magnetar.admin.transport import SERVICE, Transport
-from magnetar.errors import ConnectionFailed, OperationTimeout
+from magnetar.errors import ConnectionFailed, NotSupported, OperationTimeout
 
 MAX_CHANNELS: Final = 64
 """The limit on open channels. Above it, idle channels are closed, least recently used first."""
@@ -46,7 +47,9 @@ class Peers:
 
     def __call__(self, address: str) -> PeerAdministration:
         transport = self.transport(address)
-        return PeerAdministration(transport, RemoteOperations(transport))
+        return PeerAdministration(
+            transport, RemoteOperations(transport), RemoteInspection(transport)
+        )
 
     def transport(self, address: str) -> Transport:
         return _ForwardingTransport(self, address)
@@ -120,6 +123,10 @@ class _ForwardingTransport:
                 raise OperationTimeout(
                     f"broker {self._address} did not respond to {method} in time; the outcome of"
                     " the call is unknown"
+                ) from error
+            if error.code() is grpc.StatusCode.UNIMPLEMENTED:
+                raise NotSupported(
+                    f"the broker at {self._address} runs a release without {method}; upgrade it"
                 ) from error
             await self._peers.forget(self._address)
             raise ConnectionFailed(

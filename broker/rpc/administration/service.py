@@ -20,6 +20,7 @@ from broker.broker import Broker
 from broker.rpc.administration.access_calls import AccessCalls
 from broker.rpc.administration.balance_calls import BalanceCalls
 from broker.rpc.administration.cluster_calls import ClusterCalls
+from broker.rpc.administration.inspection_calls import InspectionCalls
 from broker.rpc.administration.operation_calls import OperationCalls
 from broker.rpc.administration.permission_calls import PermissionCalls
 from broker.rpc.administration.tenant_calls import TenantCalls
@@ -41,6 +42,7 @@ CALL_GROUPS = (
     AccessCalls,
     ClusterCalls,
     OperationCalls,
+    InspectionCalls,
     UnclaimedCalls,
 )
 """Each RPC is handled by the method of the same name in one of these classes."""

@@ -13,12 +13,13 @@ Modules:
 - `access`: revokes tokens, and lists the requests that brokers refused.
 - `topics`: topics.
 - `subscriptions`: subscriptions and their backlogs.
-- `messages`: looks up messages by id or time.
+- `messages`: looks up, searches and traces messages.
 - `schedule`: delayed messages.
 - `cluster`: the brokers and bookies of this cluster.
 - `clusters`: peer clusters and failover.
 - `ledgers`: ledgers that are missing from the metadata after a backup was restored.
-- `values`, `topic_values`, `schedule_values`: the result types, which brokers use too.
+- `values`, `topic_values`, `schedule_values`, `inspection_values`: the result types, which brokers
+  use too.
 - `sync`: the blocking version of the API.
 - `transport`: the interface that carries a call to a broker.
 - `any_broker`: implements that interface by trying each broker in turn.

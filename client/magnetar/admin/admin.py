@@ -5,14 +5,17 @@ from __future__ import annotations
 from magnetar.admin.access import Access
 from magnetar.admin.cluster import Bookies, Brokers
 from magnetar.admin.clusters import Clusters
+from magnetar.admin.codec import read
+from magnetar.admin.inspection_values import Finding
 from magnetar.admin.ledgers import Ledgers
 from magnetar.admin.messages import Messages
 from magnetar.admin.permissions import Permissions
 from magnetar.admin.schedule import Schedule
 from magnetar.admin.subscriptions import Subscriptions
 from magnetar.admin.tenants import Namespaces, Policies, Tenants
-from magnetar.admin.topics import Topics
-from magnetar.admin.transport import Transport
+from magnetar.admin.topics import Topics, full
+from magnetar.admin.transport import Transport, invoke
+from magnetar.wire import admin_pb2 as pb
 
 
 class Admin:
@@ -36,7 +39,7 @@ class Admin:
         policies: The policies of the cluster, namespaces and topics.
         topics: Topics.
         subscriptions: Subscriptions and their backlogs.
-        messages: Single messages.
+        messages: Lookup, search and trace of messages.
         schedule: Delayed messages.
         brokers: The brokers of this cluster.
         bookies: The bookies of this cluster.
@@ -44,6 +47,7 @@ class Admin:
     """
 
     def __init__(self, transport: Transport) -> None:
+        self._transport = transport
         self.clusters = Clusters(transport)
         self.tenants = Tenants(transport)
         self.namespaces = Namespaces(transport)
@@ -57,3 +61,20 @@ class Admin:
         self.brokers = Brokers(transport)
         self.bookies = Bookies(transport)
         self.ledgers = Ledgers(transport)
+
+    async def diagnose(self, topic: str = "") -> tuple[Finding, ...]:
+        """Find the problems of the cluster, as `magnetar doctor` does.
+
+        Args:
+            topic: The only topic to examine, in addition to the servers. The result then includes
+                notes. Empty means all topics whose statistics the caller may see.
+
+        Returns:
+            The findings, worst first. A cause precedes its effects.
+
+        Raises:
+            TopicNotFound: The topic does not exist.
+        """
+        request = pb.DiagnoseRequest(topic=topic and full(topic))
+        reply = await invoke(self._transport, "Diagnose", request, pb.DiagnoseReply)
+        return tuple(read(Finding, one) for one in reply.findings)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import fields
-from enum import Enum
 from types import UnionType
 from typing import Any, TypeVar, get_args, get_origin, get_type_hints
 
@@ -59,7 +58,7 @@ def fill(message: Any, value: Any) -> None:
                     fill(repeated.add(), item)
         elif hint == PolicyValue:
             getattr(message, name).CopyFrom(policy_message(found))
-        elif isinstance(found, Enum):
+        elif isinstance(found, ConsumerType):
             setattr(message, name, broker_pb2.SubscriptionType.Value(str(found.value).upper()))
         elif isinstance(found, str | int | float | bytes):
             setattr(message, name, found)

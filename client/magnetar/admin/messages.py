@@ -1,12 +1,17 @@
-"""Single messages of a topic."""
+"""Looks up, searches and traces the messages of a topic."""
 
 from __future__ import annotations
 
+from collections.abc import AsyncGenerator
+
 from magnetar.admin.codec import id_message, id_of, read
+from magnetar.admin.inspection_values import MessageTrace, SearchPage
 from magnetar.admin.topic_values import StoredMessage
 from magnetar.admin.topics import full
 from magnetar.admin.transport import Transport, invoke
+from magnetar.errors import InvalidArgument
 from magnetar.message_id import MessageId
+from magnetar.scheduled_id import ScheduledId
 from magnetar.wire import admin_pb2 as pb
 
 
@@ -69,3 +74,89 @@ class Messages:
         request = pb.TopicRequest(topic=full(topic))
         reply = await invoke(self._transport, "LastMessageIds", request, pb.MessageIdsReply)
         return tuple(id_of(one) for one in reply.message_ids)
+
+    async def search(
+        self,
+        topic: str,
+        *,
+        key: str | None = None,
+        contains: str | bytes = b"",
+        where: str = "",
+        since_ms: int = 0,
+        until_ms: int = 0,
+        delayed: bool = True,
+        dead_letters: bool = True,
+        page_size: int = 0,
+        page: str = "",
+    ) -> AsyncGenerator[SearchPage, None]:
+        """Search a topic for the messages that meet all the given conditions.
+
+        The partitions are searched one after another, each up to the end that it has when its turn
+        comes. No subscription moves. To cancel a search, stop iterating.
+
+        Args:
+            topic: The topic's name.
+            key: The partition key or ordering key.
+            contains: Text or bytes in the payload. Case matters.
+            where: A filter expression in which `body` is the JSON payload, as in
+                `body.order.id = 42 AND region = 'eu'`.
+            since_ms: Only messages stored at or after this time, in milliseconds since the epoch.
+            until_ms: Only messages stored before this time. 0 means no limit.
+            delayed: Whether to include delayed messages that are not due yet.
+            dead_letters: Whether to include the dead letters of the topic's subscriptions.
+            page_size: The maximum number of matches per page. 0 means 1,000.
+            page: The `next_page` of an earlier page, to resume that search. Repeat its conditions.
+
+        Yields:
+            The matches and the progress, at least about twice per second.
+
+        Raises:
+            TopicNotFound: The topic does not exist, or was deleted since the search began.
+            InvalidArgument: The expression or `page` is malformed.
+        """
+        try:
+            request = pb.SearchMessagesRequest(
+                topic=full(topic),
+                key=key,
+                contains=contains.encode() if isinstance(contains, str) else contains,
+                where=where,
+                since_ms=since_ms,
+                until_ms=until_ms,
+                skip_delayed=not delayed,
+                skip_dead_letters=not dead_letters,
+                page_size=page_size,
+                page=page,
+            )
+        except (TypeError, ValueError) as error:
+            raise InvalidArgument(f"invalid argument of a search: {error}") from error
+        while True:
+            reply = await invoke(self._transport, "SearchMessages", request, pb.SearchMessagesReply)
+            yield read(SearchPage, reply)
+            if not reply.next_page:
+                return
+            request.page = reply.next_page
+
+    async def trace(self, topic: str, message_id: MessageId | ScheduledId) -> MessageTrace:
+        """Report where a message is stored, and its state at each peer and in each subscription.
+
+        Args:
+            topic: The topic's name.
+            message_id: The id that `send` returned, or that of a received message.
+
+        Returns:
+            The trace. Its message has a payload of at most 1 MiB.
+
+        Raises:
+            TopicNotFound: The topic does not exist.
+            MessageNotFound: The message never existed, or it was deleted and has no dead letter.
+            InvalidArgument: The id belongs to another topic.
+        """
+        if not isinstance(message_id, MessageId | ScheduledId):
+            raise InvalidArgument(f"expected a MessageId or ScheduledId, not {message_id!r}")
+        request = pb.TraceMessageRequest(
+            topic=full(topic),
+            message_id=id_message(message_id),
+            scheduled=isinstance(message_id, ScheduledId),
+        )
+        reply = await invoke(self._transport, "TraceMessage", request, pb.TraceMessageReply)
+        return read(MessageTrace, reply.trace)

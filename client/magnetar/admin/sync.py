@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from functools import update_wrapper
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
@@ -42,6 +42,23 @@ def _blocking(
     ) -> Result:
         result: Result = self._run(method(self._group, *args, **kwargs))
         return result
+
+    update_wrapper(call, method, ("__name__", "__doc__"))
+    return call
+
+
+def _iterating(
+    method: Callable[Concatenate[Any, Parameters], AsyncIterator[Result]],
+) -> Callable[Concatenate[_Blocking[Any], Parameters], Iterator[Result]]:
+    async def following(items: AsyncIterator[Result]) -> Result | None:
+        return await anext(items, None)
+
+    def call(
+        self: _Blocking[Any], /, *args: Parameters.args, **kwargs: Parameters.kwargs
+    ) -> Iterator[Result]:
+        items = method(self._group, *args, **kwargs)
+        while (item := self._run(following(items))) is not None:
+            yield item
 
     update_wrapper(call, method, ("__name__", "__doc__"))
     return call
@@ -137,6 +154,8 @@ class Messages(_Blocking[AsyncMessages]):
     get = _blocking(AsyncMessages.get)
     first_ids = _blocking(AsyncMessages.first_ids)
     last_ids = _blocking(AsyncMessages.last_ids)
+    search = _iterating(AsyncMessages.search)
+    trace = _blocking(AsyncMessages.trace)
 
 
 class Schedule(_Blocking[AsyncSchedule]):
@@ -171,10 +190,13 @@ class Ledgers(_Blocking[AsyncLedgers]):
     drop = _blocking(AsyncLedgers.drop)
 
 
-class Admin:
+class Admin(_Blocking[asynchronous.Admin]):
     """The blocking version of `magnetar.admin.admin.Admin`, with the same groups of calls."""
 
+    diagnose = _blocking(asynchronous.Admin.diagnose)
+
     def __init__(self, admin: asynchronous.Admin, run: Run) -> None:
+        super().__init__(admin, run)
         self.clusters = Clusters(admin.clusters, run)
         self.tenants = Tenants(admin.tenants, run)
         self.namespaces = Namespaces(admin.namespaces, run)

@@ -238,6 +238,8 @@ class SubscriptionStats:
         dead_letter_topic: The topic that receives the dead letters.
         members: The statistics of each member of a broadcast subscription.
         replicated: Whether acknowledgements are sent to the topic's other clusters.
+        oldest_backlog_ms: The time when the oldest message in the backlog was stored, in
+            milliseconds since the epoch. 0 if there is no backlog or the time is unknown.
     """
 
     name: str
@@ -265,6 +267,7 @@ class SubscriptionStats:
     dead_letter_topic: str = ""
     members: tuple[SubscriptionStats, ...] = ()
     replicated: bool = False
+    oldest_backlog_ms: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -491,7 +494,7 @@ class StoredMessage:
 
     Attributes:
         message_id: The message's id.
-        data: The payload, truncated to 1 MiB.
+        data: The payload, truncated to 1 MiB except in the results of a search.
         data_bytes: The size of the whole payload.
         topic_name: The full name of the topic or partition.
         properties: The message's properties.
@@ -507,6 +510,8 @@ class StoredMessage:
             epoch.
         redelivery_count: The message's redelivery count in the subscription, for peeked messages.
         scheduled_id: The id that `send` returned if the message was delayed, otherwise None.
+        deliver_at_ms: The delivery time of a delayed message that is not due yet, otherwise 0. Such
+            a message is not in the topic's log, so the ledger id in its `message_id` is -1.
     """
 
     message_id: MessageId
@@ -524,6 +529,7 @@ class StoredMessage:
     append_timestamp: int = 0
     redelivery_count: int = 0
     scheduled_id: ScheduledId | None = None
+    deliver_at_ms: int = 0
 
 
 class PeekedMessages(tuple[StoredMessage, ...]):

@@ -16,8 +16,8 @@ from magnetar import __version__, errors
 from magnetar.abridge import abridged
 from magnetar.cli import completion, contexts, credentials
 from magnetar.cli.admin import group as admin
-from magnetar.cli.messaging import consume, dlq, perf, produce, pull, read, request
-from magnetar.cli.operating import config, ledger_tools, token, users
+from magnetar.cli.messaging import consume, dlq, perf, produce, pull, read, request, search, trace
+from magnetar.cli.operating import config, doctor, ledger_tools, token, users
 from magnetar.cli.operating.cluster_tools import add_cluster_tools
 from magnetar.cli.operating.offline_tools import add_offline_tools
 from magnetar.cli.operating.servers import add_servers
@@ -150,10 +150,13 @@ def settings(
 app.command("produce", context_settings={"allow_extra_args": True})(produce.produce)
 app.command("consume")(consume.consume)
 app.command("read")(read.read)
+app.command("search")(search.search)
+app.command("trace")(trace.trace)
 app.command("pull")(pull.pull)
 app.command("request")(request.request)
 app.add_typer(dlq.app, name="dlq")
 app.add_typer(perf.app, name="perf")
+app.command("doctor")(doctor.doctor)
 app.add_typer(admin.app, name="admin")
 app.add_typer(config.app, name="config")
 app.add_typer(contexts.app, name="context")

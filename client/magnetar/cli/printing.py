@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import typer
 
 from magnetar.cli.formats import Format
-from magnetar.cli.terminal import escaped, escaped_text
+from magnetar.escapes import escaped, escaped_text
 
 if TYPE_CHECKING:
     from magnetar.admin.topic_values import PeekedMessages

@@ -1811,6 +1811,7 @@ class SubscriptionStats(_message.Message):
     DEAD_LETTER_TOPIC_FIELD_NUMBER: _builtins.int
     MEMBERS_FIELD_NUMBER: _builtins.int
     REPLICATED_FIELD_NUMBER: _builtins.int
+    OLDEST_BACKLOG_MS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     type: _broker_pb2.SubscriptionType.ValueType
     durable: _builtins.bool
@@ -1844,6 +1845,8 @@ class SubscriptionStats(_message.Message):
     """0 means no limit."""
     dead_letter_topic: _builtins.str
     replicated: _builtins.bool
+    oldest_backlog_ms: _builtins.int
+    """When the oldest message in the backlog was stored. 0 if unknown."""
     @_builtins.property
     def outgoing(self) -> Global___Traffic: ...
     @_builtins.property
@@ -1886,10 +1889,11 @@ class SubscriptionStats(_message.Message):
         dead_letter_topic: _builtins.str = ...,
         members: _abc.Iterable[Global___SubscriptionStats] | None = ...,
         replicated: _builtins.bool = ...,
+        oldest_backlog_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["outgoing", b"outgoing"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_messages", b"backlog_messages", "blocked", b"blocked", "consumers", b"consumers", "created_ms", b"created_ms", "dead_letter_topic", b"dead_letter_topic", "dead_lettered_messages", b"dead_lettered_messages", "dead_lettering_messages", b"dead_lettering_messages", "delayed_messages", b"delayed_messages", "draining_keys", b"draining_keys", "dropped_messages", b"dropped_messages", "durable", b"durable", "expired_messages", b"expired_messages", "filter", b"filter", "held_keys", b"held_keys", "hold_failed_keys", b"hold_failed_keys", "max_deliveries", b"max_deliveries", "members", b"members", "name", b"name", "outgoing", b"outgoing", "redelivering_messages", b"redelivering_messages", "replicated", b"replicated", "set_aside_messages", b"set_aside_messages", "tags", b"tags", "type", b"type", "unacknowledged_messages", b"unacknowledged_messages"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_messages", b"backlog_messages", "blocked", b"blocked", "consumers", b"consumers", "created_ms", b"created_ms", "dead_letter_topic", b"dead_letter_topic", "dead_lettered_messages", b"dead_lettered_messages", "dead_lettering_messages", b"dead_lettering_messages", "delayed_messages", b"delayed_messages", "draining_keys", b"draining_keys", "dropped_messages", b"dropped_messages", "durable", b"durable", "expired_messages", b"expired_messages", "filter", b"filter", "held_keys", b"held_keys", "hold_failed_keys", b"hold_failed_keys", "max_deliveries", b"max_deliveries", "members", b"members", "name", b"name", "oldest_backlog_ms", b"oldest_backlog_ms", "outgoing", b"outgoing", "redelivering_messages", b"redelivering_messages", "replicated", b"replicated", "set_aside_messages", b"set_aside_messages", "tags", b"tags", "type", b"type", "unacknowledged_messages", b"unacknowledged_messages"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2962,6 +2966,7 @@ class StoredMessage(_message.Message):
     REDELIVERY_COUNT_FIELD_NUMBER: _builtins.int
     TOPIC_NAME_FIELD_NUMBER: _builtins.int
     SCHEDULED_ID_FIELD_NUMBER: _builtins.int
+    DELIVER_AT_MS_FIELD_NUMBER: _builtins.int
     data: _builtins.bytes
     """The payload, truncated to 1 MiB."""
     data_bytes: _builtins.int
@@ -2977,6 +2982,8 @@ class StoredMessage(_message.Message):
     """When the broker stored the message."""
     redelivery_count: _builtins.int
     topic_name: _builtins.str
+    deliver_at_ms: _builtins.int
+    """Set for a delayed message that is not due yet. Its message_id is then not a position."""
     @_builtins.property
     def message_id(self) -> Global___MessageIdData: ...
     @_builtins.property
@@ -3003,10 +3010,11 @@ class StoredMessage(_message.Message):
         redelivery_count: _builtins.int = ...,
         topic_name: _builtins.str = ...,
         scheduled_id: Global___MessageIdData | None = ...,
+        deliver_at_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_ordering_key", b"_ordering_key", "_partition_key", b"_partition_key", "_tag", b"_tag", "message_id", b"message_id", "ordering_key", b"ordering_key", "partition_key", b"partition_key", "scheduled_id", b"scheduled_id", "tag", b"tag"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_ordering_key", b"_ordering_key", "_partition_key", b"_partition_key", "_tag", b"_tag", "append_timestamp", b"append_timestamp", "data", b"data", "data_bytes", b"data_bytes", "event_timestamp", b"event_timestamp", "message_id", b"message_id", "ordering_key", b"ordering_key", "partition_key", b"partition_key", "producer_name", b"producer_name", "properties", b"properties", "publish_timestamp", b"publish_timestamp", "redelivery_count", b"redelivery_count", "scheduled_id", b"scheduled_id", "sequence_id", b"sequence_id", "tag", b"tag", "topic_name", b"topic_name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_ordering_key", b"_ordering_key", "_partition_key", b"_partition_key", "_tag", b"_tag", "append_timestamp", b"append_timestamp", "data", b"data", "data_bytes", b"data_bytes", "deliver_at_ms", b"deliver_at_ms", "event_timestamp", b"event_timestamp", "message_id", b"message_id", "ordering_key", b"ordering_key", "partition_key", b"partition_key", "producer_name", b"producer_name", "properties", b"properties", "publish_timestamp", b"publish_timestamp", "redelivery_count", b"redelivery_count", "scheduled_id", b"scheduled_id", "sequence_id", b"sequence_id", "tag", b"tag", "topic_name", b"topic_name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__ordering_key: _TypeAlias = _typing.Literal["ordering_key"]  # noqa: Y015
     _WhichOneofArgType__ordering_key: _TypeAlias = _typing.Literal["_ordering_key", b"_ordering_key"]  # noqa: Y015
@@ -3153,6 +3161,787 @@ class MessageIdsReply(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___MessageIdsReply: _TypeAlias = MessageIdsReply  # noqa: Y015
+
+@_typing.final
+class SearchMessagesRequest(_message.Message):
+    """A message matches if it meets all the conditions that are set."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    CONTAINS_FIELD_NUMBER: _builtins.int
+    WHERE_FIELD_NUMBER: _builtins.int
+    SINCE_MS_FIELD_NUMBER: _builtins.int
+    UNTIL_MS_FIELD_NUMBER: _builtins.int
+    SKIP_DELAYED_FIELD_NUMBER: _builtins.int
+    SKIP_DEAD_LETTERS_FIELD_NUMBER: _builtins.int
+    PAGE_SIZE_FIELD_NUMBER: _builtins.int
+    PAGE_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    key: _builtins.str
+    """The partition key or the ordering key."""
+    contains: _builtins.bytes
+    """Bytes in the payload."""
+    where: _builtins.str
+    """A filter expression, in which `body` is the JSON payload."""
+    since_ms: _builtins.int
+    """Only messages stored at or after this time."""
+    until_ms: _builtins.int
+    """Only messages stored before this time. 0 means no limit."""
+    skip_delayed: _builtins.bool
+    skip_dead_letters: _builtins.bool
+    page_size: _builtins.int
+    """0 means the server's default of 1,000. At most 10,000."""
+    page: _builtins.str
+    """The next_page of the previous reply. Empty starts a search."""
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+        key: _builtins.str | None = ...,
+        contains: _builtins.bytes = ...,
+        where: _builtins.str = ...,
+        since_ms: _builtins.int = ...,
+        until_ms: _builtins.int = ...,
+        skip_delayed: _builtins.bool = ...,
+        skip_dead_letters: _builtins.bool = ...,
+        page_size: _builtins.int = ...,
+        page: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "key", b"key"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "contains", b"contains", "key", b"key", "page", b"page", "page_size", b"page_size", "since_ms", b"since_ms", "skip_dead_letters", b"skip_dead_letters", "skip_delayed", b"skip_delayed", "topic", b"topic", "until_ms", b"until_ms", "where", b"where"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__key: _TypeAlias = _typing.Literal["key"]  # noqa: Y015
+    _WhichOneofArgType__key: _TypeAlias = _typing.Literal["_key", b"_key"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__key) -> _WhichOneofReturnType__key | None: ...
+
+Global___SearchMessagesRequest: _TypeAlias = SearchMessagesRequest  # noqa: Y015
+
+@_typing.final
+class SearchMessagesReply(_message.Message):
+    """The counts cover all pages so far."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    MESSAGES_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_FIELD_NUMBER: _builtins.int
+    SCANNED_MESSAGES_FIELD_NUMBER: _builtins.int
+    TOTAL_MESSAGES_FIELD_NUMBER: _builtins.int
+    NOT_JSON_MESSAGES_FIELD_NUMBER: _builtins.int
+    WARNINGS_FIELD_NUMBER: _builtins.int
+    next_page: _builtins.str
+    """Empty at the end of the search."""
+    scanned_messages: _builtins.int
+    total_messages: _builtins.int
+    """An estimate until the search ends."""
+    not_json_messages: _builtins.int
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def messages(self) -> _containers.RepeatedCompositeFieldContainer[Global___StoredMessage]:
+        """With whole payloads."""
+
+    @_builtins.property
+    def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """What this page could not search."""
+
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        messages: _abc.Iterable[Global___StoredMessage] | None = ...,
+        next_page: _builtins.str = ...,
+        scanned_messages: _builtins.int = ...,
+        total_messages: _builtins.int = ...,
+        not_json_messages: _builtins.int = ...,
+        warnings: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "messages", b"messages", "next_page", b"next_page", "not_json_messages", b"not_json_messages", "scanned_messages", b"scanned_messages", "total_messages", b"total_messages", "warnings", b"warnings"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SearchMessagesReply: _TypeAlias = SearchMessagesReply  # noqa: Y015
+
+@_typing.final
+class SearchQuery(_message.Message):
+    """The fields of the next three messages are described in broker.administration.search.values."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KEY_FIELD_NUMBER: _builtins.int
+    CONTAINS_FIELD_NUMBER: _builtins.int
+    WHERE_FIELD_NUMBER: _builtins.int
+    SINCE_MS_FIELD_NUMBER: _builtins.int
+    UNTIL_MS_FIELD_NUMBER: _builtins.int
+    DELAYED_FIELD_NUMBER: _builtins.int
+    FAILED_IN_FIELD_NUMBER: _builtins.int
+    NEWEST_FIELD_NUMBER: _builtins.int
+    MAX_DATA_BYTES_FIELD_NUMBER: _builtins.int
+    key: _builtins.str
+    contains: _builtins.bytes
+    where: _builtins.str
+    since_ms: _builtins.int
+    until_ms: _builtins.int
+    delayed: _builtins.bool
+    failed_in: _builtins.str
+    newest: _builtins.int
+    max_data_bytes: _builtins.int
+    def __init__(
+        self,
+        *,
+        key: _builtins.str | None = ...,
+        contains: _builtins.bytes = ...,
+        where: _builtins.str = ...,
+        since_ms: _builtins.int = ...,
+        until_ms: _builtins.int = ...,
+        delayed: _builtins.bool = ...,
+        failed_in: _builtins.str = ...,
+        newest: _builtins.int = ...,
+        max_data_bytes: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "key", b"key"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "contains", b"contains", "delayed", b"delayed", "failed_in", b"failed_in", "key", b"key", "max_data_bytes", b"max_data_bytes", "newest", b"newest", "since_ms", b"since_ms", "until_ms", b"until_ms", "where", b"where"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__key: _TypeAlias = _typing.Literal["key"]  # noqa: Y015
+    _WhichOneofArgType__key: _TypeAlias = _typing.Literal["_key", b"_key"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__key) -> _WhichOneofReturnType__key | None: ...
+
+Global___SearchQuery: _TypeAlias = SearchQuery  # noqa: Y015
+
+@_typing.final
+class SearchPosition(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CREATED_MS_FIELD_NUMBER: _builtins.int
+    DUE_MS_FIELD_NUMBER: _builtins.int
+    SEQUENCE_FIELD_NUMBER: _builtins.int
+    ORDINAL_FIELD_NUMBER: _builtins.int
+    END_ORDINAL_FIELD_NUMBER: _builtins.int
+    created_ms: _builtins.int
+    due_ms: _builtins.int
+    sequence: _builtins.int
+    ordinal: _builtins.int
+    end_ordinal: _builtins.int
+    def __init__(
+        self,
+        *,
+        created_ms: _builtins.int = ...,
+        due_ms: _builtins.int = ...,
+        sequence: _builtins.int = ...,
+        ordinal: _builtins.int = ...,
+        end_ordinal: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_ms", b"created_ms", "due_ms", b"due_ms", "end_ordinal", b"end_ordinal", "ordinal", b"ordinal", "sequence", b"sequence"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SearchPosition: _TypeAlias = SearchPosition  # noqa: Y015
+
+@_typing.final
+class PartitionMatches(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MESSAGES_FIELD_NUMBER: _builtins.int
+    POSITION_FIELD_NUMBER: _builtins.int
+    SCANNED_MESSAGES_FIELD_NUMBER: _builtins.int
+    TOTAL_MESSAGES_FIELD_NUMBER: _builtins.int
+    NOT_JSON_MESSAGES_FIELD_NUMBER: _builtins.int
+    WARNINGS_FIELD_NUMBER: _builtins.int
+    DEAD_LETTER_TOPICS_FIELD_NUMBER: _builtins.int
+    scanned_messages: _builtins.int
+    total_messages: _builtins.int
+    not_json_messages: _builtins.int
+    @_builtins.property
+    def messages(self) -> _containers.RepeatedCompositeFieldContainer[Global___StoredMessage]: ...
+    @_builtins.property
+    def position(self) -> Global___SearchPosition: ...
+    @_builtins.property
+    def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def dead_letter_topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        messages: _abc.Iterable[Global___StoredMessage] | None = ...,
+        position: Global___SearchPosition | None = ...,
+        scanned_messages: _builtins.int = ...,
+        total_messages: _builtins.int = ...,
+        not_json_messages: _builtins.int = ...,
+        warnings: _abc.Iterable[_builtins.str] | None = ...,
+        dead_letter_topics: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["position", b"position"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dead_letter_topics", b"dead_letter_topics", "messages", b"messages", "not_json_messages", b"not_json_messages", "position", b"position", "scanned_messages", b"scanned_messages", "total_messages", b"total_messages", "warnings", b"warnings"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PartitionMatches: _TypeAlias = PartitionMatches  # noqa: Y015
+
+@_typing.final
+class SearchPartitionRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    FORWARDED_FIELD_NUMBER: _builtins.int
+    QUERY_FIELD_NUMBER: _builtins.int
+    POSITION_FIELD_NUMBER: _builtins.int
+    MAX_MESSAGES_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    forwarded: _builtins.bool
+    max_messages: _builtins.int
+    """0 only counts the messages to search."""
+    @_builtins.property
+    def query(self) -> Global___SearchQuery: ...
+    @_builtins.property
+    def position(self) -> Global___SearchPosition: ...
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+        forwarded: _builtins.bool = ...,
+        query: Global___SearchQuery | None = ...,
+        position: Global___SearchPosition | None = ...,
+        max_messages: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["position", b"position", "query", b"query"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["forwarded", b"forwarded", "max_messages", b"max_messages", "position", b"position", "query", b"query", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SearchPartitionRequest: _TypeAlias = SearchPartitionRequest  # noqa: Y015
+
+@_typing.final
+class SearchPartitionReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    MATCHES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def matches(self) -> Global___PartitionMatches: ...
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        matches: Global___PartitionMatches | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "matches", b"matches"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "matches", b"matches"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SearchPartitionReply: _TypeAlias = SearchPartitionReply  # noqa: Y015
+
+@_typing.final
+class TraceMessageRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    FORWARDED_FIELD_NUMBER: _builtins.int
+    MESSAGE_ID_FIELD_NUMBER: _builtins.int
+    SCHEDULED_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    forwarded: _builtins.bool
+    scheduled: _builtins.bool
+    """The id is that of a delayed message."""
+    @_builtins.property
+    def message_id(self) -> Global___MessageIdData: ...
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+        forwarded: _builtins.bool = ...,
+        message_id: Global___MessageIdData | None = ...,
+        scheduled: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["message_id", b"message_id"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["forwarded", b"forwarded", "message_id", b"message_id", "scheduled", b"scheduled", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TraceMessageRequest: _TypeAlias = TraceMessageRequest  # noqa: Y015
+
+@_typing.final
+class PeerTrace(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLUSTER_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    cluster: _builtins.str
+    state: _builtins.str
+    """"confirmed", "waiting", "origin", "sent_by_origin" or "unknown"."""
+    reason: _builtins.str
+    def __init__(
+        self,
+        *,
+        cluster: _builtins.str = ...,
+        state: _builtins.str = ...,
+        reason: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "reason", b"reason", "state", b"state"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PeerTrace: _TypeAlias = PeerTrace  # noqa: Y015
+
+@_typing.final
+class SubscriptionTrace(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    MEMBER_FIELD_NUMBER: _builtins.int
+    CONSUMER_FIELD_NUMBER: _builtins.int
+    FAILURES_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    REDELIVER_AT_MS_FIELD_NUMBER: _builtins.int
+    DEAD_LETTER_TOPIC_FIELD_NUMBER: _builtins.int
+    DEAD_LETTER_ID_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    state: _builtins.str
+    """"waiting", "held", "failed", "dead_lettering", "dead_lettered", "filtered" or "acknowledged"."""
+    member: _builtins.str
+    consumer: _builtins.str
+    failures: _builtins.int
+    reason: _builtins.str
+    redeliver_at_ms: _builtins.int
+    dead_letter_topic: _builtins.str
+    @_builtins.property
+    def dead_letter_id(self) -> Global___MessageIdData: ...
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        state: _builtins.str = ...,
+        member: _builtins.str = ...,
+        consumer: _builtins.str = ...,
+        failures: _builtins.int = ...,
+        reason: _builtins.str = ...,
+        redeliver_at_ms: _builtins.int = ...,
+        dead_letter_topic: _builtins.str = ...,
+        dead_letter_id: Global___MessageIdData | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["dead_letter_id", b"dead_letter_id"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "dead_letter_id", b"dead_letter_id", "dead_letter_topic", b"dead_letter_topic", "failures", b"failures", "member", b"member", "name", b"name", "reason", b"reason", "redeliver_at_ms", b"redeliver_at_ms", "state", b"state"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SubscriptionTrace: _TypeAlias = SubscriptionTrace  # noqa: Y015
+
+@_typing.final
+class MessageTrace(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    STATE_FIELD_NUMBER: _builtins.int
+    MESSAGE_FIELD_NUMBER: _builtins.int
+    BOOKIES_FIELD_NUMBER: _builtins.int
+    PEERS_FIELD_NUMBER: _builtins.int
+    SUBSCRIPTIONS_FIELD_NUMBER: _builtins.int
+    WARNINGS_FIELD_NUMBER: _builtins.int
+    state: _builtins.str
+    """"stored", "delayed", "cancelled" or "deleted"."""
+    @_builtins.property
+    def message(self) -> Global___StoredMessage: ...
+    @_builtins.property
+    def bookies(self) -> _containers.RepeatedCompositeFieldContainer[Global___BookieInfo]: ...
+    @_builtins.property
+    def peers(self) -> _containers.RepeatedCompositeFieldContainer[Global___PeerTrace]: ...
+    @_builtins.property
+    def subscriptions(self) -> _containers.RepeatedCompositeFieldContainer[Global___SubscriptionTrace]: ...
+    @_builtins.property
+    def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        state: _builtins.str = ...,
+        message: Global___StoredMessage | None = ...,
+        bookies: _abc.Iterable[Global___BookieInfo] | None = ...,
+        peers: _abc.Iterable[Global___PeerTrace] | None = ...,
+        subscriptions: _abc.Iterable[Global___SubscriptionTrace] | None = ...,
+        warnings: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bookies", b"bookies", "message", b"message", "peers", b"peers", "state", b"state", "subscriptions", b"subscriptions", "warnings", b"warnings"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MessageTrace: _TypeAlias = MessageTrace  # noqa: Y015
+
+@_typing.final
+class TraceMessageReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    TRACE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def trace(self) -> Global___MessageTrace: ...
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        trace: Global___MessageTrace | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "trace", b"trace"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "trace", b"trace"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TraceMessageReply: _TypeAlias = TraceMessageReply  # noqa: Y015
+
+@_typing.final
+class DiagnoseRequest(_message.Message):
+    """--- diagnosis and monitoring"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    """Empty means all topics whose statistics the caller may see."""
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DiagnoseRequest: _TypeAlias = DiagnoseRequest  # noqa: Y015
+
+@_typing.final
+class Finding(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SEVERITY_FIELD_NUMBER: _builtins.int
+    CODE_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    EFFECT_FIELD_NUMBER: _builtins.int
+    REMEDY_FIELD_NUMBER: _builtins.int
+    COMMAND_FIELD_NUMBER: _builtins.int
+    TOPIC_FIELD_NUMBER: _builtins.int
+    SUBSCRIPTION_FIELD_NUMBER: _builtins.int
+    severity: _builtins.str
+    """"critical", "warning" or "note"."""
+    code: _builtins.str
+    problem: _builtins.str
+    effect: _builtins.str
+    remedy: _builtins.str
+    command: _builtins.str
+    topic: _builtins.str
+    subscription: _builtins.str
+    def __init__(
+        self,
+        *,
+        severity: _builtins.str = ...,
+        code: _builtins.str = ...,
+        problem: _builtins.str = ...,
+        effect: _builtins.str = ...,
+        remedy: _builtins.str = ...,
+        command: _builtins.str = ...,
+        topic: _builtins.str = ...,
+        subscription: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["code", b"code", "command", b"command", "effect", b"effect", "problem", b"problem", "remedy", b"remedy", "severity", b"severity", "subscription", b"subscription", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Finding: _TypeAlias = Finding  # noqa: Y015
+
+@_typing.final
+class DiagnoseReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    FINDINGS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def findings(self) -> _containers.RepeatedCompositeFieldContainer[Global___Finding]:
+        """Worst first."""
+
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        findings: _abc.Iterable[Global___Finding] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "findings", b"findings"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DiagnoseReply: _TypeAlias = DiagnoseReply  # noqa: Y015
+
+@_typing.final
+class ListTopicUsageRequest(_message.Message):
+    """The fields of the remaining messages of this section are described in broker.monitoring."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PREFIX_FIELD_NUMBER: _builtins.int
+    FORWARDED_FIELD_NUMBER: _builtins.int
+    prefix: _builtins.str
+    """TENANT/ or TENANT/NAMESPACE/. Empty means all topics."""
+    forwarded: _builtins.bool
+    def __init__(
+        self,
+        *,
+        prefix: _builtins.str = ...,
+        forwarded: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["forwarded", b"forwarded", "prefix", b"prefix"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListTopicUsageRequest: _TypeAlias = ListTopicUsageRequest  # noqa: Y015
+
+@_typing.final
+class TopicUsage(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    PARTITIONS_FIELD_NUMBER: _builtins.int
+    LOADED_FIELD_NUMBER: _builtins.int
+    KNOWN_FIELD_NUMBER: _builtins.int
+    STORAGE_BYTES_FIELD_NUMBER: _builtins.int
+    BACKLOG_MESSAGES_FIELD_NUMBER: _builtins.int
+    DEAD_LETTERS_FIELD_NUMBER: _builtins.int
+    SUBSCRIPTIONS_FIELD_NUMBER: _builtins.int
+    CONSUMERS_FIELD_NUMBER: _builtins.int
+    SCHEDULED_MESSAGES_FIELD_NUMBER: _builtins.int
+    INCOMING_PER_SECOND_FIELD_NUMBER: _builtins.int
+    OUTGOING_PER_SECOND_FIELD_NUMBER: _builtins.int
+    REPLICATION_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    partitions: _builtins.int
+    loaded: _builtins.bool
+    known: _builtins.bool
+    storage_bytes: _builtins.int
+    backlog_messages: _builtins.int
+    dead_letters: _builtins.int
+    subscriptions: _builtins.int
+    consumers: _builtins.int
+    scheduled_messages: _builtins.int
+    incoming_per_second: _builtins.float
+    outgoing_per_second: _builtins.float
+    @_builtins.property
+    def replication(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicationStats]: ...
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        partitions: _builtins.int = ...,
+        loaded: _builtins.bool = ...,
+        known: _builtins.bool = ...,
+        storage_bytes: _builtins.int = ...,
+        backlog_messages: _builtins.int = ...,
+        dead_letters: _builtins.int = ...,
+        subscriptions: _builtins.int = ...,
+        consumers: _builtins.int = ...,
+        scheduled_messages: _builtins.int = ...,
+        incoming_per_second: _builtins.float = ...,
+        outgoing_per_second: _builtins.float = ...,
+        replication: _abc.Iterable[Global___ReplicationStats] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_messages", b"backlog_messages", "consumers", b"consumers", "dead_letters", b"dead_letters", "incoming_per_second", b"incoming_per_second", "known", b"known", "loaded", b"loaded", "name", b"name", "outgoing_per_second", b"outgoing_per_second", "partitions", b"partitions", "replication", b"replication", "scheduled_messages", b"scheduled_messages", "storage_bytes", b"storage_bytes", "subscriptions", b"subscriptions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TopicUsage: _TypeAlias = TopicUsage  # noqa: Y015
+
+@_typing.final
+class ListTopicUsageReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    TOPICS_FIELD_NUMBER: _builtins.int
+    COMPLETE_FIELD_NUMBER: _builtins.int
+    complete: _builtins.bool
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def topics(self) -> _containers.RepeatedCompositeFieldContainer[Global___TopicUsage]: ...
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        topics: _abc.Iterable[Global___TopicUsage] | None = ...,
+        complete: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete", b"complete", "error", b"error", "topics", b"topics"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListTopicUsageReply: _TypeAlias = ListTopicUsageReply  # noqa: Y015
+
+@_typing.final
+class ListSymptomsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    FORWARDED_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    forwarded: _builtins.bool
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+        forwarded: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["forwarded", b"forwarded", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListSymptomsRequest: _TypeAlias = ListSymptomsRequest  # noqa: Y015
+
+@_typing.final
+class ListSymptomsReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    TOPICS_FIELD_NUMBER: _builtins.int
+    OMITTED_TOPICS_FIELD_NUMBER: _builtins.int
+    REFUSALS_FIELD_NUMBER: _builtins.int
+    omitted_topics: _builtins.int
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def topics(self) -> _containers.RepeatedCompositeFieldContainer[Global___TopicStats]: ...
+    @_builtins.property
+    def refusals(self) -> _containers.RepeatedCompositeFieldContainer[Global___Refusal]: ...
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        topics: _abc.Iterable[Global___TopicStats] | None = ...,
+        omitted_topics: _builtins.int = ...,
+        refusals: _abc.Iterable[Global___Refusal] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "omitted_topics", b"omitted_topics", "refusals", b"refusals", "topics", b"topics"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListSymptomsReply: _TypeAlias = ListSymptomsReply  # noqa: Y015
+
+@_typing.final
+class BrokerHistoryRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SINCE_MS_FIELD_NUMBER: _builtins.int
+    FORWARDED_FIELD_NUMBER: _builtins.int
+    since_ms: _builtins.int
+    forwarded: _builtins.bool
+    def __init__(
+        self,
+        *,
+        since_ms: _builtins.int = ...,
+        forwarded: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["forwarded", b"forwarded", "since_ms", b"since_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BrokerHistoryRequest: _TypeAlias = BrokerHistoryRequest  # noqa: Y015
+
+@_typing.final
+class BrokerSample(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TIME_MS_FIELD_NUMBER: _builtins.int
+    INCOMING_PER_SECOND_FIELD_NUMBER: _builtins.int
+    OUTGOING_PER_SECOND_FIELD_NUMBER: _builtins.int
+    BACKLOG_MESSAGES_FIELD_NUMBER: _builtins.int
+    STORAGE_BYTES_FIELD_NUMBER: _builtins.int
+    TOPICS_FIELD_NUMBER: _builtins.int
+    PUBLISH_LATENCIES_FIELD_NUMBER: _builtins.int
+    time_ms: _builtins.int
+    incoming_per_second: _builtins.float
+    outgoing_per_second: _builtins.float
+    backlog_messages: _builtins.int
+    storage_bytes: _builtins.int
+    topics: _builtins.int
+    @_builtins.property
+    def publish_latencies(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    def __init__(
+        self,
+        *,
+        time_ms: _builtins.int = ...,
+        incoming_per_second: _builtins.float = ...,
+        outgoing_per_second: _builtins.float = ...,
+        backlog_messages: _builtins.int = ...,
+        storage_bytes: _builtins.int = ...,
+        topics: _builtins.int = ...,
+        publish_latencies: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_messages", b"backlog_messages", "incoming_per_second", b"incoming_per_second", "outgoing_per_second", b"outgoing_per_second", "publish_latencies", b"publish_latencies", "storage_bytes", b"storage_bytes", "time_ms", b"time_ms", "topics", b"topics"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BrokerSample: _TypeAlias = BrokerSample  # noqa: Y015
+
+@_typing.final
+class BrokerHistoryReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    SAMPLES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def samples(self) -> _containers.RepeatedCompositeFieldContainer[Global___BrokerSample]: ...
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        samples: _abc.Iterable[Global___BrokerSample] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "samples", b"samples"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BrokerHistoryReply: _TypeAlias = BrokerHistoryReply  # noqa: Y015
 
 @_typing.final
 class ListScheduledRequest(_message.Message):

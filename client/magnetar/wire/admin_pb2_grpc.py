@@ -294,6 +294,41 @@ class AdminStub:
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.FirstMessageIdsRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.MessageIdsReply.FromString,
                 _registered_method=True)
+        self.SearchMessages = channel.unary_unary(
+                '/magnetar.v1.Admin/SearchMessages',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.SearchMessagesRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.SearchMessagesReply.FromString,
+                _registered_method=True)
+        self.SearchPartition = channel.unary_unary(
+                '/magnetar.v1.Admin/SearchPartition',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.SearchPartitionRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.SearchPartitionReply.FromString,
+                _registered_method=True)
+        self.TraceMessage = channel.unary_unary(
+                '/magnetar.v1.Admin/TraceMessage',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.TraceMessageRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.TraceMessageReply.FromString,
+                _registered_method=True)
+        self.Diagnose = channel.unary_unary(
+                '/magnetar.v1.Admin/Diagnose',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.DiagnoseRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.DiagnoseReply.FromString,
+                _registered_method=True)
+        self.ListTopicUsage = channel.unary_unary(
+                '/magnetar.v1.Admin/ListTopicUsage',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.ListTopicUsageRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.ListTopicUsageReply.FromString,
+                _registered_method=True)
+        self.ListSymptoms = channel.unary_unary(
+                '/magnetar.v1.Admin/ListSymptoms',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.ListSymptomsRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.ListSymptomsReply.FromString,
+                _registered_method=True)
+        self.GetBrokerHistory = channel.unary_unary(
+                '/magnetar.v1.Admin/GetBrokerHistory',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.BrokerHistoryRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.BrokerHistoryReply.FromString,
+                _registered_method=True)
         self.ListScheduled = channel.unary_unary(
                 '/magnetar.v1.Admin/ListScheduled',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.ListScheduledRequest.SerializeToString,
@@ -698,6 +733,53 @@ class AdminServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def SearchMessages(self, request, context):
+        """Searches for about half a second. Repeat the call with `next_page` until that is empty.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SearchPartition(self, request, context):
+        """Between brokers. Asks a partition's owner for one step of a search.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def TraceMessage(self, request, context):
+        """Reports where a message is stored, and its state at each peer and in each subscription.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Diagnose(self, request, context):
+        """Finds the problems of the cluster or of one topic.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListTopicUsage(self, request, context):
+        """Between brokers. These three return what only the receiving broker knows.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListSymptoms(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetBrokerHistory(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ListScheduled(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -1043,6 +1125,41 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.FirstMessageIds,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.FirstMessageIdsRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.MessageIdsReply.SerializeToString,
+            ),
+            'SearchMessages': grpc.unary_unary_rpc_method_handler(
+                    servicer.SearchMessages,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.SearchMessagesRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.SearchMessagesReply.SerializeToString,
+            ),
+            'SearchPartition': grpc.unary_unary_rpc_method_handler(
+                    servicer.SearchPartition,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.SearchPartitionRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.SearchPartitionReply.SerializeToString,
+            ),
+            'TraceMessage': grpc.unary_unary_rpc_method_handler(
+                    servicer.TraceMessage,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.TraceMessageRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.TraceMessageReply.SerializeToString,
+            ),
+            'Diagnose': grpc.unary_unary_rpc_method_handler(
+                    servicer.Diagnose,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.DiagnoseRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.DiagnoseReply.SerializeToString,
+            ),
+            'ListTopicUsage': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListTopicUsage,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.ListTopicUsageRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.ListTopicUsageReply.SerializeToString,
+            ),
+            'ListSymptoms': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListSymptoms,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.ListSymptomsRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.ListSymptomsReply.SerializeToString,
+            ),
+            'GetBrokerHistory': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetBrokerHistory,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.BrokerHistoryRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.BrokerHistoryReply.SerializeToString,
             ),
             'ListScheduled': grpc.unary_unary_rpc_method_handler(
                     servicer.ListScheduled,
@@ -2514,6 +2631,195 @@ class Admin:
             '/magnetar.v1.Admin/FirstMessageIds',
             magnetar_dot_wire_dot_admin__pb2.FirstMessageIdsRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.MessageIdsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SearchMessages(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/SearchMessages',
+            magnetar_dot_wire_dot_admin__pb2.SearchMessagesRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.SearchMessagesReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SearchPartition(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/SearchPartition',
+            magnetar_dot_wire_dot_admin__pb2.SearchPartitionRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.SearchPartitionReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def TraceMessage(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/TraceMessage',
+            magnetar_dot_wire_dot_admin__pb2.TraceMessageRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.TraceMessageReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Diagnose(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/Diagnose',
+            magnetar_dot_wire_dot_admin__pb2.DiagnoseRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.DiagnoseReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListTopicUsage(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ListTopicUsage',
+            magnetar_dot_wire_dot_admin__pb2.ListTopicUsageRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.ListTopicUsageReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListSymptoms(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ListSymptoms',
+            magnetar_dot_wire_dot_admin__pb2.ListSymptomsRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.ListSymptomsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetBrokerHistory(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/GetBrokerHistory',
+            magnetar_dot_wire_dot_admin__pb2.BrokerHistoryRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.BrokerHistoryReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -110,6 +110,18 @@ class AdminStub:
     LastMessageIds: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.MessageIdsReply]
     FirstMessageIds: _grpc.UnaryUnaryMultiCallable[_admin_pb2.FirstMessageIdsRequest, _admin_pb2.MessageIdsReply]
     """Returns the id of each partition's first message stored at or after a time."""
+    SearchMessages: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SearchMessagesRequest, _admin_pb2.SearchMessagesReply]
+    """Searches for about half a second. Repeat the call with `next_page` until that is empty."""
+    SearchPartition: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SearchPartitionRequest, _admin_pb2.SearchPartitionReply]
+    """Between brokers. Asks a partition's owner for one step of a search."""
+    TraceMessage: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TraceMessageRequest, _admin_pb2.TraceMessageReply]
+    """Reports where a message is stored, and its state at each peer and in each subscription."""
+    Diagnose: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DiagnoseRequest, _admin_pb2.DiagnoseReply]
+    """Finds the problems of the cluster or of one topic."""
+    ListTopicUsage: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListTopicUsageRequest, _admin_pb2.ListTopicUsageReply]
+    """Between brokers. These three return what only the receiving broker knows."""
+    ListSymptoms: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListSymptomsRequest, _admin_pb2.ListSymptomsReply]
+    GetBrokerHistory: _grpc.UnaryUnaryMultiCallable[_admin_pb2.BrokerHistoryRequest, _admin_pb2.BrokerHistoryReply]
     ListScheduled: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListScheduledRequest, _admin_pb2.ListScheduledReply]
     CountScheduled: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.CountReply]
     CancelScheduled: _grpc.UnaryUnaryMultiCallable[_admin_pb2.CancelScheduledRequest, _admin_pb2.ScheduleOutcomeReply]
@@ -208,6 +220,18 @@ class AdminAsyncStub(AdminStub):
     LastMessageIds: _aio.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.MessageIdsReply]  # type: ignore[assignment]
     FirstMessageIds: _aio.UnaryUnaryMultiCallable[_admin_pb2.FirstMessageIdsRequest, _admin_pb2.MessageIdsReply]  # type: ignore[assignment]
     """Returns the id of each partition's first message stored at or after a time."""
+    SearchMessages: _aio.UnaryUnaryMultiCallable[_admin_pb2.SearchMessagesRequest, _admin_pb2.SearchMessagesReply]  # type: ignore[assignment]
+    """Searches for about half a second. Repeat the call with `next_page` until that is empty."""
+    SearchPartition: _aio.UnaryUnaryMultiCallable[_admin_pb2.SearchPartitionRequest, _admin_pb2.SearchPartitionReply]  # type: ignore[assignment]
+    """Between brokers. Asks a partition's owner for one step of a search."""
+    TraceMessage: _aio.UnaryUnaryMultiCallable[_admin_pb2.TraceMessageRequest, _admin_pb2.TraceMessageReply]  # type: ignore[assignment]
+    """Reports where a message is stored, and its state at each peer and in each subscription."""
+    Diagnose: _aio.UnaryUnaryMultiCallable[_admin_pb2.DiagnoseRequest, _admin_pb2.DiagnoseReply]  # type: ignore[assignment]
+    """Finds the problems of the cluster or of one topic."""
+    ListTopicUsage: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListTopicUsageRequest, _admin_pb2.ListTopicUsageReply]  # type: ignore[assignment]
+    """Between brokers. These three return what only the receiving broker knows."""
+    ListSymptoms: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListSymptomsRequest, _admin_pb2.ListSymptomsReply]  # type: ignore[assignment]
+    GetBrokerHistory: _aio.UnaryUnaryMultiCallable[_admin_pb2.BrokerHistoryRequest, _admin_pb2.BrokerHistoryReply]  # type: ignore[assignment]
     ListScheduled: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListScheduledRequest, _admin_pb2.ListScheduledReply]  # type: ignore[assignment]
     CountScheduled: _aio.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.CountReply]  # type: ignore[assignment]
     CancelScheduled: _aio.UnaryUnaryMultiCallable[_admin_pb2.CancelScheduledRequest, _admin_pb2.ScheduleOutcomeReply]  # type: ignore[assignment]
@@ -615,6 +639,60 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.MessageIdsReply, _abc.Awaitable[_admin_pb2.MessageIdsReply]]:
         """Returns the id of each partition's first message stored at or after a time."""
+
+    @_abc_1.abstractmethod
+    def SearchMessages(
+        self,
+        request: _admin_pb2.SearchMessagesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.SearchMessagesReply, _abc.Awaitable[_admin_pb2.SearchMessagesReply]]:
+        """Searches for about half a second. Repeat the call with `next_page` until that is empty."""
+
+    @_abc_1.abstractmethod
+    def SearchPartition(
+        self,
+        request: _admin_pb2.SearchPartitionRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.SearchPartitionReply, _abc.Awaitable[_admin_pb2.SearchPartitionReply]]:
+        """Between brokers. Asks a partition's owner for one step of a search."""
+
+    @_abc_1.abstractmethod
+    def TraceMessage(
+        self,
+        request: _admin_pb2.TraceMessageRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.TraceMessageReply, _abc.Awaitable[_admin_pb2.TraceMessageReply]]:
+        """Reports where a message is stored, and its state at each peer and in each subscription."""
+
+    @_abc_1.abstractmethod
+    def Diagnose(
+        self,
+        request: _admin_pb2.DiagnoseRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.DiagnoseReply, _abc.Awaitable[_admin_pb2.DiagnoseReply]]:
+        """Finds the problems of the cluster or of one topic."""
+
+    @_abc_1.abstractmethod
+    def ListTopicUsage(
+        self,
+        request: _admin_pb2.ListTopicUsageRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.ListTopicUsageReply, _abc.Awaitable[_admin_pb2.ListTopicUsageReply]]:
+        """Between brokers. These three return what only the receiving broker knows."""
+
+    @_abc_1.abstractmethod
+    def ListSymptoms(
+        self,
+        request: _admin_pb2.ListSymptomsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.ListSymptomsReply, _abc.Awaitable[_admin_pb2.ListSymptomsReply]]: ...
+
+    @_abc_1.abstractmethod
+    def GetBrokerHistory(
+        self,
+        request: _admin_pb2.BrokerHistoryRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.BrokerHistoryReply, _abc.Awaitable[_admin_pb2.BrokerHistoryReply]]: ...
 
     @_abc_1.abstractmethod
     def ListScheduled(

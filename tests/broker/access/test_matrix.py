@@ -28,7 +28,7 @@ from tests.broker.machine import Machine
 ROLES = ("", "stranger", "app", "reader", "boss", "root")
 ALLOWED = {
     ROLES: "cluster.health",
-    ROLES[1:]: "cluster.get cluster.metrics",
+    ROLES[1:]: "cluster.get cluster.metrics cluster.diagnose",
     ("app", "reader", "boss", "root"): """
         topics.lookup topics.watch topics.list topics.get topics.stats messages.first_ids
         messages.last_ids schedule.count""",
@@ -37,7 +37,7 @@ ALLOWED = {
         topics.consume topics.redrive messages.get schedule.list subscriptions.list
         subscriptions.stats subscriptions.create subscriptions.delete subscriptions.seek
         subscriptions.skip subscriptions.clear_backlog subscriptions.expire subscriptions.peek
-        subscriptions.replicate""",
+        subscriptions.replicate messages.search messages.trace""",
     ("boss", "root"): """
         tenants.get namespaces.list namespaces.get namespaces.create namespaces.delete
         namespaces.update permissions.list permissions.set policies.get policies.set topics.create

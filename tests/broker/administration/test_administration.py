@@ -343,7 +343,7 @@ async def test_a_call_that_changed_hands_is_looked_up_again() -> None:
 
         async def moved_meanwhile(*given: object) -> None:
             topic.abandon()
-            await owner.broker.parts.claims.release(TOPIC, topic.log.managed.owner)
+            await owner.broker.parts.claims.release(topic)
             reached.create = create  # type: ignore[method-assign]
             await create(*given)  # type: ignore[arg-type]
 

@@ -14,7 +14,8 @@ import typer
 from typer.testing import CliRunner
 
 from magnetar.cli.app import app
-from magnetar.cli.terminal import escaped, guarded_output, write_exactly
+from magnetar.cli.terminal import guarded_output, write_exactly
+from magnetar.escapes import escaped
 from magnetar.sync import Client
 from tests.client.cli.test_cli_habits import publish, shell
 

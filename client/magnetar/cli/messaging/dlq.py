@@ -16,9 +16,10 @@ from magnetar.cli.options import DEFAULT_URL, ServiceUrl, Tags
 from magnetar.cli.parsing.places import message_id
 from magnetar.cli.parsing.units import in_unit
 from magnetar.cli.printing import dump, indented, iso_time, line, table
-from magnetar.cli.terminal import escaped, show_progress
+from magnetar.cli.terminal import show_progress
 from magnetar.dead_letter import REDRIVE, DeadLetter
 from magnetar.errors import SubscriptionNotFound
+from magnetar.escapes import escaped
 
 if TYPE_CHECKING:
     from magnetar.admin.topic_values import StoredMessage

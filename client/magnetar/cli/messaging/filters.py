@@ -12,6 +12,7 @@ MESSAGE_FIELDS: Final = ("tag", "key", "producer", "sequence_id", "publish_time"
 
 _QUOTED: Final = re.compile(r"'[^']*'|\"[^\"]*\"")
 _NAME: Final = re.compile(r"[A-Za-z_$][\w$.]*")
+_BODY_PATH: Final = re.compile(r'\bbody(?:\.[\w$]+|\."[^"]*"|\[\d+\])+')
 _FIELD_ALIASES: Final = ("TAGS", "KEYS")
 """Alternative names for a message's tag and key in filters.
 
@@ -59,19 +60,29 @@ def checked_tags(text: str) -> str:
 
 
 def checked_filter(text: str) -> str:
-    """Return the filter unchanged, and warn on stderr about likely mistakes."""
+    """Return the value of `--filter` unchanged, and warn on stderr about likely mistakes."""
+    _warn(text, "--filter")
+    return text
+
+
+def checked_where(text: str) -> str:
+    """Return the value of `--where` unchanged, and warn on stderr about likely mistakes."""
+    _warn(_BODY_PATH.sub("body", text), "--where")
+    return text
+
+
+def _warn(text: str, option: str) -> None:
     for name in needlessly_quoted_names(text):
         typer.echo(
-            f"--filter: \"{name}\" means the property {name}; for a string, write '{name}'",
+            f"{option}: \"{name}\" means the property {name}; for a string, write '{name}'",
             err=True,
         )
     for name in misspelt_fields(text):
         typer.echo(
-            f"--filter: {name} is treated as a property; the built-in fields are"
+            f"{option}: {name} is treated as a property; the built-in fields are"
             f" {', '.join(MESSAGE_FIELDS)}",
             err=True,
         )
-    return text
 
 
 def _folded(name: str) -> str:

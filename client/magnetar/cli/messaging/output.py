@@ -19,7 +19,8 @@ from collections.abc import Sequence
 from itertools import accumulate
 from typing import Final
 
-from magnetar.cli.terminal import escaped_text, write_exactly
+from magnetar.cli.terminal import write_exactly
+from magnetar.escapes import escaped_text
 
 PAGE_BYTES: Final = 4096
 SINGLY_WRITTEN_LINES: Final = 10_000

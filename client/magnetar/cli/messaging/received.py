@@ -5,18 +5,22 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Annotated, Any
+from functools import partial
+from typing import TYPE_CHECKING, Annotated, Any, TypeVar
 
 import typer
 
 from magnetar.cli.formats import Format
 from magnetar.cli.messaging.output import Output
 from magnetar.cli.printing import plain, readable
-from magnetar.cli.terminal import escaped
 from magnetar.errors import OperationTimeout
+from magnetar.escapes import escaped
 
 if TYPE_CHECKING:
+    from magnetar.admin.topic_values import StoredMessage
     from magnetar.message import Message
+
+Printable = TypeVar("Printable", bound="Message | StoredMessage")
 
 MESSAGES_PER_CALL = 1000
 PIPE_CHECK_MS = 500
@@ -30,21 +34,28 @@ Details = Annotated[
         help="Print the key, tag and properties before the payload. Default: on a terminal only."
     ),
 ]
-Settle = Callable[[Sequence["Message"]], object]
+Settle = Callable[[Sequence[Printable]], object]
 
 
 class Printer:
     """Prints messages to stdout, and notices when the reader of a pipe exits."""
 
-    def __init__(self, output: Format, details: bool | None = None) -> None:
+    def __init__(
+        self,
+        output: Format,
+        details: bool | None = None,
+        place: Callable[[Any], str] = lambda _message: "",
+    ) -> None:
+        """`place` returns the text that says where a message is. It precedes the other details."""
         self._output = Output()
         if details is None:
             details = sys.stdout.isatty()
-        self._line = {
-            Format.TABLE: _detailed_line if details else _content,
+        lines: dict[Format, Callable[[Message | StoredMessage], bytes]] = {
+            Format.TABLE: partial(_detailed_line, place) if details else _content,
             Format.JSON: _json_line,
             Format.YAML: _yaml_document,
-        }[output]
+        }
+        self._line = lines[output]
 
     @property
     def abandoned(self) -> bool:
@@ -53,9 +64,9 @@ class Printer:
 
     def print(
         self,
-        messages: Sequence[Message],
-        settle: Settle | None = None,
-        give_back: Settle | None = None,
+        messages: Sequence[Printable],
+        settle: Settle[Printable] | None = None,
+        give_back: Settle[Printable] | None = None,
     ) -> int:
         """Print the messages, and return how many of them reached the reader of stdout.
 
@@ -70,7 +81,7 @@ class Printer:
             if give_back is not None and (unread := messages[self._output.lines - before :]):
                 give_back(unread)
 
-    def _print(self, messages: Sequence[Message], settle: Settle | None) -> int:
+    def _print(self, messages: Sequence[Printable], settle: Settle[Printable] | None) -> int:
         lines = [self._line(message) for message in messages]
         read, before = 0, self._output.lines
         while read < len(messages):
@@ -117,11 +128,11 @@ def messages_wanted(count: int, printed: int) -> int:
     return min(MESSAGES_PER_CALL, count - printed) if count else MESSAGES_PER_CALL
 
 
-def _content(message: Message) -> bytes:
+def _content(message: Message | StoredMessage) -> bytes:
     return message.data
 
 
-def _detailed_line(message: Message) -> bytes:
+def _detailed_line(place: Callable[[Any], str], message: Message | StoredMessage) -> bytes:
     details = [
         ("key", message.partition_key),
         ("ordering key", message.ordering_key),
@@ -129,6 +140,8 @@ def _detailed_line(message: Message) -> bytes:
         *sorted(message.properties.items()),
     ]
     shown = [f"{escaped(name)}={_word(value)}" for name, value in details if value is not None]
+    if where := place(message):
+        shown.insert(0, where)
     return " ".join([*shown, "| "]).encode() + message.data if shown else message.data
 
 
@@ -137,16 +150,17 @@ def _word(text: str) -> str:
     return text if text.isprintable() and text and " " not in text else json.dumps(text)
 
 
-def _json_line(message: Message) -> bytes:
+def _json_line(message: Message | StoredMessage) -> bytes:
     return json.dumps(_fields(message)).encode()
 
 
-def _yaml_document(message: Message) -> bytes:
+def _yaml_document(message: Message | StoredMessage) -> bytes:
     return f"---\n{Format.YAML.document(plain(_fields(message)))}".encode()
 
 
-def _fields(message: Message) -> dict[str, Any]:
+def _fields(message: Message | StoredMessage) -> dict[str, Any]:
     """Return the message's fields under the names that `admin messages get --json` uses."""
+    due_ms = getattr(message, "deliver_at_ms", 0)  # only a search finds messages that are not due
     return {
         "message_id": plain(message.message_id),
         **readable("data", message.data),
@@ -161,4 +175,5 @@ def _fields(message: Message) -> dict[str, Any]:
         "event_timestamp": message.event_timestamp,
         "redelivery_count": message.redelivery_count,
         "scheduled_id": plain(message.scheduled_id),
+        **({"message_id": None, "deliver_at_ms": due_ms} if due_ms else {}),
     }

@@ -7,6 +7,7 @@ They import server code only when they run.
 - `access_options`: the access control options of servers.
 - `tls_options`: the options of servers for TLS and for logging in to the metadata store.
 - `config`: `magnetar config show`.
+- `doctor`: `magnetar doctor`.
 - `cluster_tools`: `fsck`, `cluster health` and `cluster decommission`.
 - `ledger_tools`: `magnetar ledger`.
 - `offline_tools`: `bookie scan`, `metadata export` and `metadata import`.

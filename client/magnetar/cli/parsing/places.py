@@ -7,7 +7,6 @@ import time
 from typing import TYPE_CHECKING
 
 from magnetar.cli.parsing.times import point_ms
-from magnetar.errors import InvalidArgument
 from magnetar.quantity import span_or_none_ms
 
 if TYPE_CHECKING:
@@ -18,25 +17,13 @@ WHERE = (
     "earliest, latest, a message id (LEDGER:ENTRY:PARTITION:INDEX), a time"
     " (2026-01-31T09:30, or milliseconds since 1970), or an age (90s, 30m, 2h, 7d)"
 )
-_ID_PARTS = (2, 4)
 
 
 def message_id(text: str) -> MessageId:
     """Parse LEDGER:ENTRY:PARTITION:INDEX or LEDGER:ENTRY. Raises InvalidArgument."""
     from magnetar.message_id import MessageId
 
-    parts = text.split(":")
-    try:
-        numbers = [int(part) for part in parts]
-    except ValueError:
-        numbers = []
-    if len(numbers) not in _ID_PARTS:
-        raise InvalidArgument(
-            f"invalid message id {text!r}; write LEDGER:ENTRY:PARTITION:INDEX, or LEDGER:ENTRY for"
-            " a topic without partitions"
-        )
-    partition, index = numbers[2:] or (-1, -1)
-    return MessageId(partition, numbers[0], numbers[1], index)
+    return MessageId.parse(text)
 
 
 def where(text: str) -> Where:

@@ -11,6 +11,7 @@ from magnetar.quantity import plain_number, span_ms, span_or_none_ms
 
 POINT: Final = "a time (2026-01-31T09:30, or milliseconds since 1970)"
 WHEN: Final = f"{POINT}, or a time from now (90s, 2h, 7d)"
+PAST: Final = f"{POINT}, or an age (90s, 2h, 7d)"
 MIN_PLAIN_AGE_MS: Final = 3_600_000
 """The smallest number without a unit that is accepted as an age in milliseconds.
 
@@ -26,6 +27,14 @@ def due_ms(text: str) -> int:
     """Parse a point in time or a delay from now, as epoch milliseconds. Raises InvalidArgument."""
     span = span_or_none_ms(text)
     return point_ms(text, WHEN) if span is None else time.time_ns() // 1_000_000 + span
+
+
+def past_ms(text: str) -> int:
+    """Parse a point in time or an age, as epoch milliseconds. Raises InvalidArgument."""
+    span = span_or_none_ms(text.strip())
+    if span is None:
+        return point_ms(text.strip(), PAST)
+    return max(time.time_ns() // 1_000_000 - span, 1)
 
 
 def age_ms(text: str) -> int:

@@ -1,0 +1,118 @@
+"""The kinds of findings, and the order in which they are shown."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Iterable
+from dataclasses import replace
+from enum import StrEnum, auto
+from typing import Final
+
+from magnetar.admin.inspection_values import Finding
+
+CRITICAL: Final = "critical"
+WARNING: Final = "warning"
+NOTE: Final = "note"
+LAGGING_S: Final = 60
+"""The age from which a backlog counts as a lag."""
+DEFAULT_PREFIX: Final = "persistent://public/default/"
+
+
+class Code(StrEnum):
+    """The kinds of findings. Among findings of one severity, a cause comes before its effects."""
+
+    METADATA_UNAVAILABLE = auto()
+    NO_BROKER = auto()
+    BROKER_UNRESPONSIVE = auto()
+    BOOKIE_DOWN = auto()
+    BOOKIE_READ_ONLY = auto()
+    BOOKIES_UNREACHABLE = auto()
+    BOOKIE_LOST_DATA = auto()
+    TOO_FEW_BOOKIES = auto()
+    LEDGERS_UNREADABLE = auto()
+    STORAGE_BLOCKED = auto()
+    TOPIC_UNAVAILABLE = auto()
+    BACKLOG_QUOTA = auto()
+    MESSAGES_UNREADABLE = auto()
+    BROKER_DOWN = auto()
+    ACCESS_REFUSED = auto()
+    DEAD_LETTERS_BLOCKED = auto()
+    DELIVERY_PAUSED = auto()
+    REPLICATION_LAGS = auto()
+    NO_CONSUMERS = auto()
+    NOT_ACKNOWLEDGING = auto()
+    RATE_LIMITED = auto()
+    MESSAGES_FAILING = auto()
+    CONSUMERS_SLOW = auto()
+    MESSAGES_DROPPED = auto()
+    DEAD_LETTERS_WAITING = auto()
+    BOOKIE_LEAVING = auto()
+    LEDGERS_UNDER_REPLICATED = auto()
+    LEDGERS_UNCLAIMED = auto()
+    BROKER_DRAINING = auto()
+    NOT_CHECKED = auto()
+    TERMINATED = auto()
+    STANDBY = auto()
+    PRODUCERS_WAITING = auto()
+    PRODUCERS_CONGESTED = auto()
+    STANDBY_CONSUMERS = auto()
+    FILTERED = auto()
+    DELAYED_MESSAGES = auto()
+    SPACE_KEPT = auto()
+
+
+_BOOKIE_CAUSES: Final = (Code.BOOKIE_DOWN, Code.BOOKIE_READ_ONLY, Code.BOOKIES_UNREACHABLE)
+_BOOKIE_EFFECTS: Final = (
+    Code.TOO_FEW_BOOKIES,
+    Code.LEDGERS_UNREADABLE,
+    Code.STORAGE_BLOCKED,
+    Code.TOPIC_UNAVAILABLE,
+    Code.MESSAGES_UNREADABLE,
+)
+_SEVERITIES: Final = (CRITICAL, WARNING, NOTE)
+_RANKS: Final[dict[str, int]] = {code: rank for rank, code in enumerate(Code)}
+
+
+def worst_first(findings: Iterable[Finding]) -> list[Finding]:
+    """Sort the findings. A bookie's problem becomes critical if it may cause a critical one."""
+    found = list(dict.fromkeys(findings))
+    if any(one.code in _BOOKIE_EFFECTS for one in found):
+        found = [
+            replace(one, severity=CRITICAL) if one.code in _BOOKIE_CAUSES else one for one in found
+        ]
+    return sorted(found, key=lambda one: (_SEVERITIES.index(one.severity), _RANKS[one.code]))
+
+
+def magnetar(command: str, *arguments: str, **options: str) -> str:
+    """Return a command line in which every name is quoted, and none is taken for an option."""
+    words = []
+    for name, value in options.items():
+        option = f"--{name.replace('_', '-')}"
+        words += [f"{option}={value}"] if value.startswith("-") else [option, value]
+    is_ambiguous = any(one.startswith("-") for one in arguments)
+    words = [*words, "--", *arguments] if is_ambiguous else [*arguments, *words]
+    return f"magnetar {command} {shlex.join(words)}".rstrip()
+
+
+def short_name(topic: str) -> str:
+    """Return the shortest form of a full topic name that commands accept."""
+    return topic.removeprefix(DEFAULT_PREFIX).removeprefix("persistent://")
+
+
+def lifting(text: str, topic: str) -> str:
+    """Return the command that lifts the limits that `text` names as `(policy NAME)`, or ""."""
+    changes = [f"{name}=-1" for name in dict.fromkeys(re.findall(r"\(policy (\w+)\)", text))]
+    return magnetar("admin policies set", *changes, topic=short_name(topic)) if changes else ""
+
+
+def counted(count: int, noun: str) -> str:
+    return f"{count:,} {noun}{'s' * (count != 1)}"
+
+
+def duration(seconds: float) -> str:
+    """Format a duration in its largest unit that gives at least 2."""
+    for unit, length_s in (("day", 86_400), ("hour", 3_600), ("minute", 60)):
+        if seconds >= 2 * length_s:
+            return counted(int(seconds // length_s), unit)
+    return counted(max(int(seconds), 0), "second")

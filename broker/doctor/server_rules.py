@@ -1,0 +1,236 @@
+"""Finds the problems of brokers, bookies, ledgers and peer clusters."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from broker.doctor.findings import CRITICAL, LAGGING_S, WARNING, Code, duration, lifting, magnetar
+from broker.monitoring.departures import Departure
+from broker.monitoring.ledger_census import LedgerCounts
+from ledger.repair.roster import Roster
+from magnetar.admin.inspection_values import Finding
+from magnetar.admin.values import Refusal
+from magnetar.ids import BookieId
+from metadata.bookies import BookieRegistration
+from metadata.brokers import BrokerRegistration
+from metadata.levels import LEVEL
+from metadata.replication_lag import PeerLag
+
+_FEWER_COPIES: Final = "its messages have one copy fewer"
+_LIST_BOOKIES: Final = magnetar("admin bookies list")
+
+
+@dataclass(frozen=True, slots=True)
+class Servers:
+    """What the metadata says about the servers. `ledgers` is None until they are counted."""
+
+    brokers: Sequence[BrokerRegistration]
+    bookies: Sequence[BookieId]
+    roster: Roster
+    ledgers: LedgerCounts | None
+    unclaimed_ledgers: int
+    ack_quorum: int = 1
+
+
+def of_servers(servers: Servers) -> Iterator[Finding]:
+    roster, writable = servers.roster, len(servers.roster.writable)
+    if not servers.brokers:
+        yield Finding(
+            CRITICAL, Code.NO_BROKER, "no broker runs", "clients cannot connect", "start a broker"
+        )
+    if writable < servers.ack_quorum:
+        yield Finding(
+            CRITICAL,
+            Code.TOO_FEW_BOOKIES,
+            f"too few bookies are writable: {writable}, and ack_quorum is {servers.ack_quorum}"
+            if writable
+            else "no bookie is writable",
+            "producers wait",
+            "start bookies, or free disk space",
+            _LIST_BOOKIES,
+        )
+    yield from _of_ledgers(servers.ledgers or LedgerCounts(), servers.unclaimed_ledgers)
+    for broker in servers.brokers:
+        if running := [one for one in broker.unreachable_bookies if one in roster.running]:
+            drain = magnetar("admin brokers drain", broker.broker_id)
+            yield Finding(
+                WARNING,
+                Code.BOOKIES_UNREACHABLE,
+                f"broker {broker.broker_id} cannot connect to these bookies: {', '.join(running)}",
+                "its topics get fewer copies, or their producers wait",
+                f"repair the network, or run `{drain}`",
+                drain,
+            )
+    for bookie in servers.bookies:
+        yield from _of_bookie(bookie, roster)
+
+
+def _of_ledgers(ledgers: LedgerCounts, unclaimed: int) -> Iterator[Finding]:
+    if ledgers.unreadable:
+        yield Finding(
+            CRITICAL,
+            Code.LEDGERS_UNREADABLE,
+            f"ledgers with entries on no running bookie: {ledgers.unreadable}",
+            "consumers wait at these entries",
+            "start the bookies that are down",
+            _LIST_BOOKIES,
+        )
+    if ledgers.short:
+        yield Finding(
+            WARNING,
+            Code.LEDGERS_UNDER_REPLICATED,
+            f"ledgers with too few copies: {ledgers.short}",
+            "their messages survive fewer lost disks",
+            "keep enough bookies running, and they repair it; `magnetar fsck` lists the ledgers",
+            magnetar("fsck --repair"),
+        )
+    if unclaimed:
+        command = magnetar("admin ledgers unclaimed")
+        yield Finding(
+            WARNING,
+            Code.LEDGERS_UNCLAIMED,
+            f"ledgers that restored metadata lack: {unclaimed}",
+            "no topic has their messages",
+            f"decide about them with `{command}`",
+            command,
+        )
+
+
+def _of_bookie(bookie: BookieId, roster: Roster) -> Iterator[Finding]:
+    running, retire = roster.running.get(bookie), magnetar("cluster decommission", bookie)
+    if bookie in roster.leaving:
+        yield Finding(
+            WARNING,
+            Code.BOOKIE_LEAVING,
+            f"bookie {bookie} is being decommissioned",
+            "none",
+            f"finish it with `{retire}`",
+            retire,
+        )
+    elif running is None:
+        yield Finding(
+            WARNING,
+            Code.BOOKIE_DOWN,
+            f"bookie {bookie} is down",
+            f"{_FEWER_COPIES} until they are copied to another bookie",
+            f"start it, or, if it is gone permanently, run `{retire}`",
+            "systemctl start magnetar-bookie",
+        )
+    elif running.read_only:
+        yield Finding(
+            WARNING,
+            Code.BOOKIE_READ_ONLY,
+            f"bookie {bookie} is read-only: {running.read_only_because or 'it is full'}",
+            "producers wait if too few bookies are writable",
+            "remove the cause, or add a bookie",
+            _to_make_writable(running),
+        )
+    if running is not None and running.limbo:
+        yield Finding(
+            WARNING,
+            Code.BOOKIE_LOST_DATA,
+            f"bookie {bookie} has lost data (limbo)",
+            _FEWER_COPIES,
+            "keep the other bookies running while it refills itself; its log says what is left",
+            magnetar("fsck --repair"),
+        )
+
+
+def _to_make_writable(bookie: BookieRegistration) -> str:
+    if bookie.admin_address is None:
+        return _LIST_BOOKIES
+    url = f"http://{bookie.admin_address}/v1/bookie"
+    if "operator" in bookie.read_only_because:
+        return shlex.join(["curl", "-d", '{"read_only": false}', f"{url}/read-only"])
+    return shlex.join(["curl", "-X", "POST", f"{url}/gc"])
+
+
+def of_brokers(
+    brokers: Iterable[BrokerRegistration],
+    silent: Sequence[str],
+    departures: Iterable[Departure],
+    now_ms: int,
+) -> Iterator[Finding]:
+    """Yield what only a running broker can know. `silent` lists the brokers that sent no report."""
+    for broker in brokers:
+        name = broker.broker_id
+        if name in silent and broker.level < LEVEL:
+            yield not_checked(f"the topics of broker {name}", "it runs an older release")
+        elif name in silent:
+            yield Finding(
+                CRITICAL,
+                Code.BROKER_UNRESPONSIVE,
+                f"broker {name} does not respond at {broker.address}",
+                "its topics wait until another broker takes them over",
+                "restart it, or repair the network",
+                "systemctl restart magnetar-broker",
+            )
+        elif broker.draining:
+            yield Finding(
+                WARNING,
+                Code.BROKER_DRAINING,
+                f"broker {name} is draining",
+                "it takes no topics",
+                "stop it, or let it take topics again",
+                magnetar("admin brokers resume", name),
+            )
+    for broker, time_ms in departures:
+        yield Finding(
+            WARNING,
+            Code.BROKER_DOWN,
+            f"broker {broker.broker_id} has been down for {duration((now_ms - time_ms) / 1000)}",
+            "the other brokers serve its topics",
+            f"start it again at {broker.address.host}; its log says why it ended",
+            "systemctl start magnetar-broker",
+        )
+
+
+def of_peer(lag: PeerLag, topic: str = "") -> Iterator[Finding]:
+    """Yield a finding if replication to a peer lags. `topic` is the topic that lags most."""
+    if lag.waiting or lag.age_s >= LAGGING_S:
+        yield Finding(
+            WARNING,
+            Code.REPLICATION_LAGS,
+            f"replication to {lag.peer} {'waits: ' + lag.waiting if lag.waiting else 'is slow'}",
+            f"{lag.messages:,} messages exist at this site only, and their space is not freed",
+            f"check the link, the replication rates, and `magnetar cluster health` of {lag.peer}",
+            lifting(lag.waiting, topic) or magnetar("admin clusters list"),
+            topic,
+        )
+
+
+def of_refusal(refusal: Refusal) -> Finding:
+    problem = refusal.reason.partition("; an administrator")[0]
+    return Finding(
+        WARNING,
+        Code.ACCESS_REFUSED,
+        f"a client at {refusal.host} is refused: {problem}",
+        f"it cannot use {refusal.resource}",
+        "give the client valid credentials, or grant what the list of refusals names",
+        magnetar("admin access refused"),
+    )
+
+
+def metadata_unavailable(problem: str) -> Finding:
+    return Finding(
+        CRITICAL,
+        Code.METADATA_UNAVAILABLE,
+        problem,
+        "no topic can be loaded or moved, and nothing else was checked",
+        "start ZooKeeper; more than half of its servers must run",
+        "systemctl start zookeeper",
+    )
+
+
+def not_checked(what: str, reason: str, severity: str = WARNING) -> Finding:
+    return Finding(
+        severity,
+        Code.NOT_CHECKED,
+        f"{what} were not checked: {reason}",
+        "there may be more problems",
+        "ask again later, or name a topic",
+        magnetar("doctor"),
+    )

@@ -1,0 +1,90 @@
+"""`magnetar trace`, which shows what has happened to one message."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from magnetar.cli.connected import connected
+from magnetar.cli.formats import Format, OutputFormat, with_json_switch
+from magnetar.cli.options import DEFAULT_URL, ServiceUrl, Topic
+from magnetar.cli.printing import counted, dump, line, record, size, table, when
+
+if TYPE_CHECKING:
+    from magnetar.admin.inspection_values import MessageTrace, PeerTrace, SubscriptionTrace
+
+
+@with_json_switch
+def trace(
+    topic: Topic,
+    message_id: Annotated[
+        str,
+        typer.Argument(
+            metavar="MESSAGE_ID",
+            help="LEDGER:ENTRY:PARTITION:INDEX, with the prefix scheduled: for a delayed message.",
+        ),
+    ],
+    output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """Show what has happened to a message.
+
+    It shows who published the message and when, which bookies hold it, whether it has reached each
+    peer cluster, and its state in each subscription.
+
+    \b
+    magnetar trace orders 17:0:-1:0
+    """
+    from magnetar.scheduled_id import parse_any_id
+
+    wanted = parse_any_id(message_id)
+    with connected(url) as client:
+        found = client.admin.messages.trace(topic, wanted)
+    dump(output, found) if output.structured else _show(found)
+
+
+def _show(found: MessageTrace) -> None:
+    values: dict[str, object] = {"state": found.state}
+    if (message := found.message) is not None:
+        values |= {
+            "id": message.message_id if found.state == "stored" else "",
+            "scheduled id": message.scheduled_id or "",
+            "producer": f"{message.producer_name}, sequence id {message.sequence_id}",
+            "published": when(message.publish_timestamp),
+            "stored": when(message.append_timestamp) if found.state == "stored" else "",
+            "due": when(message.deliver_at_ms),
+            "key": message.partition_key or message.ordering_key or "",
+            "size": size(message.data_bytes),
+        }
+    values["bookies"] = [one.bookie_id + " (down)" * (one.state == "down") for one in found.bookies]
+    values |= {f"cluster {one.cluster}": _of_peer(one) for one in found.peers}
+    record(values)
+    if found.state in ("stored", "deleted"):
+        line("")
+        rows = [
+            {
+                "subscription": f"{one.name} ({one.member})" if one.member else one.name,
+                "state": one.state.replace("_", "-"),
+                "details": _details(one),
+            }
+            for one in found.subscriptions
+        ]
+        table(rows, "the topic has no subscription")
+    for warning in found.warnings:
+        typer.echo(f"warning: {warning}", err=True)
+
+
+def _of_peer(peer: PeerTrace) -> str:
+    return ": ".join(filter(None, (peer.state.replace("_", " "), peer.reason)))
+
+
+def _details(one: SubscriptionTrace) -> str:
+    parts = (
+        one.consumer and f"by consumer {one.consumer}",
+        f"in {one.dead_letter_topic} as {one.dead_letter_id}" if one.dead_letter_id else "",
+        f"failed {counted(one.failures, 'time')}" if one.failures else "",
+        one.reason and f"reason: {one.reason}",
+        f"next delivery from {when(one.redeliver_at_ms)}" if one.redeliver_at_ms else "",
+    )
+    return "; ".join(filter(None, parts))
