@@ -70,6 +70,15 @@ class BrokerRunner:
                 "reauthentication",
             )
 
+    def start_monitoring(self) -> None:
+        """Start the tasks of `broker.monitoring`."""
+        parts = self._parts
+        parts.departures.brokers_changed()
+        self._cancels.append(parts.directory.on_change(parts.departures.brokers_changed))
+        self.spawn(parts.inventory.run(), "inventory")
+        self.spawn(parts.history.run(), "history")
+        self.spawn(parts.ledger_census.run(), "ledger census")
+
     def spawn(self, work: Coroutine[object, object, None], name: str) -> None:
         """Run `work` in a task that is cancelled when the broker stops."""
         self._tasks.append(asyncio.get_running_loop().create_task(work, name=name))
@@ -113,15 +122,11 @@ class BrokerRunner:
         parts = self._parts
         # A topic that is still forwarding is not released. The scanners of other brokers then see
         # that its owner is gone, and load it to finish the work.
-        owned = [
-            (topic.name, topic.log.managed.owner)
-            for topic in parts.registry.all()
-            if topic.memory is None and not topic.is_forwarding
-        ]
+        owned = [one for one in parts.registry.all() if not (one.memory or one.is_forwarding)]
         for error in await parts.registry.unload_all():
             _log.warning("a topic did not close cleanly: %s", error)
         await parts.deletion.stop()
-        await asyncio.gather(*(parts.claims.release(name, owner) for name, owner in owned))
+        await asyncio.gather(*map(parts.claims.release, owned))
 
     def _cancel_watches(self) -> None:
         for cancel in self._cancels:

@@ -1,10 +1,12 @@
-"""The HTTP protocol handler: health checks, metrics and the REST API.
+"""The HTTP protocol handler: health checks, metrics, the REST API and the console.
 
 Modules, in reading order:
 
 - `server`: the HTTP server and its status pages
 - `credentials`: authenticates requests, and checks access to the status and metrics pages
 - `rest`: the REST API for administration
+- `console`: the web console
+- `statuses`: the status code of each error
 - `metrics`: the broker-wide metrics
 - `topic_metrics`: metrics by namespace, topic, subscription and peer cluster
 - `dispatch_metrics`: metrics about in-flight and waiting messages

@@ -6,6 +6,7 @@
   the broker.
 - ``/metrics``: metrics in the Prometheus text format
 - ``/v1/broker``: the broker's state as JSON
+- ``/console``: see `broker.http.console`
 - ``/admin/v2``, ``/lookup/v2``, ``/openapi.json``, ``/docs``: see `broker.http.rest`
 """
 
@@ -19,6 +20,7 @@ from prometheus_client.registry import Collector
 
 from broker.administration.limits import REQUEST_BYTES
 from broker.health import BrokerHealth
+from broker.http.console.mount import ConsoleMount
 from broker.http.credentials import add_challenges, authorize_pages
 from broker.http.metrics import BrokerMetrics
 from broker.http.rest.api import RestApi
@@ -29,6 +31,7 @@ from magnetar.ids import BrokerId
 from magnetar.runtime.network import Address
 from magnetar.runtime.tls import Tls
 from metadata.brokers import HTTP
+from metadata.cluster import ClusterKeys
 from serverlib.http_server import admin_runner, open_admin_port
 from serverlib.operator_pages import add_operator_pages
 
@@ -43,6 +46,7 @@ class BrokerHttp:
         listen: Address,
         broker_id: BrokerId,
         health: BrokerHealth,
+        keys: ClusterKeys,
         advertised: Address | None = None,
         tls: Tls | None = None,
     ) -> None:
@@ -55,6 +59,7 @@ class BrokerHttp:
         self.collectors: list[Collector] = []
         """Additional collectors to include in `/metrics`."""
         application = web.Application(client_max_size=REQUEST_BYTES, middlewares=[self._identify])
+        ConsoleMount(lambda: self._context, keys).add_to(application)
         application.add_routes(
             [
                 web.get("/healthz", self._alive),

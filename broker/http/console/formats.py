@@ -1,0 +1,50 @@
+"""Formats and parses the numbers and times of the console. All times are in UTC."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+
+from magnetar.abridge import quoted
+from magnetar.errors import InvalidArgument
+from magnetar.quantity import span_or_none_ms
+
+
+def number(value: float) -> str:
+    """Format a count, or a rate with one decimal while it is small. -1 means unknown."""
+    if value < 0:
+        return "unknown"
+    return f"{value:,.0f}" if value >= 100 or value == int(value) else f"{value:.1f}"
+
+
+def size(size_bytes: float) -> str:
+    for unit in ("B", "KiB", "MiB", "GiB", "TiB"):
+        if size_bytes < 1024:
+            return f"{size_bytes:.0f} B" if unit == "B" else f"{size_bytes:.1f} {unit}"
+        size_bytes /= 1024
+    return f"{size_bytes:,.1f} PiB"
+
+
+def time(time_ms: int) -> str:
+    try:
+        return f"{datetime.fromtimestamp(time_ms / 1000, UTC):%Y-%m-%d %H:%M:%S} UTC"
+    except (OverflowError, ValueError, OSError):
+        return f"{time_ms} ms"
+
+
+def parse_time(text: str, now_ms: int, *, ahead: bool = False) -> int:
+    """Parse a date and time, or a duration before now. With `ahead`, a duration is after now.
+
+    Returns milliseconds since the epoch, or 0 for an empty text. Raises InvalidArgument.
+    """
+    if not text:
+        return 0
+    if (span_ms := span_or_none_ms(text)) is not None:
+        return min(max(now_ms + (span_ms if ahead else -span_ms), 1), 1 << 62)
+    try:
+        found = datetime.fromisoformat(text.removesuffix("UTC").strip())
+        return max(int(found.replace(tzinfo=found.tzinfo or UTC).timestamp() * 1000), 1)
+    except (ValueError, OverflowError):
+        raise InvalidArgument(
+            f"invalid time {quoted(text)}; write a duration such as 30m, or a time in UTC such as"
+            " 2026-01-31 09:30"
+        ) from None
