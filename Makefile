@@ -2,7 +2,7 @@
 SHELL := bash
 .SHELLFLAGS := -eu -o pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: bytecode zookeeper help setup demo test test-extended test-all lint format types sim sim-mutants lifecycle lifecycle-mutants chaos bench proto reference docs packages images clean
+.PHONY: bytecode zookeeper help setup demo playground test test-extended test-all lint format types sim sim-mutants lifecycle lifecycle-mutants chaos bench proto reference docs packages images clean
 
 python := .venv/bin/python
 packages := client/magnetar serverlib metadata ledger bookie tenants broker server
@@ -23,17 +23,23 @@ bytecode: $(installed)
 demo: bytecode ## Send flights through a cluster, kill a bookie and a broker, compare the result
 	@$(python) -m demo
 
+playground: bytecode ## Run a local cluster with sample traffic and print its console's address; Ctrl-C stops it
+	@$(python) -m demo.playground
+
 zookeeper: $(installed) ## Download the ZooKeeper that tests run into .cache
 	@$(python) deploy/zookeeper/download.py .cache/zookeeper \
 		|| echo "tests use Debian's ZooKeeper if it is installed, or the jars in ZOOKEEPER_JARS" >&2
 
-test: bytecode zookeeper lint types ## Run what every change must pass: style, types, architecture, tests
+.cache/axe.js: scripts/download_axe.py | $(installed)
+	@$(python) $< $@ || echo "the browser tests are skipped without axe-core" >&2
+
+test: bytecode zookeeper .cache/axe.js lint types ## Run what every change must pass: style, types, architecture, tests
 	@$(python) -m pytest -n 4 --dist loadfile -m "not slow and not extended"
 
-test-extended: bytecode ## Run the further seeds and heavier loads that CI runs after `make test`
+test-extended: bytecode .cache/axe.js ## Run the further seeds and heavier loads that CI runs after `make test`
 	@$(python) -m pytest -n 3 -m "extended and not slow"
 
-test-all: bytecode zookeeper lint types ## Run all tests, including the slow ones
+test-all: bytecode zookeeper .cache/axe.js lint types ## Run all tests, including the slow ones
 	@$(python) -m pytest -n 2 --dist loadfile
 
 lint: $(installed) ## Check style, formatting and the dependencies between packages

@@ -9,6 +9,7 @@ the start, and checks that every acknowledged message was stored once and in ord
 - ``stream``: publishes, consumes, kills and reads back
 - ``comparison``: counts lost, duplicated and reordered messages
 - ``report``: prints and saves the result
+- ``playground``: a cluster with sample traffic, for `make playground`
 - ``cluster``: a cluster of local processes, also used by benchmarks and tests
 - ``processes``, ``die_with_parent``: child processes that end with their parent
 - ``ports``: finds free ports
