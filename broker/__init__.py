@@ -25,8 +25,10 @@ Modules, in reading order:
 
 Subpackages (each may import only the ones below it):
 
-- `http`, `rpc`: the handlers for HTTP and gRPC.
-- `administration`: the operations of the admin API.
+- `http`, `rpc`: the handlers for HTTP, including the web console, and for gRPC.
+- `administration`: the operations of the admin API, including search and trace.
+- `doctor`: the rules that turn statistics into findings.
+- `monitoring`: recent rates, and the sizes and backlogs of unloaded topics.
 - `balance`: moves topics between brokers.
 - `catalog`: creates, lists, watches and deletes topics.
 - `ownership`: decides which broker serves a topic.
