@@ -123,7 +123,8 @@ class Session:
         for key in self._keys.accepted if sealed and sealed.isascii() else ():
             with suppress(InvalidToken):
                 cipher = _cipher(key, purpose)
-                return cipher.decrypt_at_time(sealed + "==", lifetime_s, now_s).decode()
+                padded = sealed + "=" * (-len(sealed) % 4)
+                return cipher.decrypt_at_time(padded, lifetime_s, now_s).decode()
         return ""
 
 
