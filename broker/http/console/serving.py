@@ -132,6 +132,7 @@ class _Request:
             return self._error(HTTPStatus.FORBIDDEN, str(error))
         except Unauthorized:
             if self._session.authorization:
+                self._session.sign_out()
                 self._session.leave_notice("Your session has ended. Sign in again.")
             return self._redirect(url(SIGN_IN, next="" if is_post else url(name, **self._query)))
         except web.HTTPException as error:
