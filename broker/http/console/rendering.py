@@ -98,7 +98,7 @@ def _sentence(value: str) -> Markup:
     """Capitalize the first word, unless it is a name, and set text between backquotes as code."""
     if value.partition(" ")[0].isalpha():
         value = value[0].upper() + value[1:]
-    return Markup(re.sub(r"`([^`]+)`", r"<code>\1</code>", _text(value)))
+    return Markup(re.sub(r"`([^`]+)`", r"<code>\1</code>", str(_text(value))))
 
 
 def _url(page: str, /, **query: object) -> Markup:

@@ -191,11 +191,12 @@ async def _create(call: Call) -> Done:
 async def _ask_to_delete(call: Call) -> Question:
     stats = await call.administration.topics.topics.stats(call.topic)
     stored = counted(stats.messages, "message") if stats.messages >= 0 else "all its messages"
+    if stats.scheduled_messages:
+        stored += f", {counted(stats.scheduled_messages, 'delayed message')}"
     return Question(
         f"Delete {short_name(call.topic)}?",
-        f"This deletes {stored}, {counted(stats.scheduled_messages, 'delayed message')} and"
-        f" {counted(len(stats.subscriptions), 'subscription')}, and disconnects its clients. It"
-        " cannot be undone.",
+        f"This deletes {stored} and {counted(len(stats.subscriptions), 'subscription')}, and"
+        " disconnects its clients. It cannot be undone.",
         "Delete topic",
     )
 
