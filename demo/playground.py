@@ -36,6 +36,7 @@ Handler = Callable[[Message], Awaitable[str]]
 
 
 async def prepare(client: Client) -> None:
+    await client.admin.clusters.rename("playground")
     await client.admin.tenants.create("shop")
     for namespace in ("shop/sales", "shop/mail"):
         await client.admin.namespaces.create(namespace, {"retention_minutes": 30})

@@ -69,7 +69,9 @@ class Diagnosis:
         omitted = sum(one.omitted_topics for one in reports)
         if len(found) > MAX_FINDINGS or omitted:
             what = f"{counted(omitted, 'more topic')} with a problem" if omitted else "some topics"
-            found[MAX_FINDINGS:] = [not_checked(what, "there are too many findings")]
+            found[MAX_FINDINGS:] = [
+                not_checked(what, "there are too many findings", remedy="name a topic")
+            ]
         return found
 
     def of_topics(self, topics: list[TopicStats]) -> list[Finding]:

@@ -225,12 +225,14 @@ def metadata_unavailable(problem: str) -> Finding:
     )
 
 
-def not_checked(what: str, reason: str, severity: str = WARNING) -> Finding:
+def not_checked(
+    what: str, reason: str, severity: str = WARNING, remedy: str = "ask again later"
+) -> Finding:
     return Finding(
         severity,
         Code.NOT_CHECKED,
         f"{what} were not checked: {reason}",
         "there may be more problems",
-        "ask again later, or name a topic",
+        remedy,
         magnetar("doctor"),
     )

@@ -101,7 +101,7 @@ class _Rules:
         text = self._reason(("no_permits", "consumer_crowded", "draining_key"))
         return self._finding(
             Code.CONSUMERS_SLOW,
-            f"falls behind: {text or 'its consumers are too slow'}",
+            f"falls behind, because {text or 'its consumers are too slow'}",
             "add consumers, or make them faster",
             self._command("stats"),
             LAGGING_S,
