@@ -79,7 +79,7 @@ def test_the_reference_has_every_public_class_of_the_sdk() -> None:
     classes = [
         getattr(module, name) for module in (magnetar, magnetar.sync) for name in module.__all__
     ]
-    classes += map(type, vars(Admin(None)).values())
+    classes += (type(one) for name, one in vars(Admin(None)).items() if not name.startswith("_"))
 
     described = {
         pkgutil.resolve_name(name) for name in re.findall(r"auto(?:class|module):: ([\w.]+)", pages)

@@ -13,6 +13,7 @@ from tests.programs import needs
 
 RULES = DEPLOY / "prometheus/alerts.yml"
 ALWAYS, GONE = "1x60", "1x40 stale"
+UNATTENDED = 'magnetar_topic_backlog_without_consumers_messages{namespace="a/b"}'
 DISCARDED = 'magnetar_replication_discarded_messages_total{namespace="a/b",peer="west"}'
 DROPS = {"ReplicationDropsMessages"}
 
@@ -45,6 +46,8 @@ SITUATIONS = {
         },
         set(),
     ),
+    "a dead consumer": (cluster() | {UNATTENDED: "5x61"}, {"BacklogWithoutConsumers"}),
+    "a consumer restarts": (cluster() | {UNATTENDED: "0x50 5x10"}, set()),
     "more drops": (cluster() | {DISCARDED: "2x55 7x4"}, DROPS),
     "drops before the first scrape": (cluster() | {DISCARDED: "_x55 7x5"}, DROPS),
     "old drops after a gap in scrapes": (cluster() | {DISCARDED: "7x20 _x35 7x4"}, set()),

@@ -130,6 +130,11 @@ class EmbeddedCluster:
         session.suspend()
         await self.metadata.end_session(session.session_id)
 
+    def suspend_sessions(self) -> None:
+        """Cut every server off from the metadata store."""
+        for session in self._sessions.values():
+            session.suspend()
+
     async def wake(self, broker: str) -> None:
         """Do nothing, because a silenced broker in this process stays cut off."""
 

@@ -430,7 +430,8 @@ def test_no_call_is_left_out_of_the_blocking_client() -> None:
     def shown(admin: Any) -> dict[str, set[str]]:
         return {
             noun: {name for name in dir(group) if not name.startswith("_")}
-            for noun, group in vars(admin).items()
+            for noun, group in {**vars(admin), "": admin}.items()
+            if not noun.startswith("_")
         }
 
     assert shown(blocking) == shown(calls)

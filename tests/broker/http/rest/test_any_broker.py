@@ -55,6 +55,7 @@ async def test_two_brokers_give_the_same_responses() -> None:
                     namespace="default",
                     topic=topic,
                     subscription=REDRIVE,
+                    messageId=sent,
                     ledger=sent.ledger_id,
                     entry=sent.entry_id,
                     number=1,

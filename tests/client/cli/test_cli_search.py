@@ -1,0 +1,53 @@
+"""`magnetar search`, `magnetar trace` and `magnetar doctor` against a standalone server."""
+
+from __future__ import annotations
+
+import json
+
+from typer.testing import CliRunner, Result
+
+from magnetar.cli.app import app
+from magnetar.sync import Client
+from tests.server.standalone import standalone  # noqa: F401
+
+
+def run(url: str, *arguments: str) -> Result:
+    return CliRunner().invoke(app, [*arguments, "--url", url])
+
+
+def test_matches_print_as_read_prints_them_and_a_stopped_search_resumes(url):
+    with Client(url) as client, client.create_producer("searched") as producer:
+        for payload in (b'{"id": 1}', b"plain", b'{"id": 2}'):
+            producer.send(payload, {"region": "eu"}, "k")
+
+    for form in ((), ("--json",)):
+        read = run(url, "read", "searched", *form)
+        assert run(url, "search", "searched", *form).stdout == read.stdout != ""
+
+    found = run(url, "search", "searched", "--where", "body.id > 0", "--since", "1h")
+    assert (found.exit_code, found.stdout) == (0, '{"id": 1}\n{"id": 2}\n')
+    assert "not JSON: 1" in found.stderr
+    token = run(url, "search", "searched", "--count", "1").stderr.split()[-1]
+    assert run(url, "search", "searched", "--resume", token).stdout == 'plain\n{"id": 2}\n'
+    assert "0 found in 3 messages" in run(url, "search", "searched", "--key", "other").stderr
+
+
+def test_a_trace_and_a_diagnosis_show_hostile_names_as_text(url):
+    with Client(url) as client, client.create_producer("traced") as producer:
+        client.admin.subscriptions.create("traced", "billing; rm $x")
+        sent = producer.send(b"order", partition_key="\x1b[2Jkey")
+
+    traced = run(url, "trace", "traced", str(sent)).stdout
+    assert "billing; rm $x  waiting" in traced
+    assert "key" in traced
+    assert "\x1b" not in traced
+    assert json.loads(run(url, "trace", "traced", str(sent), "--json").stdout)["state"] == "stored"
+    assert "delete traced 'billing; rm $x'" in run(url, "doctor", "traced").stdout
+
+
+def test_a_standalone_with_its_one_bookie_has_no_finding(standalone):  # noqa: F811
+    with Client(standalone.url) as client, client.subscribe("healthy", "s"):
+        client.create_producer("healthy").send(b"order")
+        result = run(standalone.url, "doctor")
+
+    assert (result.exit_code, result.stdout) == (0, "")

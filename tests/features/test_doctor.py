@@ -1,0 +1,291 @@
+"""For each seeded fault, the first line of `magnetar doctor` names the cause."""
+
+from __future__ import annotations
+
+import asyncio
+import shlex
+from collections.abc import AsyncIterator
+from dataclasses import dataclass, field
+
+import pytest
+from typer.main import get_command
+from typer.testing import CliRunner, Result
+
+from magnetar import Client, ConsumerType, DeadLetterPolicy, ProducerAccessMode
+from magnetar.cli.app import app
+from magnetar.errors import MagnetarError
+from tests.broker.peers.sites import eventually
+from tests.broker.replication.clusters import clusters
+from tests.features.cluster import client_of
+from tests.features.embedded_cluster import BOOKIES, EmbeddedCluster
+
+TOPIC = "orders"
+FAULTS = []
+
+
+async def run(url: str, *arguments: str) -> Result:
+    environment = {"MAGNETAR_SERVICE_URL": url}
+    return await asyncio.to_thread(CliRunner().invoke, app, arguments, env=environment)
+
+
+async def diagnosed(url: str, first_line: str, *arguments: str) -> Result:
+    """Run doctor until its first line starts with `first_line`, and check every command."""
+    results = []
+
+    async def start_of_output() -> str:
+        results.append(await run(url, "doctor", *arguments))
+        output = results[-1].stdout
+        return first_line if output.startswith(first_line) else output
+
+    await eventually(start_of_output, first_line)
+    assert results[-1].exit_code == (0 if first_line.startswith("note") else 1)
+    for words in commands_in(results[-1]):
+        if words[0] == "magnetar" and words[1] not in ("fsck", "cluster"):
+            parse(words[1:])
+    return results[-1]
+
+
+def commands_in(result: Result) -> list[list[str]]:
+    lines = result.stdout.splitlines()
+    return [shlex.split(one.removeprefix("  run:")) for one in lines if one.startswith("  run:")]
+
+
+def parse(words: list[str]) -> None:
+    command, context = get_command(app), None
+    while hasattr(command, "get_command"):
+        context = command.context_class(command, parent=context)
+        command, words = command.get_command(context, words[0]), words[1:]
+    command.make_context("command", words, parent=context)
+
+
+@dataclass
+class Site:
+    cluster: EmbeddedCluster
+    client: Client
+    unfinished: list = field(default_factory=list)
+
+    async def publish(self, count: int = 3, **more) -> None:
+        async with await self.client.create_producer(TOPIC) as producer:
+            for _ in range(count):
+                await producer.send(bytes(100), **more)
+
+    async def consumer(self, **more):
+        options = {"consumer_type": ConsumerType.Shared, "consumer_name": "worker", **more}
+        return await self.client.subscribe(TOPIC, "billing", **options)
+
+    async def set(self, **policies) -> None:
+        await self.client.admin.policies.set(policies, topic=TOPIC)
+
+    def wait_minutes(self, minutes: int) -> None:
+        self.cluster.clock.wall_offset_ms += minutes * 60_000
+
+
+@pytest.fixture
+async def site(tmp_path) -> AsyncIterator[Site]:
+    async with EmbeddedCluster(tmp_path) as cluster:
+        client = client_of(cluster)
+        await client.admin.topics.create(TOPIC)
+        made = Site(cluster, client)
+        try:
+            yield made
+        finally:
+            for task in made.unfinished:
+                task.cancel()
+            await asyncio.gather(*made.unfinished, return_exceptions=True)
+            await client.close()
+
+
+def fault(first_line: str, *, fixed_by_command: bool = False, quick: bool = False):
+    """Register a function that causes a fault. Doctor must name the topic to show a note."""
+
+    def register(seed):
+        marks = () if quick else pytest.mark.extended
+        FAULTS.append(
+            pytest.param(seed, first_line, fixed_by_command, id=seed.__name__, marks=marks)
+        )
+
+    return register
+
+
+@fault("warning: bookie bookie-2 is down")
+async def one_bookie_down(site):
+    await site.cluster.kill("bookie-2")
+
+
+@fault("critical: bookie bookie-1 is down", quick=True)
+async def every_copy_down(site):
+    await site.client.admin.subscriptions.create(TOPIC, "billing")
+    await site.publish()
+    await site.client.admin.topics.unload(TOPIC)
+    for name in BOOKIES:
+        await site.cluster.kill(name)
+
+
+@fault("critical: bookie bookie-1 is read-only")
+async def bookies_read_only(site):
+    for name in BOOKIES[:2]:
+        site.cluster.bookies[name].storage.space.force(True)
+
+
+@fault("warning: broker broker-2 has been down")
+async def broker_killed(site):
+    await site.cluster.kill("broker-2")
+
+
+@fault("warning: broker broker-2 is draining", fixed_by_command=True)
+async def broker_left_draining(site):
+    await site.client.admin.brokers.drain("broker-2")
+
+
+@fault("critical: the metadata store is down")
+async def metadata_down(site):
+    site.cluster.suspend_sessions()
+
+
+@fault("critical: orders cannot store messages")
+async def quorum_larger_than_the_cluster(site):
+    await site.set(ensemble_size=5, write_quorum=5, ack_quorum=5)
+    producer = await site.client.create_producer(TOPIC, send_timeout_millis=500)
+    with pytest.raises(MagnetarError):
+        await producer.send(b"waits")
+
+
+@fault(
+    "critical: orders exceeds its backlog quota, because subscription 'billing' has no consumer",
+    quick=True,
+)
+async def backlog_quota(site):
+    await site.client.admin.subscriptions.create(TOPIC, "billing")
+    await site.publish()
+    await site.set(backlog_quota_bytes=50, backlog_quota_policy="producer_hold")
+
+
+@fault(
+    "warning: subscription 'billing' of orders has no consumer", fixed_by_command=True, quick=True
+)
+async def dead_consumer_of_an_unloaded_topic(site):
+    await site.client.admin.subscriptions.create(TOPIC, "billing")
+    await site.publish()
+    await site.client.admin.topics.unload(TOPIC)
+
+
+@fault("warning: subscription 'billing' of orders waits for acknowledgements")
+async def unacknowledged_limit(site):
+    await site.set(max_unacked_messages_per_consumer=2)
+    await site.consumer()
+    await site.publish(5)
+    site.wait_minutes(1)
+
+
+@fault("warning: subscription 'billing' of orders falls behind")
+async def slow_consumer(site):
+    await site.consumer(receiver_queue_size=1)
+    await site.publish(10)
+    site.wait_minutes(2)
+
+
+@fault("warning: subscription 'billing' of orders has failing messages")
+async def failing_message(site):
+    consumer = await site.consumer(negative_ack_redelivery_delay_ms=3_600_000)
+    await site.publish(1)
+    consumer.negative_acknowledge(await consumer.receive(30_000))
+    site.wait_minutes(2)
+
+
+@fault("warning: orders-billing-dead holds 1 dead letter")
+async def dead_letter(site):
+    consumer = await site.consumer(dead_letter_policy=DeadLetterPolicy(1))
+    await site.publish(1)
+    consumer.negative_acknowledge(await consumer.receive(30_000))
+
+
+@fault("warning: dead letters of orders cannot be moved")
+async def dead_letter_topic_terminated(site):
+    await site.client.admin.topics.create("letters")
+    await site.client.admin.topics.terminate("letters")
+    consumer = await site.consumer(dead_letter_policy=DeadLetterPolicy(1, "letters"))
+    await site.publish(1)
+    consumer.negative_acknowledge(await consumer.receive(30_000))
+
+
+@fault("warning: orders: ", fixed_by_command=True)
+async def publish_rate(site):
+    await site.set(publish_rate_bytes=10)
+    site.unfinished.append(asyncio.create_task(site.publish(50)))
+
+
+@fault("warning: subscription 'billing' of orders is throttled")
+async def dispatch_rate(site):
+    await site.set(subscription_dispatch_rate_messages=1, subscription_dispatch_rate_period_s=600)
+    await site.consumer()
+    await site.publish(5)
+
+
+@fault("note: orders is terminated")
+async def terminated(site):
+    await site.client.admin.topics.terminate(TOPIC)
+
+
+@fault("note: orders is held by 'first'")
+async def exclusive_producer(site):
+    create, mode = site.client.create_producer, ProducerAccessMode.WaitForExclusive
+    await create(TOPIC, "first", access_mode=mode)
+    site.unfinished.append(asyncio.create_task(create(TOPIC, "second", access_mode=mode)))
+
+
+@fault("note: subscription 'billing' of orders has had no message that passes its filter")
+async def filter_matches_nothing(site):
+    await site.consumer(filter="regoin = 'eu'")
+    await site.publish(properties={"region": "eu"})
+
+
+@fault("note: orders has only delayed messages")
+async def only_delayed_messages(site):
+    await site.consumer()
+    await site.publish(deliver_after=3_600)
+
+
+@fault("note: the space of orders is not freed")
+async def retention(site):
+    await site.set(retention_minutes=-1, max_ledger_entries=1)
+    await site.publish()
+
+
+@pytest.mark.parametrize(("seed", "first_line", "fixed_by_command"), FAULTS)
+async def test_the_first_line_names_the_cause(site, seed, first_line, fixed_by_command):
+    url = site.cluster.service_url
+    await seed(site)
+    result = await diagnosed(url, first_line, *[TOPIC] * first_line.startswith("note"))
+
+    if fixed_by_command:
+        words = commands_in(result)[0][1:]
+        fixed = await run(url, *words, *["--yes"] * ("delete" in words))
+        assert fixed.exit_code == 0, fixed.output
+
+        async def output() -> str:
+            return (await run(url, "doctor")).stdout
+
+        await eventually(output, "")
+
+
+@pytest.mark.extended
+async def test_the_first_line_names_the_peer_that_is_not_reached():
+    async with clusters("east", "west") as (east, west):
+        await east.publish("first")
+        await east.drained()
+        await east.cut_off(west)
+        await east.publish("second")
+
+        await diagnosed(f"magnetar://{east.node.address}", "warning: replication to west waits")
+
+
+async def test_a_healthy_cluster_has_no_finding(site):
+    consumer = await site.consumer()
+    await site.publish()
+    for _ in range(3):
+        await consumer.acknowledge(await consumer.receive(30_000))
+    await site.publish()
+
+    for arguments in ((), (TOPIC,)):
+        result = await run(site.cluster.service_url, "doctor", *arguments)
+        assert (result.exit_code, result.stdout) == (0, "")

@@ -1,0 +1,109 @@
+"""A trace tells where a message is stored, and what each subscription and peer did with it."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from magnetar import ConsumerType, DeadLetterPolicy
+from magnetar.errors import InvalidArgument, MessageNotFound
+from tests.broker.peers.sites import eventually
+from tests.broker.replication.clusters import TOPIC, clusters
+from tests.features.cluster import client_of, kill_owner
+
+
+async def states(client, topic, message_id) -> dict:
+    trace = await client.admin.messages.trace(topic, message_id)
+    return {
+        one.name: (one.state, one.consumer, one.failures, one.reason) for one in trace.subscriptions
+    }
+
+
+@pytest.mark.parametrize("partitions", [0, 2])
+async def test_each_subscription_reports_its_own_state(cluster, topic, partitions):
+    async with client_of(cluster) as client:
+        await client.admin.topics.create(topic, partitions=partitions)
+        await client.admin.subscriptions.create(topic, "offline")
+
+        async def shared(name, delay_ms=1, **more):
+            return await client.subscribe(
+                topic, name, consumer_type=ConsumerType.Shared, consumer_name=f"{name}-1",
+                negative_ack_redelivery_delay_ms=delay_ms, **more,
+            )  # fmt: skip
+
+        holding, done, failing = (
+            await shared("hold"),
+            await shared("done"),
+            await shared("f", 10**6),
+        )
+        dying = await shared("dying", dead_letter_policy=DeadLetterPolicy(1))
+        await shared("picky", tags="other")
+        producer = await client.create_producer(topic, "checkout")
+        sent = await producer.send(b"order", partition_key="k")
+        await holding.receive(30_000)
+        await done.acknowledge(await done.receive(30_000))
+        failing.negative_acknowledge(await failing.receive(30_000), reason="timeout")
+        dying.negative_acknowledge(await dying.receive(30_000), reason="declined")
+        expected = {
+            "done": ("acknowledged", "", 0, ""),
+            "dying": ("dead_lettered", "", 1, "declined"),
+            "f": ("failed", "", 1, "timeout"),
+            "hold": ("held", "hold-1", 0, ""),
+            "offline": ("waiting", "", 0, ""),
+            "picky": ("filtered", "", 0, ""),
+        }
+        await eventually(lambda: states(client, topic, sent), expected)
+
+        trace = await client.admin.messages.trace(topic, sent)
+        assert (trace.state, trace.message.data) == ("stored", b"order")
+        assert (trace.message.producer_name, trace.message.partition_key) == ("checkout", "k")
+        assert tuple(one.bookie_id for one in trace.bookies) == cluster.bookie_names
+
+        await kill_owner(cluster, trace.message.topic_name)
+        after = await states(client, topic, sent)
+        assert (after["done"], after["offline"]) == (expected["done"], expected["offline"])
+        assert after["dying"][0] == "dead_lettered"
+
+
+async def test_a_delayed_message_is_followed_until_it_is_due_or_cancelled(cluster, topic):
+    async with client_of(cluster) as client, await client.create_producer(topic) as producer:
+        consumer = await client.subscribe(topic, "s")
+        moved, cancelled = [await producer.send(one, deliver_after=3_600) for one in (b"a", b"b")]
+        waiting = await client.admin.messages.trace(topic, moved)
+        assert (waiting.state, waiting.message.data, len(waiting.bookies)) == ("delayed", b"a", 3)
+
+        await client.admin.schedule.cancel(topic, cancelled)
+        await client.admin.schedule.move(topic, moved, waiting.message.publish_timestamp)
+        received = await consumer.receive(30_000)
+
+        assert (await client.admin.messages.trace(topic, cancelled)).state == "cancelled"
+        due = await client.admin.messages.trace(topic, moved)
+        assert (due.message.message_id, due.subscriptions[0].state) == (received.message_id, "held")
+
+
+async def test_an_id_that_is_not_of_this_topic_is_refused(cluster, topic):
+    async with client_of(cluster) as client:
+        own = await (await client.create_producer(topic)).send(b"own")
+        other = await (await client.create_producer(f"{topic}-other")).send(b"secret")
+        for wrong in (other, replace(own, entry_id=99), replace(own, partition=4)):
+            with pytest.raises((InvalidArgument, MessageNotFound)):
+                await client.admin.messages.trace(topic, wrong)
+
+
+async def test_a_peer_is_waiting_until_it_has_stored_the_message():
+    async with clusters("east", "west") as (east, west):
+        producer = await east.client.create_producer(TOPIC)
+        await producer.send(b"first")
+        await east.drained()
+        await east.cut_off(west)
+        sent = await producer.send(b"second")
+
+        async def peers(site, message_id):
+            trace = await site.client.admin.messages.trace(TOPIC, message_id)
+            return [(one.cluster, one.state) for one in trace.peers]
+
+        assert await peers(east, sent) == [("west", "waiting")]
+        await east.reconnect(west)
+        await eventually(lambda: peers(east, sent), [("west", "confirmed")])
+        assert await peers(west, (await west.messages())[-1].message_id) == [("east", "origin")]

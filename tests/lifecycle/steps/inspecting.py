@@ -1,0 +1,66 @@
+"""Operators search and trace messages, and ask what is wrong."""
+
+from __future__ import annotations
+
+from magnetar.topic import TopicName
+from tests.lifecycle.checks import check_topic
+from tests.lifecycle.model import COLOURS, Subscription, Topic, colour_of
+from tests.lifecycle.steps.registry import step, subscriptions, topics
+from tests.lifecycle.verdict import LOST, MANUAL, eventually, listed, require
+from tests.lifecycle.world import World, full, number_of
+
+
+async def _found(world: World, topic: Topic, **conditions: object) -> list:
+    pages = world.admin.messages.search(full(topic), dead_letters=False, **conditions)
+    return [message async for page in pages for message in page.messages]
+
+
+@step(1.5, topics)
+async def search(world: World, topic: Topic) -> None:
+    await check_topic(world, topic)
+    colour, page_size = world.random.choice(COLOURS), world.random.choice([0, 2])
+
+    async def check() -> None:
+        found = await _found(world, topic, where=f"colour = '{colour}'", page_size=page_size)
+        numbers = set(map(number_of, found))
+        wrong = {one for one in numbers if colour_of(one) != colour}
+        require(not wrong, MANUAL, f"a search of {topic} for {colour} found {listed(wrong)}")
+        wanted = {one for one in topic.stored | topic.delayed if colour_of(one) == colour}
+        require(wanted <= numbers, LOST, f"a search of {topic} lacks {listed(wanted - numbers)}")
+
+    await eventually(check)
+
+
+@step(1, lambda world: [one for one in subscriptions(world) if one.owed])
+async def trace(world: World, subscription: Subscription) -> None:
+    """An owed message has a copy that is open in the subscription, or it is a dead letter."""
+    topic = subscription.topic
+    number = world.random.choice(sorted(subscription.owed))
+
+    async def check() -> None:
+        await check_topic(world, topic)
+        states = set()
+        for copy in await _found(world, topic, key=f"key-{number % 7}", delayed=False):
+            if number_of(copy) == number:
+                found = await world.admin.messages.trace(full(topic), copy.message_id)
+                states |= {
+                    one.state for one in found.subscriptions if one.name == subscription.name
+                }
+        is_open = number not in subscription.owed or states - {"acknowledged", "filtered"}
+        require(is_open, MANUAL, f"{subscription} is owed {number}, but its trace says {states}")
+
+    await eventually(check)
+
+
+@step(0.7, topics)
+async def diagnose(world: World, topic: Topic) -> None:
+    """A diagnosis is about the named topic alone, and finds it available."""
+
+    async def check() -> None:
+        for one in await world.admin.diagnose(full(topic)):
+            is_own = not one.topic or TopicName.parse(one.topic).base == TopicName.parse(
+                full(topic)
+            )
+            require(is_own and one.code != "topic_unavailable", MANUAL, f"doctor says {one}")
+
+    await eventually(check)
