@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 import grpc
@@ -52,7 +52,8 @@ class RawConsumer:
             for one in self._given
         ]
         request = pb.Acknowledge(request_id=ACKNOWLEDGEMENT, individual=individual)
-        await self._call.write(pb.ConsumeRequest(acknowledge=[request]))
+        with suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):  # the stream has ended
+            await self._call.write(pb.ConsumeRequest(acknowledge=[request]))
 
     async def acknowledged(self) -> bool:
         """Return whether the broker confirms the acknowledgement before the stream ends."""
