@@ -15,6 +15,7 @@ from typing import Final
 
 from bench.children import collect_figures
 from bench.elastic import hand_offs, rolling_restart, scale_bookies, scale_brokers
+from bench.inspection_rows import console, search
 from bench.load import Paced
 from bench.magnetar_rows import in_loop, new_topic, next_number, resident_mb
 from bench.many_topics import many_topics
@@ -293,6 +294,8 @@ def slow_consumers(cluster: ProcessCluster, _quick: bool) -> Figures:
 
 
 MEASURES: Final[dict[str, Callable[[ProcessCluster, bool], Figures]]] = {
+    "search": search,
+    "console": console,
     "secured": secured,
     "secured-clients": partial(secured, plain_storage=True),
     "replication": replication,

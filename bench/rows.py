@@ -188,6 +188,17 @@ ROWS: Final = (
         Kind.FEATURE, (), runs=1,
     ),
     Row(
+        "search", "lookups and scans in 10 million of 100 B, beside publishes at 1,000/s",
+        Kind.FEATURE,
+        (Target("lookup_max_ms", maximum=50), Target("scan_ratio", maximum=1),
+         Target("p99_ratio", maximum=2)), runs=1,
+    ),
+    Row(
+        "console", "the console's lists with 10,000 unloaded topics that have a backlog",
+        Kind.FEATURE,
+        (Target("slowest_page_ms", maximum=1_000), Target("loaded_topics", maximum=0)), runs=1,
+    ),
+    Row(
         "repair", "a wiped bookie gets 1 GB back", Kind.FEATURE,
         (Target("fsck_status", maximum=0),), runs=1,
     ),
