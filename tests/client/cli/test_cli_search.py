@@ -46,6 +46,7 @@ def test_a_trace_and_a_diagnosis_show_hostile_names_as_text(url):
 
 
 def test_a_standalone_with_its_one_bookie_has_no_finding(standalone):  # noqa: F811
+    standalone.start()
     with Client(standalone.url) as client, client.subscribe("healthy", "s"):
         client.create_producer("healthy").send(b"order")
         result = run(standalone.url, "doctor")
