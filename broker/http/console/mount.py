@@ -35,8 +35,9 @@ class ConsoleMount:
 
     async def _serve(self, request: web.Request) -> web.StreamResponse:
         async with self._loading:
-            console = self._console = self._console or await asyncio.to_thread(self._load)
-        return await console.handle(request, self._context())
+            if self._console is None:
+                self._console = await asyncio.to_thread(self._load)
+        return await self._console.handle(request, self._context())
 
     def _load(self) -> Console:
         from broker.http.console.serving import Console
