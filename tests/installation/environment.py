@@ -26,6 +26,8 @@ class Environment:
             name: text for name, text in os.environ.items() if not name.startswith("MAGNETAR_")
         }
         self.variables = {**inherited, "PYTHONPATH": str(folder)}
+        self.startup_text = ""
+        """What the last `standalone` printed until it was ready."""
 
     def program(self, name: str) -> str:
         """Return the path of `python`, `magnetar` or another program of the environment."""
@@ -79,6 +81,7 @@ class Environment:
                     break
             else:
                 raise AssertionError("standalone ended: " + "".join(said))
+            self.startup_text = "".join(said)
             url = self.variables["MAGNETAR_SERVICE_URL"] = f"magnetar://{found[1]}"
             try:
                 yield url

@@ -14,12 +14,13 @@ import tarfile
 import time
 import zipfile
 from pathlib import Path
+from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
 from magnetar.cli.server_packages import SERVER_PACKAGES
 from tests.documented_programs import EXAMPLES, URL_IN_README
-from tests.installation.environment import INSTALLING_LIMIT_S, Environment
+from tests.installation.environment import INSTALLING_LIMIT_S, RUN_LIMIT_S, Environment
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 NOT_COMMITTED = shutil.ignore_patterns(
@@ -113,6 +114,15 @@ def use(environment: Environment, url: str) -> None:
     assert environment.run("python", "-c", program) == "{'the user'}\n"
 
 
+def open_console(environment: Environment) -> None:
+    """Load a page and a static file from the address that `standalone` has printed."""
+    (console,) = re.findall(r"the console is at (\S+)", environment.startup_text)
+    opener = build_opener(ProxyHandler({}))
+    for name, text in [("topic?topic=greetings", b"<h1>greetings"), ("console.js", b"use strict")]:
+        with opener.open(f"{console}/{name}", timeout=RUN_LIMIT_S) as reply:
+            assert text in reply.read()
+
+
 @pytest.mark.usefixtures("url_means_the_clone")
 @pytest.mark.parametrize("requirement", [INSTALL_FROM_CLONE, INSTALL_SERVERS], ids=["clone", "url"])
 def test_the_documented_installation_gives_a_cluster(
@@ -161,6 +171,7 @@ def test_a_built_package_stands_beside_modules_of_the_same_names(
     with environment.standalone() as url:
         environment.run("magnetar", "produce", "greetings", "-m", "hello")
         use(environment, url)
+        open_console(environment)
 
 
 def test_packages_have_one_name_on_the_top_level(packages: Path) -> None:
