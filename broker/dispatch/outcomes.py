@@ -381,7 +381,7 @@ class OutcomeHandler:
             entry,
             mask,
             redelivered,
-            reason or f"delivered {redelivered} times, never acknowledged",
+            reason or f"delivered {redelivered} time{'s' * (redelivered != 1)}, never acknowledged",
             forwarded,
         )
 
