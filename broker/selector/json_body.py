@@ -4,8 +4,18 @@ from __future__ import annotations
 
 import json
 
+from broker.selector.lexer import MAX_NUMBER_CHARACTERS
+
 _MAX_INDEX_DIGITS = 9
-_decode = json.JSONDecoder().decode
+
+
+class _Fraction(str):
+    """A JSON number with a fraction or an exponent, as it was written."""
+
+    __slots__ = ()
+
+
+_decode = json.JSONDecoder(parse_float=_Fraction).decode
 
 
 class NotJson(Exception):
@@ -34,6 +44,8 @@ def text_at(document: object, path: tuple[str, ...]) -> str | None:
             value = value[int(step)]
         else:
             return None
+    if isinstance(value, _Fraction) and len(value) > MAX_NUMBER_CHARACTERS:
+        return repr(float(value))  # an expression would not read the whole text as a number
     if value is None or isinstance(value, str):
         return value
     if isinstance(value, bool):

@@ -205,3 +205,18 @@ async def test_in_a_subscription_filter_body_is_still_a_property(cluster, topic)
         await producer.send(b"property", {"body.id": "1"})
 
         assert (await consumer.receive(30_000)).data == b"property"
+
+
+async def test_a_number_in_a_payload_keeps_the_digits_that_were_sent(cluster, topic):
+    payload = b'{"price": 10.50, "rate": 0.00001, "exact": 0.123456789012345678901, "long": 1.5'
+    async with client_of(cluster) as client, await client.create_producer(topic) as producer:
+        await client.admin.subscriptions.create(topic, "s")
+        await producer.send(payload + b"0" * 50 + b"}")
+
+        for where in (
+            "body.price = 10.5 AND body.long = 1.5",
+            "body.price = '10.50'",
+            "body.rate LIKE '0.0%'",
+            "body.exact = '0.123456789012345678901'",
+        ):
+            assert len(await found(client, topic, where=where)) == 1, where
