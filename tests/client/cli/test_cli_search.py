@@ -52,3 +52,16 @@ def test_a_standalone_with_its_one_bookie_has_no_finding(standalone):  # noqa: F
         result = run(standalone.url, "doctor")
 
     assert (result.exit_code, result.stdout) == (0, "")
+
+
+def test_a_search_takes_the_time_that_a_trace_prints(url):
+    with Client(url) as client, client.create_producer("timed") as producer:
+        client.admin.subscriptions.create("timed", "billing")
+        sent = producer.send(b"order")
+    lines = run(url, "trace", "timed", str(sent)).stdout.splitlines()
+    (stored,) = (one.removeprefix("stored").strip() for one in lines if one.startswith("stored"))
+
+    assert run(url, "search", "timed", "--since", stored).stdout == "order\n"
+    for until in (stored, "1970-01-01T00:00Z"):
+        found = run(url, "search", "timed", "--until", until)
+        assert (found.exit_code, found.stdout) == (0, "")

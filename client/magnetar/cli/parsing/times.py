@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from datetime import datetime
 from typing import Final
@@ -32,9 +33,8 @@ def due_ms(text: str) -> int:
 def past_ms(text: str) -> int:
     """Parse a point in time or an age, as epoch milliseconds. Raises InvalidArgument."""
     span = span_or_none_ms(text.strip())
-    if span is None:
-        return point_ms(text.strip(), PAST)
-    return max(time.time_ns() // 1_000_000 - span, 1)
+    found = point_ms(text.strip(), PAST) if span is None else time.time_ns() // 1_000_000 - span
+    return max(found, 1)  # 0 means no limit
 
 
 def age_ms(text: str) -> int:
@@ -58,7 +58,8 @@ def point_ms(text: str, meant: str) -> int:
 def time_ms(text: str, meant: str = POINT) -> int:
     """Parse an ISO 8601 time or a timestamp, and return milliseconds since the epoch.
 
-    Raises InvalidArgument. `meant` describes the accepted formats for the error message.
+    A time is local unless it ends in an offset, `Z` or `UTC`. Raises InvalidArgument. `meant`
+    describes the accepted formats for the error message.
     """
     if text.isascii() and text.isdigit():
         number = int(text)
@@ -69,6 +70,7 @@ def time_ms(text: str, meant: str = POINT) -> int:
             )
         return number
     try:
-        return int(datetime.fromisoformat(text.strip()).timestamp() * 1000)
+        found = datetime.fromisoformat(re.sub(r" ?UTC$", "Z", text.strip()))
+        return round(found.timestamp() * 1000)
     except (ValueError, OverflowError):
         raise InvalidArgument(f"invalid value {text!r}; expected {meant}") from None
