@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from broker.administration.routing import Owner, Routing
+from broker.administration.routing import Owner, Routing, Silent
 from broker.broker import Broker
 from broker.doctor.server_rules import Servers
 from broker.monitoring.history import KEPT_MS, BrokerSample, sum_of_brokers
@@ -32,7 +32,7 @@ class ClusterHistory(NamedTuple):
     samples: list[BrokerSample]
     latest: dict[str, BrokerSample]
     """The newest sample of each broker."""
-    silent_brokers: tuple[str, ...]
+    silent: Silent
 
 
 class ClusterView:
@@ -51,7 +51,7 @@ class ClusterView:
             lambda broker, _name: broker.inspection.usage(prefix)
         )
         topics = whole_topics(row for report in reports for row in report.topics)
-        return ClusterUsage(topics, silent, all(one.complete for one in reports))
+        return ClusterUsage(topics, silent.brokers, all(one.complete for one in reports))
 
     async def history(self) -> ClusterHistory:
         """Return the last hour of the whole cluster."""

@@ -11,7 +11,7 @@ from broker.access.rules import STATS, Resource
 from broker.administration.cluster_view import ClusterView
 from broker.administration.merging import sum_of_topics
 from broker.administration.routed import RoutedTopics
-from broker.administration.routing import Routing
+from broker.administration.routing import Routing, Silent
 from broker.broker import Broker
 from broker.doctor import server_rules, topic_rules
 from broker.doctor.findings import LAGGING_S, NOTE, counted, short_name, worst_first
@@ -78,10 +78,12 @@ class Diagnosis:
         """Return the findings that follow from these statistics alone, worst first."""
         return worst_first(self._of_topics(topics))
 
-    def _of_servers(self, servers: Servers, silent: tuple[str, ...]) -> Iterator[Finding]:
+    def _of_servers(self, servers: Servers, silent: Silent) -> Iterator[Finding]:
         departures, now_ms = self._broker.departures.all(), self._broker.clock.wall_ms()
         yield from server_rules.of_servers(servers)
-        yield from server_rules.of_brokers(servers.brokers, silent, departures, now_ms)
+        yield from server_rules.of_brokers(
+            servers.brokers, silent.brokers, silent.outdated, departures, now_ms
+        )
         if servers.ledgers is None:
             yield not_checked("the copies of the ledgers", "they are still being counted", NOTE)
 

@@ -83,10 +83,10 @@ class RoutedTopics:
         `pattern` is a glob for the last part of the name. Raises ResourceNotFound.
         """
         stored = await self._catalog.list(namespace, pattern, page_size=page_size, page=page)
-        in_memory, unreachable = await self._routing.at_every_broker(
+        in_memory, silent = await self._routing.at_every_broker(
             lambda broker, _: broker.topics.list(namespace, pattern, page_size=page_size, page=page)
         )
-        return replace(joined([*in_memory, stored], page_size), unreachable_brokers=unreachable)
+        return replace(joined([*in_memory, stored], page_size), unreachable_brokers=silent.brokers)
 
     async def get(self, topic: str) -> TopicInfo:
         """Return the topic's metadata without loading the topic."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Protocol, TypeVar
+from typing import NamedTuple, Protocol, TypeVar
 
 from broker.administration.inspection import Inspection
 from broker.administration.interface import (
@@ -90,6 +90,14 @@ class Owner(OwnerAdministration, Protocol):
 
     @property
     def inspection(self) -> Inspection: ...
+
+
+class Silent(NamedTuple):
+    """The ids of the brokers that returned no result."""
+
+    brokers: tuple[str, ...]
+    outdated: frozenset[str]
+    """Those of them that responded, but run a release without the call."""
 
 
 class OwnerUnreachable(ConnectionFailed):
@@ -259,11 +267,12 @@ class Routing:
             raise reported or SubscriptionNotFound(f"{topic} has no such subscription")
         return _all_done(there)
 
-    async def at_every_broker(self, work: Work[Result]) -> tuple[list[Result], tuple[str, ...]]:
+    async def at_every_broker(self, work: Work[Result]) -> tuple[list[Result], Silent]:
         """Run `work` at every broker. It gets the broker's id instead of a topic name.
 
-        Return the results, and the ids of the brokers that are unreachable or lack the call.
+        Return the results, and the brokers that are unreachable or lack the call.
         """
+        outdated: set[str] = set()
 
         async def at(broker: BrokerRegistration) -> Result | None:
             mine = broker.broker_id == self._broker.settings.broker_id
@@ -271,16 +280,20 @@ class Routing:
                 async with asyncio.timeout(ALL_BROKERS_TIMEOUT_S):
                     there = self._here if mine else self._peer(str(broker.address))
                     return await work(there, broker.broker_id)
-            except (ConnectionFailed, OperationTimeout, NotOwner, NotSupported, TimeoutError):
+            except NotSupported:
+                outdated.add(broker.broker_id)
+                return None
+            except (ConnectionFailed, OperationTimeout, NotOwner, TimeoutError):
                 return None
 
         brokers = self._broker.directory.all()
         responses = await asyncio.gather(*map(at, brokers))
-        return [one for one in responses if one is not None], tuple(
+        silent = tuple(
             broker.broker_id
             for broker, response in zip(brokers, responses, strict=True)
             if response is None
         )
+        return [one for one in responses if one is not None], Silent(silent, frozenset(outdated))
 
     async def _at_owners(
         self, names: Sequence[TopicName], at: Callable[[TopicName], Awaitable[Result]]

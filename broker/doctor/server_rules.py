@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -16,7 +16,6 @@ from magnetar.admin.values import Refusal
 from magnetar.ids import BookieId
 from metadata.bookies import BookieRegistration
 from metadata.brokers import BrokerRegistration
-from metadata.levels import LEVEL
 from metadata.replication_lag import PeerLag
 
 _FEWER_COPIES: Final = "its messages have one copy fewer"
@@ -151,13 +150,14 @@ def _to_make_writable(bookie: BookieRegistration) -> str:
 def of_brokers(
     brokers: Iterable[BrokerRegistration],
     silent: Sequence[str],
+    outdated: Container[str],
     departures: Iterable[Departure],
     now_ms: int,
 ) -> Iterator[Finding]:
     """Yield what only a running broker can know. `silent` lists the brokers that sent no report."""
     for broker in brokers:
         name = broker.broker_id
-        if name in silent and broker.level < LEVEL:
+        if name in outdated:
             yield not_checked(f"the topics of broker {name}", "it runs an older release")
         elif name in silent:
             yield Finding(

@@ -16,7 +16,6 @@ from broker.monitoring.history import BrokerSample
 from magnetar.admin.topic_values import ReplicationStats
 from metadata.bookies import BookieRegistration
 from metadata.brokers import leader_of
-from metadata.levels import LEVEL
 
 CENSUS_WAIT_S: Final = 0.2
 CHART_MINUTES: Final = (5, 15, 60)
@@ -81,8 +80,9 @@ async def _servers(call: Call) -> Values:
     leader, brokers = leader_of(servers.brokers), []
     for one in servers.brokers:
         state = "draining" if one.draining else "up"
-        if history is not None and one.broker_id in history.silent_brokers:
-            state = "older release" if one.level < LEVEL else "not responding"
+        if history is not None and one.broker_id in history.silent.brokers:
+            is_outdated = one.broker_id in history.silent.outdated
+            state = "older release" if is_outdated else "not responding"
         sample = None if history is None else history.latest.get(one.broker_id)
         brokers.append(BrokerRow(one.broker_id, str(one.address), state, one is leader, sample))
     for gone, _ in call.broker.departures.all():
