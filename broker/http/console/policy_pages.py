@@ -21,6 +21,7 @@ from tenants.policies import SETTINGS, BacklogQuotaPolicy, Level, Setting, parse
 SCOPE: Final = ("namespace", "topic")
 _RETENTION: Final = frozenset({"retention_minutes", "retention_bytes"})
 _QUOTA: Final = frozenset({"backlog_quota_bytes", "backlog_quota_age_ms", "backlog_quota_policy"})
+_INCOMPLETE: Final = "The figures of some topics are missing."
 
 
 class PolicyRow(NamedTuple):
@@ -92,9 +93,17 @@ async def _ask_if_destructive(call: Call) -> Question | None:
         return None
     usage = await call.administration.cluster.usage(call.namespace and f"{call.namespace}/")
     topics = [one for one in usage.topics if call.topic in ("", one.name)]
-    if drops_backlog:
+    is_known = usage.complete and not usage.silent_brokers and all(one.known for one in topics)
+    if drops_backlog and is_known:
         backlog = counted(sum(one.backlog_messages for one in topics), "unconsumed message")
         text = f"Up to {backlog} can be dropped at once."
+    elif drops_backlog:
+        text = f"An unknown number of unconsumed messages can be dropped at once. {_INCOMPLETE}"
+    elif not is_known:
+        text = (
+            "An unknown number of messages can be deleted at once, but none that a subscription"
+            f" still needs. {_INCOMPLETE}"
+        )
     elif call.topic and topics:
         stats = await call.administration.topics.topics.stats(call.topic)
         stored = counted(stats.messages, "stored message")

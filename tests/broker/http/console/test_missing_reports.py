@@ -9,7 +9,7 @@ import pytest
 
 from broker.rpc.administration.inspection_calls import RemoteInspection
 from magnetar.errors import NotSupported
-from tests.broker.http.console.world import World, in_process
+from tests.broker.http.console.world import World, in_process, namespace_of
 
 
 @pytest.fixture
@@ -32,3 +32,15 @@ async def test_an_older_broker_is_not_reported_as_unresponsive(world: World) -> 
     assert "b2 older release" in servers.text
     assert "it runs an older release" in overview.text
     assert "does not respond" not in overview.text
+
+
+@pytest.mark.parametrize("policy", ["message_ttl_ms", "retention_minutes"])
+async def test_a_question_gives_no_bound_from_incomplete_figures(world: World, policy: str) -> None:
+    topic = await world.topic(partitions=4)
+    async with world.visitor("root") as root:
+        await root.until("sent no report", "topics")
+        form = await root.get("policies", namespace=namespace_of(topic))
+        question = await root.submit(form, "set-policies", **{policy: "1h"})
+
+    assert "An unknown number of" in question.text
+    assert "Up to" not in question.text
