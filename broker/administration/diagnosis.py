@@ -9,6 +9,7 @@ from typing import Final
 from broker.access.context import require_principal
 from broker.access.rules import STATS, Resource
 from broker.administration.cluster_view import ClusterView
+from broker.administration.local_inspection import MAX_SUSPECTS
 from broker.administration.merging import sum_of_topics
 from broker.administration.routed import RoutedTopics
 from broker.administration.routing import Routing, Silent
@@ -64,7 +65,10 @@ class Diagnosis:
         found += (server_rules.of_refusal(one) for report in reports for one in report.refusals)
         if not topic:
             suspects = _whole_topics(one for report in reports for one in report.topics)
-            found += (one for one in self._of_topics(suspects) if one.severity != NOTE)
+            is_partial = bool(silent.brokers) or any(
+                len(one.topics) >= MAX_SUSPECTS for one in reports
+            )
+            found += (one for one in self._of_topics(suspects, is_partial) if one.severity != NOTE)
         found = worst_first(found)
         omitted = sum(one.omitted_topics for one in reports)
         if len(found) > MAX_FINDINGS or omitted:
@@ -105,10 +109,10 @@ class Diagnosis:
         except (TimeoutError, MagnetarError) as error:
             return [*found, not_checked("the topic's ledgers", str(error) or "timeout", NOTE)]
 
-    def _of_topics(self, topics: list[TopicStats]) -> Iterator[Finding]:
+    def _of_topics(self, topics: list[TopicStats], is_partial: bool = False) -> Iterator[Finding]:
         now_ms = self._broker.clock.wall_ms()
         for stats in topics:
-            yield from topic_rules.of_topic(stats, now_ms)
+            yield from topic_rules.of_topic(stats, now_ms, is_partial and bool(stats.partitions))
         lags = {stats.topic: _lags_of(stats) for stats in topics}
         for lag in by_peer([one for some in lags.values() for one in some]):
             worst = (

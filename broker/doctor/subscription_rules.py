@@ -29,23 +29,28 @@ _PAUSES: Final = ("session_suspended", "held_back", "state_not_durable", "switch
 _FAILURES: Final = ("held_key", "delayed")
 
 
-def of_subscription(topic: TopicStats, stats: SubscriptionStats, now_ms: int) -> Iterator[Finding]:
+def of_subscription(
+    topic: TopicStats, stats: SubscriptionStats, now_ms: int, is_partial: bool
+) -> Iterator[Finding]:
     """Yield the main reason for a subscription's backlog, or notes on its idle consumers."""
-    rules = _Rules(topic, stats, now_ms)
+    rules = _Rules(topic, stats, now_ms, is_partial)
     found = rules.of_backlog() if stats.backlog_messages else None
     for one in (found,) if found else rules.of_idle_consumers():
         yield replace(one, subscription=stats.name)
 
 
 class _Rules:
-    def __init__(self, topic: TopicStats, stats: SubscriptionStats, now_ms: int) -> None:
+    def __init__(
+        self, topic: TopicStats, stats: SubscriptionStats, now_ms: int, is_partial: bool
+    ) -> None:
         self._full = topic.topic
         self._topic = short_name(topic.topic)
         self._stats = stats
         self._name = f"subscription {stats.name!r} of {self._topic}"
         self._reasons = {one.reason: one.text for one in stats.blocked}
         self._age_s = (now_ms - stats.oldest_backlog_ms) / 1000 if stats.oldest_backlog_ms else 0
-        self._effect = f"its backlog is {counted(stats.backlog_messages, 'message')}"
+        at_least = "at least " if is_partial else ""
+        self._effect = f"its backlog is {at_least}{counted(stats.backlog_messages, 'message')}"
         if self._age_s >= 1:
             self._effect += f" and {duration(self._age_s)} old"
         self._effect += ", and its space is not freed"

@@ -24,8 +24,11 @@ from magnetar.admin.topic_values import Blocked, QuotaStats, SpaceReport, TopicS
 _RATES: Final = ("publish_rate", "dispatch_rate", "subscribe_rate")
 
 
-def of_topic(stats: TopicStats, now_ms: int) -> Iterator[Finding]:
-    """Yield the findings of a topic and its subscriptions, one per cause for all partitions."""
+def of_topic(stats: TopicStats, now_ms: int, is_partial: bool) -> Iterator[Finding]:
+    """Yield the findings of a topic and its subscriptions, one per cause for all partitions.
+
+    `is_partial` means that some partitions may be missing from the statistics.
+    """
     reasons: dict[str, tuple[Blocked, TopicStats]] = {}
     for part in stats.partitions or (stats,):
         for blocked in part.blocked:
@@ -33,7 +36,7 @@ def of_topic(stats: TopicStats, now_ms: int) -> Iterator[Finding]:
     found = [_of_blocked(stats, *reason) for reason in reasons.values()]
     found += _of_state(stats, now_ms)
     for subscription in stats.subscriptions:
-        found += subscription_rules.of_subscription(stats, subscription, now_ms)
+        found += subscription_rules.of_subscription(stats, subscription, now_ms, is_partial)
     return (replace(one, topic=stats.topic) for one in found)
 
 

@@ -67,6 +67,17 @@ async def test_a_dead_consumers_backlog_is_reported_once_and_loads_nothing(clust
             assert not any(broker.registry.all() for broker in brokers_of(cluster))
 
 
+async def test_a_backlog_that_lacks_some_partitions_is_given_as_a_minimum(cluster, monkeypatch):
+    for module in ("local_inspection", "diagnosis"):
+        monkeypatch.setattr(f"broker.administration.{module}.MAX_SUSPECTS", 1)
+    async with client_of(cluster) as client:
+        await client.admin.topics.create(TOPIC, partitions=3)
+        await leave_backlog(client, 7)
+        await eventually(lambda: metric(cluster, UNATTENDED), 7)
+
+        assert (await client.admin.diagnose())[0].effect.startswith("its backlog is at least ")
+
+
 async def test_the_figures_follow_a_topic_that_is_loaded_consumed_and_created_again(cluster):
     async with client_of(cluster) as client:
         await leave_backlog(client, 7)
