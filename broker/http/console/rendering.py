@@ -38,7 +38,7 @@ _DEFAULTS: Final[Values] = {
 
 
 class Templates:
-    """Compiles all templates at once. `static_version` makes browsers reload changed files."""
+    """Compiles each page at its first use. `static_version` makes browsers reload changed files."""
 
     def __init__(self, static_version: str) -> None:
         folder = files(__package__) / "templates"
@@ -72,7 +72,7 @@ class Templates:
             sentence=_sentence,
             verbatim=escape,
         )
-        for name in sources:
+        for name in ("base.html", "parts.html"):
             environment.get_template(name)
 
     def render(self, name: str, values: Mapping[str, object]) -> str:
