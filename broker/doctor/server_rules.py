@@ -52,19 +52,36 @@ def of_servers(servers: Servers) -> Iterator[Finding]:
             _LIST_BOOKIES,
         )
     yield from _of_ledgers(servers.ledgers or LedgerCounts(), servers.unclaimed_ledgers)
-    for broker in servers.brokers:
-        if running := [one for one in broker.unreachable_bookies if one in roster.running]:
+    yield from _of_connections(servers.brokers, roster)
+    for bookie in servers.bookies:
+        yield from _of_bookie(bookie, roster)
+
+
+def _of_connections(brokers: Sequence[BrokerRegistration], roster: Roster) -> Iterator[Finding]:
+    """Blame a bookie that all of several brokers miss. A dead one stays registered for a while."""
+    reachable = set(roster.running)
+    for bookie in sorted(roster.running) if len(brokers) > 1 else ():
+        if all(bookie in one.unreachable_bookies for one in brokers):
+            reachable.remove(bookie)
+            yield Finding(
+                WARNING,
+                Code.BOOKIES_UNREACHABLE,
+                f"bookie {bookie} does not respond to any broker",
+                "topics get fewer copies, or their producers wait",
+                "restart it, or repair the network",
+                "systemctl restart magnetar-bookie",
+            )
+    for broker in brokers:
+        if missed := [one for one in broker.unreachable_bookies if one in reachable]:
             drain = magnetar("admin brokers drain", broker.broker_id)
             yield Finding(
                 WARNING,
                 Code.BOOKIES_UNREACHABLE,
-                f"broker {broker.broker_id} cannot connect to these bookies: {', '.join(running)}",
+                f"broker {broker.broker_id} cannot connect to these bookies: {', '.join(missed)}",
                 "its topics get fewer copies, or their producers wait",
                 f"repair the network, or run `{drain}`",
                 drain,
             )
-    for bookie in servers.bookies:
-        yield from _of_bookie(bookie, roster)
 
 
 def _of_ledgers(ledgers: LedgerCounts, unclaimed: int) -> Iterator[Finding]:

@@ -151,3 +151,15 @@ async def test_health_names_a_broker_that_cannot_connect_to_running_bookies(worl
     assert [one.problem for one in (await health(parts)).problems] == [
         "broker b1 cannot connect to these bookies: a, b"
     ]
+
+
+async def test_health_blames_a_bookie_that_no_broker_can_connect_to(world, parts):
+    for name, unreachable in (("b1", ("a", "b")), ("b2", ("a",))):
+        await BrokerRepository(world.session).register(
+            BrokerRegistration(name, "1", Address(name, 1), unreachable_bookies=unreachable)
+        )
+
+    assert [one.problem for one in (await health(parts)).problems] == [
+        "bookie a does not respond to any broker",
+        "broker b1 cannot connect to these bookies: b",
+    ]
