@@ -8,7 +8,7 @@ from typing import Final
 
 from broker.access.context import require_principal
 from broker.access.rules import STATS, Resource
-from broker.administration.cluster_view import ClusterView
+from broker.administration.cluster_view import ClusterUsage, ClusterView
 from broker.administration.local_inspection import MAX_SUSPECTS
 from broker.administration.merging import sum_of_topics
 from broker.administration.routed import RoutedTopics
@@ -44,9 +44,12 @@ class Diagnosis:
         self._cluster = cluster
 
     async def findings(
-        self, topic: str = "", census_wait_s: float = CENSUS_WAIT_S
+        self, topic: str = "", census_wait_s: float = CENSUS_WAIT_S, *, with_gaps: bool = True
     ) -> list[Finding]:
-        """Return the findings for one topic, or for all that the caller may see, worst first."""
+        """Return the findings for one topic, or for all that the caller may see, worst first.
+
+        A caller that lists all topics anyway passes `with_gaps=False`, and adds `gaps_in` itself.
+        """
         if topic:
             await self._broker.permit(require_principal(), STATS, Resource.named(topic=topic))
         try:
@@ -56,12 +59,13 @@ class Diagnosis:
             reason = str(error) or f"no response within {METADATA_TIMEOUT_S:g} s"
             return [server_rules.metadata_unavailable(f"the metadata store is down: {reason}")]
         base = topic and TopicName.parse(topic).base.full
-        servers, (reports, silent), of_named = await asyncio.gather(
+        servers, (reports, silent), of_named, gaps = await asyncio.gather(
             self._cluster.servers(census_wait_s),
             self._routing.at_every_broker(lambda broker, _: broker.inspection.symptoms(base)),
             self._of_named(topic),
+            self._gaps(with_gaps and not topic),
         )
-        found = [*self._of_servers(servers, silent), *of_named]
+        found = [*self._of_servers(servers, silent), *of_named, *gaps]
         found += (server_rules.of_refusal(one) for report in reports for one in report.refusals)
         if not topic:
             suspects = _whole_topics(one for report in reports for one in report.topics)
@@ -90,6 +94,9 @@ class Diagnosis:
         )
         if servers.ledgers is None:
             yield not_checked("the copies of the ledgers", "they are still being counted", NOTE)
+
+    async def _gaps(self, is_wanted: bool) -> list[Finding]:
+        return gaps_in(await self._cluster.usage()) if is_wanted else []
 
     async def _of_named(self, topic: str) -> list[Finding]:
         if not topic:
@@ -121,6 +128,16 @@ class Diagnosis:
                 if any((one.peer, one.waiting) == (lag.peer, lag.waiting) for one in some)
             )
             yield from server_rules.of_peer(lag, next(worst))
+
+
+def gaps_in(usage: ClusterUsage) -> list[Finding]:
+    """Return a note if some topics are neither loaded nor summed up in their records."""
+    if not usage.complete:
+        return [not_checked("some unloaded topics", "the brokers are still listing them", NOTE)]
+    unknown = sorted(one.name for one in usage.topics if not one.known)
+    if usage.silent_brokers or not unknown:
+        return []
+    return [topic_rules.without_figures(unknown[0], len(unknown))]
 
 
 def _whole_topics(parts: Iterable[TopicStats]) -> list[TopicStats]:

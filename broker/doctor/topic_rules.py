@@ -188,6 +188,20 @@ def of_space(report: SpaceReport) -> Iterator[Finding]:
         )
 
 
+def without_figures(first: str, count: int) -> Finding:
+    name = short_name(first)
+    others = f" and {counted(count - 1, 'other topic')}" if count > 1 else ""
+    return Finding(
+        NOTE,
+        Code.NOT_CHECKED,
+        f"{name}{others} could not be checked: not loaded, and no figures were stored at an unload",
+        "a backlog, or a failure to load, is not reported",
+        "examine each by its name; the console marks them as `figures incomplete`",
+        magnetar("doctor", name),
+        first,
+    )
+
+
 def unavailable(topic: str, reason: str) -> Finding:
     return Finding(
         CRITICAL,

@@ -279,6 +279,18 @@ async def test_the_first_line_names_the_peer_that_is_not_reached():
         await diagnosed(f"magnetar://{east.node.address}", "warning: replication to west waits")
 
 
+async def test_a_topic_whose_owner_died_is_named_as_not_checked(site):
+    await site.publish()
+    owner = await site.cluster.owner_of(TOPIC)
+    for name in (*BOOKIES, owner):
+        await site.cluster.kill(name)
+
+    async def commands() -> list[str]:
+        return [one.command for one in await site.client.admin.diagnose() if one.topic]
+
+    await eventually(commands, [f"magnetar doctor {TOPIC}"])
+
+
 async def test_a_healthy_cluster_has_no_finding(site):
     consumer = await site.consumer()
     await site.publish()

@@ -7,6 +7,7 @@ import heapq
 from typing import Final, NamedTuple
 
 from broker.administration.cluster_view import ClusterHistory
+from broker.administration.diagnosis import gaps_in
 from broker.administration.merging import sum_of_links
 from broker.doctor.findings import counted
 from broker.http.console.charts import charts_of
@@ -44,10 +45,11 @@ async def _history(call: Call) -> ClusterHistory | None:
 
 async def _overview(call: Call) -> Values:
     findings, usage, history = await asyncio.gather(
-        call.administration.diagnosis.findings("", CENSUS_WAIT_S),
+        call.administration.diagnosis.findings("", CENSUS_WAIT_S, with_gaps=False),
         call.administration.cluster.usage(),
         _history(call),
     )
+    findings += gaps_in(usage)
     now_ms, charts = call.broker.clock.wall_ms(), None
     known_ms = now_ms - history.samples[0].time_ms if history and history.samples else 0
     fitting = next((one for one in CHART_MINUTES if one * 60_000 >= known_ms), CHART_MINUTES[-1])
