@@ -24,6 +24,8 @@ from magnetar import Client, ConsumerType, DeadLetterPolicy, InitialPosition, Me
 from magnetar.dead_letter import REDRIVEN_COUNT
 from magnetar.errors import MagnetarError
 
+BOOKIES: Final = 4
+"""`ORDERS` is striped over three, and needs a spare to go on when a visitor kills one."""
 ORDERS: Final = "shop/sales/orders"
 PAYMENTS: Final = "shop/sales/payments"
 REMINDERS: Final = "shop/mail/reminders"
@@ -116,7 +118,7 @@ def main() -> None:
     with (
         suppress(KeyboardInterrupt),
         tempfile.TemporaryDirectory(prefix="magnetar-playground-") as folder,
-        ProcessCluster(Path(folder)) as cluster,
+        ProcessCluster(Path(folder), bookies=BOOKIES) as cluster,
     ):
         bookie = cluster.bookie_names[-1]
         text = f"""

@@ -12,7 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from demo.playground import PAYMENTS, REMINDERS
+from demo.playground import ORDERS, PAYMENTS, REMINDERS
+from magnetar import Client
 from tests.broker.http.console.world import Visitor
 from tests.demo.test_demo import REPOSITORY, children_of
 
@@ -36,11 +37,18 @@ async def test_the_playground_serves_traffic_and_leaves_nothing_behind(tmp_path:
             await visitor.until("analytics-1", "topic", topic="shop/sales/orders")
             await visitor.until(REMINDERS, "delayed-topics")
             await visitor.until(PAYMENTS, "dead-letter-topics")
+            (bookie,) = re.findall(r"kill -9 (\d+)", said.decode())
+            os.kill(int(bookie), signal.SIGKILL)
+            await visitor.until("is down", "")
+            (url,) = re.findall(r"MAGNETAR_SERVICE_URL=(\S+)", said.decode())
+            async with Client(url) as client, await client.create_producer(ORDERS) as producer:
+                for number in range(30):
+                    await producer.send(b"{}", partition_key=str(number))
     finally:
         os.killpg(playground.pid, signal.SIGINT)  # as a terminal does
         _, errors = await playground.communicate()
 
     assert (playground.returncode, errors.decode()) == (0, "")
-    assert len(servers) == 6
+    assert len(servers) == 7
     assert [pid for pid in servers if Path(f"/proc/{pid}").exists()] == []
     assert list(tmp_path.iterdir()) == []
