@@ -102,7 +102,8 @@ async def charge(message: Message) -> str:
 
 
 async def play(url: str, on_ready: Callable[[], None]) -> None:
-    async with Client(url) as client:
+    client = Client(url)
+    try:
         await prepare(client)
         on_ready()
         async with asyncio.TaskGroup() as tasks:
@@ -111,6 +112,9 @@ async def play(url: str, on_ready: Callable[[], None]) -> None:
             tasks.create_task(work(client, ORDERS, "analytics", dawdle))
             tasks.create_task(work(client, PAYMENTS, "billing", charge))
             tasks.create_task(work(client, REMINDERS, "mailer", succeed))
+    finally:
+        with suppress(MagnetarError):  # a visitor may have blocked a producer
+            await client.close()
 
 
 def main() -> None:
