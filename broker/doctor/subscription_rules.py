@@ -124,12 +124,13 @@ class _Rules:
     def _without_consumers(self) -> Finding:
         stats = self._stats
         if stats.name == REDRIVE:
+            listing = magnetar("dlq list", self._topic)
             return Finding(
                 WARNING,
                 Code.DEAD_LETTERS_WAITING,
                 f"{self._topic} holds {counted(stats.backlog_messages, 'dead letter')}",
                 "they stay there until someone deals with them",
-                "see why they failed with `magnetar dlq list`, fix the cause, and redrive them",
+                f"see why they failed with `{listing}`, fix the cause, and redrive them",
                 magnetar("dlq redrive", self._topic),
             )
         away = [one.name for one in stats.members if one.backlog_messages and not one.consumers]

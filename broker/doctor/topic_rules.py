@@ -76,7 +76,8 @@ def _of_blocked(stats: TopicStats, blocked: Blocked, part: TopicStats) -> Findin
         Code.STORAGE_BLOCKED,
         f"{name} cannot store messages: {text}",
         "producers wait",
-        "start or add bookies, or lower the topic's ensemble_size, write_quorum and ack_quorum",
+        "start or add bookies; or lower the topic's ensemble_size, write_quorum and ack_quorum,"
+        " and unload it",
         magnetar("admin policies effective", topic=name),
     )
 
@@ -180,7 +181,8 @@ def of_space(report: SpaceReport) -> Iterator[Finding]:
             Code.SPACE_KEPT,
             f"the space of {name} is not freed: {first.text}",
             f"{size_bytes:,} bytes stay on the bookies",
-            "shorten the retention" if is_retained else "subscribe, or set a retention time",
+            ("shorten the retention" if is_retained else "subscribe, or set a retention time")
+            + ", which deletes the older messages",
             magnetar("admin policies set", "retention_minutes=60", topic=name)
             if first.reason != "retention_time"
             else magnetar("admin topics why-space", name),
