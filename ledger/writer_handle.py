@@ -147,6 +147,9 @@ class LedgerWriterHandle:
 
         This happens if the quorum needs a bookie that is banned from this ledger only. A bookie is
         banned if it already had an entry with the same id but a different body.
+
+        It also happens if the ledger is striped over a bookie that is gone and has no replacement.
+        A new ledger gets a smaller ensemble, but only once that bookie is no longer registered.
         """
         core = self._core
         if core.reaches_quorum or core.state is not WriterState.OPEN:
@@ -154,7 +157,10 @@ class LedgerWriterHandle:
         usable = self._usable()
         banned = core.banned
         lasting = [one for one in usable if one.bookie_id not in banned]
-        return len(usable) >= core.metadata.ack_quorum > len(lasting)
+        if len(usable) < core.metadata.ack_quorum:
+            return False
+        writable = self._health.writable(state=core.metadata.is_state)
+        return len(lasting) < core.metadata.ack_quorum or len(usable) == len(writable)
 
     def _usable(self) -> list[Candidate]:
         return self._health.usable(state=self._core.metadata.is_state)
