@@ -19,12 +19,14 @@ from broker.administration.search.partition_scan import PartitionScan
 from broker.administration.search.values import PartitionMatches, SearchPosition, SearchQuery
 from broker.administration.stats import topic_stats, unloaded_stats
 from broker.broker import Broker
+from broker.doctor.topic_rules import UNLOADABLE
 from broker.monitoring.history import BrokerSample
 from broker.monitoring.inventory import InventoryTopic
 from broker.monitoring.usage import base_name, usage_of_listed, usage_of_loaded
+from broker.ownership.topic_registry import LoadFailure
 from broker.topic.topic import Topic
 from magnetar.admin.inspection_values import MessageTrace
-from magnetar.admin.topic_values import TopicStats
+from magnetar.admin.topic_values import Blocked, TopicStats
 from magnetar.admin.values import Refusal
 from magnetar.message_id import MessageId
 from magnetar.runtime.clock import Clock, yield_to_loop
@@ -46,6 +48,7 @@ class _Named(Protocol):
 
 
 Item = TypeVar("Item", bound=_Named)
+Suspect = Topic | InventoryTopic | LoadFailure
 
 
 class LocalInspection:
@@ -83,10 +86,14 @@ class LocalInspection:
         if topic:
             return Symptoms(refusals=refusals)
         await broker.inventory.settle()
-        ranked: list[tuple[tuple[int, int], Topic | InventoryTopic]] = [
+        ranked: list[tuple[tuple[int, int], Suspect]] = [
             (rank, one)
             async for one in _visible(broker.registry.all(), "", broker.access)
-            if not one.closing and (rank := _rank_of(one))[0]
+            if not one.closing and (rank := _rank_of(one, self._clock.wall_ms()))[0]
+        ]
+        ranked += [
+            ((_BLOCKED, 0), one)
+            async for one in _visible(broker.registry.recent_failures(), "", broker.access)
         ]
         ranked += [
             ((_UNATTENDED, one.unloaded.backlog_messages), one)
@@ -98,13 +105,15 @@ class LocalInspection:
         certain = sum(rank[0] >= _UNATTENDED for rank, _ in ranked)
         return Symptoms(tuple(stats), max(certain - MAX_SUSPECTS, 0), refusals)
 
-    async def _stats(self, topic: Topic | InventoryTopic) -> TopicStats:
+    async def _stats(self, topic: Suspect) -> TopicStats:
         """Return the statistics that the rules use."""
+        owner = self._broker.settings.broker_id
+        if isinstance(topic, LoadFailure):
+            return TopicStats(topic.name, owner=owner, blocked=(Blocked(UNLOADABLE, topic.reason),))
         if isinstance(topic, InventoryTopic):
             assert topic.unloaded is not None
             stats = unloaded_stats(topic.name, topic.unloaded)
         else:
-            owner = self._broker.settings.broker_id
             stats = await topic_stats(topic, owner, self._clock.monotonic_s())
         behind = heapq.nlargest(MAX_SUSPECTS, stats.subscriptions, lambda one: one.backlog_messages)
         return replace(stats, ledgers=(), producers=(), subscriptions=tuple(behind))
@@ -144,8 +153,11 @@ async def _visible(
             yield topic
 
 
-def _rank_of(topic: Topic) -> tuple[int, int]:
-    """Return how likely the topic has a problem (0 for not at all), and the size of its backlog."""
+def _rank_of(topic: Topic, now_ms: int) -> tuple[int, int]:
+    """Return how likely the topic has a problem (0 for not at all), and a key to break ties.
+
+    Among topics with consumers, the oldest backlog wins, so that busy topics hide no stuck one.
+    """
     behind = [one for one in topic.state.subscriptions.values() if one.backlog_messages]
     backlog = sum(one.backlog_messages for one in behind)
     links = topic.replication.peers() if topic.policies.replication_clusters else ()
@@ -161,5 +173,6 @@ def _rank_of(topic: Topic) -> tuple[int, int]:
         return _BLOCKED, backlog
     if any(not one.consumers and one.name not in topic.replication.subscriptions for one in behind):
         return _UNATTENDED, backlog
-    backlog += sum(one.backlog_messages for one in links)
-    return (_BEHIND if backlog else 0), backlog
+    lags_s = [one.backlog_seconds for one in links if one.backlog_messages]
+    lags_s += ((now_ms - (topic.backlogs.oldest_ms(one) or now_ms)) / 1000 for one in behind)
+    return (_BEHIND, round(max(lags_s))) if lags_s else (0, 0)

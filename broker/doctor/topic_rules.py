@@ -21,6 +21,7 @@ from broker.doctor.findings import (
 from magnetar.admin.inspection_values import Finding
 from magnetar.admin.topic_values import Blocked, QuotaStats, SpaceReport, TopicStats
 
+UNLOADABLE: Final = "unloadable"
 _RATES: Final = ("publish_rate", "dispatch_rate", "subscribe_rate")
 
 
@@ -42,6 +43,8 @@ def of_topic(stats: TopicStats, now_ms: int, is_partial: bool) -> Iterator[Findi
 
 def _of_blocked(stats: TopicStats, blocked: Blocked, part: TopicStats) -> Finding:
     name, text = short_name(stats.topic), blocked.text
+    if blocked.reason == UNLOADABLE:
+        return unavailable(stats.topic, text)
     if blocked.reason == "backlog_quota" and part.quota is not None:
         return _of_quota(stats, part.quota)
     if blocked.reason in _RATES:

@@ -5,15 +5,31 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
-from typing import Any
+from typing import Any, Final, NamedTuple
 
 from broker.ownership.ownership import HERE, Decision
 from broker.settings import BrokerLimits
 from broker.topic.topic import Topic
-from magnetar.errors import ConnectionFailed, MagnetarError, NotOwner, OperationTimeout
+from magnetar.errors import (
+    ConnectionFailed,
+    InvalidFrame,
+    LedgerError,
+    MagnetarError,
+    NotOwner,
+    NotSupported,
+    OperationTimeout,
+)
 from metadata.brokers import BrokerRegistration
 
 Load = Callable[[str, Decision], Awaitable[Topic]]
+MAX_FAILURES: Final = 1_000
+FAILURE_KEPT_S: Final = 60.0
+
+
+class LoadFailure(NamedTuple):
+    name: str
+    reason: str
+    time_s: float
 
 
 class TopicRegistry:
@@ -25,6 +41,7 @@ class TopicRegistry:
         self._topics: dict[str, Topic] = {}
         self._loading: dict[str, asyncio.Task[Topic]] = {}
         self._closing: dict[str, asyncio.Task[None]] = {}
+        self._failures: dict[str, LoadFailure] = {}
         self._ending: set[asyncio.Task[None]] = set()
 
     def __len__(self) -> int:
@@ -96,8 +113,17 @@ class TopicRegistry:
 
     def _loaded(self, name: str, task: asyncio.Task[Topic]) -> None:
         self._loading.pop(name, None)
-        if not task.cancelled():
-            task.exception()  # mark it as retrieved, since all waiters may be gone
+        self._failures.pop(name, None)
+        error = None if task.cancelled() else task.exception()
+        if isinstance(error, LedgerError | InvalidFrame | NotSupported | OperationTimeout):
+            self._failures[name] = LoadFailure(name, str(error), task.get_loop().time())
+            if len(self._failures) > MAX_FAILURES:
+                del self._failures[next(iter(self._failures))]
+
+    def recent_failures(self) -> list[LoadFailure]:
+        """Return the topics whose last load, within `FAILURE_KEPT_S`, failed on their data."""
+        oldest_s = asyncio.get_running_loop().time() - FAILURE_KEPT_S
+        return [one for one in self._failures.values() if one.time_s >= oldest_s]
 
     def remove(self, topic: Topic) -> None:
         """Forget a topic that has closed."""

@@ -291,6 +291,36 @@ async def test_a_topic_whose_owner_died_is_named_as_not_checked(site):
     await eventually(commands, [f"magnetar doctor {TOPIC}"])
 
 
+@pytest.mark.extended
+async def test_a_topic_that_cannot_be_loaded_is_reported_without_being_named(site):
+    await site.client.admin.subscriptions.create(TOPIC, "billing")
+    await site.publish()
+    await site.cluster.kill(await site.cluster.owner_of(TOPIC))
+    for name in BOOKIES:
+        await site.cluster.kill(name)
+    site.unfinished.append(asyncio.create_task(site.consumer()))
+
+    async def codes() -> bool:
+        return "topic_unavailable" in [one.code for one in await site.client.admin.diagnose()]
+
+    await eventually(codes)
+
+
+async def test_a_busy_topic_does_not_hide_a_stuck_one(site, monkeypatch):
+    monkeypatch.setattr("broker.administration.local_inspection.MAX_SUSPECTS", 1)
+    await site.cluster.kill("broker-2")
+    await site.consumer()
+    await site.publish(1)
+    site.wait_minutes(2)
+    await site.client.subscribe("busy", "s")
+    await (await site.client.create_producer("busy")).send_many([b""] * 100)
+
+    async def codes() -> bool:
+        return "not_acknowledging" in [one.code for one in await site.client.admin.diagnose()]
+
+    await eventually(codes)
+
+
 async def test_a_healthy_cluster_has_no_finding(site):
     consumer = await site.consumer()
     await site.publish()
