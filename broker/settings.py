@@ -244,7 +244,7 @@ class AdministrationLimits:
     )
     timeout_s: float = setting(60.0, 1, 3_600, "Timeout for an administration call.")
     search_share: float = setting(
-        0.5,
+        0.75,
         0.01,
         1,
         "Share of the time in which searches may read and examine messages, all searches of a"
