@@ -32,6 +32,8 @@ ROUNDS: Final = 3
 PACED_SECONDS: Final = 8
 AT_ONCE: Final = 64
 SETTLE_S: Final = 300
+NO_SCAN: Final = ("--set", "topic_scan_interval_s=86400")
+"""The periodic scan loads topics to apply retention. Without it, only a page could load one."""
 PAGES: Final = (
     "", "topics", "topics?topics-sort=-backlog", "topics?topics-filter=topic-09",
     "namespace?namespace=public/default", "servers", "dead-letter-topics", "delayed-topics",
@@ -135,7 +137,9 @@ def console(outer: ProcessCluster, quick: bool) -> Figures:
     with (
         tempfile.TemporaryDirectory(dir=outer.directory.parent) as folder,
         running_zookeeper(Path(folder, "zookeeper")) as zookeeper,
-        ProcessCluster(Path(folder), metadata_url=f"zk://{zookeeper.address}/console") as cluster,
+        ProcessCluster(
+            Path(folder), metadata_url=f"zk://{zookeeper.address}/console", broker_options=NO_SCAN
+        ) as cluster,
     ):
         return in_loop(_pages(cluster, TOPICS // (QUICK_SHARE if quick else 1)))
 

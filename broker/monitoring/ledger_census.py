@@ -75,7 +75,7 @@ class LedgerCensus:
         self._records = records
         self._clock = clock
         self._groups: LedgerGroups | None = None
-        self._fresh_until_s = 0.0
+        self._fresh_until_s = self._took_s = 0.0
         self._wanted = asyncio.Event()
         self._done = asyncio.Event()
 
@@ -84,8 +84,9 @@ class LedgerCensus:
         if self._clock.monotonic_s() >= self._fresh_until_s:
             self._wanted.set()
             self._done.clear()
+            is_too_slow = self._groups is not None and self._took_s > wait_s
             with suppress(TimeoutError):
-                async with asyncio.timeout(wait_s):
+                async with asyncio.timeout(0 if is_too_slow else wait_s):
                     await self._done.wait()
         return None if self._groups is None else self._groups.counts(roster)
 
@@ -97,6 +98,7 @@ class LedgerCensus:
             with suppress(MagnetarError):
                 self._groups = await LedgerGroups().read(self._records)
             now_s = self._clock.monotonic_s()
-            self._fresh_until_s = now_s + (now_s - begun_s) * PAUSE_FACTOR
+            self._took_s = now_s - begun_s
+            self._fresh_until_s = now_s + self._took_s * PAUSE_FACTOR
             self._wanted.clear()
             self._done.set()
