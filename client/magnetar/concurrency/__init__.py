@@ -3,6 +3,8 @@
 - `closable`: the base class of objects that `async with` closes.
 - `opening`: a coroutine wrapper that reports a forgotten `await`.
 - `together`: runs coroutines concurrently and waits for all of them to end.
+- `shared_calls`: lets concurrent callers share one call.
+- `soft_limit`: limits concurrent work, but not beyond a time.
 - `waiters`: lets tasks wait until another task wakes them.
 - `after_fork`: makes gRPC work in forked processes.
 - `real_threads`: starts operating-system threads even if gevent has patched `threading`.
