@@ -69,6 +69,7 @@ LEAVING_BOOKIES: Final = "/bookies/leaving"
 BROKERS: Final = "/brokers"
 REPLICATION_LAG: Final = "/replication"
 
+_LEAVES: Final = ((f"{TOPICS}/", 5), ("/policies/topics/", 6), (f"{LEDGERS}/", 5))
 PERSISTENT: Final = "persistent://"
 _SAFE: Final = "~:@!$&'()*+,;="
 
@@ -209,6 +210,11 @@ def topic_policies_of(tenant_name: str, namespace_name: str) -> str:
 def topic_policies(name: str) -> str:
     """Return the path of a topic's own policies. Raises InvalidTopicName."""
     return f"/policies/topics/{_topic_part(name)}"
+
+
+def is_leaf(path: str) -> bool:
+    """Return whether the path is a topic, its policies or a ledger, which have no children."""
+    return any(path.startswith(top) and path.count("/") == depth for top, depth in _LEAVES)
 
 
 def _topic_part(name: str) -> str:

@@ -3,7 +3,8 @@
 Modules, in reading order:
 
 - `store`: the session, its requests and its watches
-- `kazoo_window`: limits the requests in flight, so that kazoo never blocks the event loop
+- `kazoo_window`: limits the requests in flight, and passes responses to the event loop
+- `kazoo_batches`: makes kazoo send and receive many requests per system call
 - `kazoo_links`: makes kazoo give up on a dead server sooner, and reconnect after any error
 - `kazoo_lookups`: resolves server names concurrently
 - `kazoo_tls`: adds TLS to kazoo's connections

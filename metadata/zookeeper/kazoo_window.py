@@ -1,8 +1,8 @@
-"""Passes requests to kazoo without blocking the event loop.
+"""Passes requests from the event loop to kazoo, and responses back.
 
-For each request, kazoo wakes its thread by writing a byte to a socket pair. That write blocks once
-a few hundred bytes are unread. So only a limited number of requests is given to kazoo at a time,
-and further requests are queued in order. Responses are delivered on the event loop.
+Only a limited number of requests is given to kazoo at a time, so that a heartbeat does not wait
+behind thousands of them. Further requests are queued in order. Responses are delivered on the event
+loop.
 
 Background requests have a lower priority: one background request is sent for every three normal
 requests. An example is the renewal of thousands of watches after a reconnect.
@@ -45,6 +45,8 @@ class KazooWindow:
         self._loop = loop
         self._calls: deque[_Waiting] = deque()
         self._background: deque[_Waiting] = deque()
+        self._for_loop: deque[tuple[Callable[..., None], tuple[Any, ...]]] = deque()
+        self._is_loop_woken = False
         self._outstanding = 0
         self._calls_in_a_row = 0
         self._open = False
@@ -53,8 +55,20 @@ class KazooWindow:
         """Schedule a callback on the event loop from any thread. Does nothing if the loop is
         closed.
         """
-        with contextlib.suppress(RuntimeError):
-            self._loop.call_soon_threadsafe(callback, *args)
+        self._for_loop.append((callback, args))
+        if not self._is_loop_woken:
+            self._is_loop_woken = True
+            with contextlib.suppress(RuntimeError):
+                self._loop.call_soon_threadsafe(self._run_callbacks)
+
+    def _run_callbacks(self) -> None:
+        self._is_loop_woken = False
+        for _ in range(len(self._for_loop)):
+            callback, args = self._for_loop.popleft()
+            try:
+                callback(*args)
+            except Exception as error:  # the other responses must still be delivered
+                self._loop.call_exception_handler({"message": repr(callback), "exception": error})
 
     def submit(
         self,

@@ -29,10 +29,12 @@ from typing import Any, Final
 
 from kazoo import exceptions as kazoo_errors
 from kazoo.client import KazooClient
+from kazoo.handlers.threading import AsyncResult
 from kazoo.protocol.states import EventType, KazooState, KeeperState, WatchedEvent
 from kazoo.retry import ForceRetryError, KazooRetry
 from kazoo.security import OPEN_ACL_UNSAFE, make_acl
 
+from magnetar.concurrency.shared_calls import SharedCalls
 from magnetar.errors import (
     AlreadyClosed,
     AlreadyExists,
@@ -50,9 +52,11 @@ from magnetar.runtime.clock import Clock, SystemClock
 from metadata.callbacks import Callbacks, Watches
 from metadata.credentials import Login, Subject, ZooKeeperLogins, users_of
 from metadata.embedded.store import DEFAULT_SESSION_TIMEOUT_S
+from metadata.paths import is_leaf
 from metadata.shutdown import MAX_SILENCE_S
 from metadata.store import Cancel, Guard, Record, SessionState, check_path, check_value, parent_of
 from metadata.tree import check_version
+from metadata.zookeeper.kazoo_batches import KazooBatches
 from metadata.zookeeper.kazoo_links import KazooLinks
 from metadata.zookeeper.kazoo_tls import KazooTls
 from metadata.zookeeper.kazoo_window import KazooWindow
@@ -175,6 +179,7 @@ class ZooKeeperStore:
         self._links = KazooLinks(
             client, clock, lambda: self._timeout_s, self._negotiated, ForceRetryError
         )
+        self._reads: SharedCalls[tuple[object, str], Any] = SharedCalls()
         self._session_id = 0
         self._state = SessionState.SUSPENDED
         self._proof_s = clock.monotonic_s()
@@ -216,6 +221,7 @@ class ZooKeeperStore:
         )
         if logins and isinstance(logins[0], Login):
             _use_sasl(client._connection, logins[0])
+        KazooBatches(client, AsyncResult)
         encryption = None if tls is None else KazooTls(client, tls)
         chroot = "" if chroot == "/" else chroot
         store = cls(client, chroot, session_timeout_s, clock or SystemClock())
@@ -422,14 +428,14 @@ class ZooKeeperStore:
         """Run a read request.
 
         If the node is missing, call ZooKeeper's `sync` and read again, because the server may lag
-        behind the leader.
+        behind the leader. Concurrent reads of a node share a request, and so do concurrent syncs.
         """
         check_path(path)
         try:
-            return await self._call(begin, path)
+            return await self._call(begin, path, shared=True)
         except NotFound:
-            await self._call(self._client.sync_async, path)
-            return await self._call(begin, path)
+            await self._call(self._client.sync_async, "/", shared=True)
+            return await self._call(begin, path, shared=True)
 
     async def _transact(self, steps: Callable[[Any, str], None], path: str) -> None:
         """Run `steps` as one transaction. Raises the error of the step that failed."""
@@ -443,12 +449,18 @@ class ZooKeeperStore:
             if isinstance(outcome, Exception) and not isinstance(outcome, _NOT_THE_CAUSE):
                 raise translate(outcome, path)
 
-    async def _call(self, begin: Callable[[str], Any], path: str) -> Any:
+    async def _call(self, begin: Callable[[str], Any], path: str, *, shared: bool = False) -> Any:
         timeout_s = max(self._timeout_s, MIN_CALL_TIMEOUT_S)
+
+        async def request() -> Any:
+            await self._wait_connected()
+            return await self._request(begin, self._full(path))
+
         try:
             async with asyncio.timeout(timeout_s):
-                await self._wait_connected()
-                return await self._request(begin, self._full(path))
+                return await (
+                    self._reads.join_next((begin, path), request) if shared else request()
+                )
         except TimeoutError:
             raise ConnectionLoss(f"no response from ZooKeeper in {timeout_s:g} s") from None
 
@@ -522,7 +534,7 @@ class ZooKeeperStore:
 
         full, client = self._full(path), self._client
         requests = [client.exists_async] if node else []
-        requests += [client.get_children_async] if children else []
+        requests += [client.get_children_async] if children and not is_leaf(path) else []
         for request in requests:
             self._window.submit(
                 partial(request, full, watch=fired),

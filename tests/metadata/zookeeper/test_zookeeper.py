@@ -206,4 +206,37 @@ async def test_absence_is_checked_twice(store: ZooKeeperStore) -> None:
     with pytest.raises(NotFound):
         await store.get("/absent")
 
-    assert synced == [f"{store.chroot}/absent"]
+    assert synced == [store.chroot]
+
+
+async def test_concurrent_reads_share_requests_and_none_is_stale(store: ZooKeeperStore) -> None:
+    await store.create("/counter", b"0")
+    before = store._client._connection._xid
+
+    absent = await asyncio.gather(
+        *(store.get("/absent") for _ in range(200)), return_exceptions=True
+    )
+
+    assert all(isinstance(one, NotFound) for one in absent)
+    assert store._client._connection._xid - before < 20
+
+    async def keep_reading() -> None:
+        for _ in range(100_000):
+            await store.get("/counter")
+
+    reading = asyncio.create_task(keep_reading())
+    for version in range(50):
+        await store.put("/counter", b"", version)
+        assert (await store.get("/counter")).version == version + 1
+    reading.cancel()
+
+
+async def test_many_large_responses_arrive_whole_and_in_order(store: ZooKeeperStore) -> None:
+    values = [
+        bytes([size % 251]) * size for size in (0, 1, 65_500, 65_536, 300_000, *range(2, 150))
+    ]
+    await asyncio.gather(*(store.create(f"/{len(one)}", one) for one in values))
+
+    found = await asyncio.gather(*(store.get(f"/{len(one)}") for one in values))
+
+    assert [one.value for one in found] == values
