@@ -15,11 +15,13 @@ import zlib
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import Enum
+from functools import partial
 from hashlib import blake2b
 from typing import Protocol
 
 from broker.ownership.placement import Placement
 from broker.settings import BrokerLimits
+from magnetar.concurrency.shared_calls import SharedCalls
 from magnetar.errors import NotFound
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address
@@ -141,6 +143,7 @@ class Ownership:
         self._directory = directory
         self._placement = placement
         self._probe = probe
+        self._probes: SharedCalls[str, ProbeResult] = SharedCalls()
         self._limits = limits
         self._limiter = TakeoverLimiter(limits, clock)
         self.takeovers_total = 0
@@ -189,7 +192,8 @@ class Ownership:
                 return HERE
         if str(target.address) != unreachable_address:
             return Decision(Verdict.ELSEWHERE, target)
-        result = await self._probe.probe(target.address, self._limits.probe_timeout_s)
+        probe = partial(self._probe.probe, target.address, self._limits.probe_timeout_s)
+        result = await self._probes.join(target.incarnation, probe)
         if not owned:
             return HERE
         if result is ProbeResult.ALIVE:

@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 from broker.ownership.ownership import HERE, Decision
 from broker.settings import BrokerLimits
 from broker.topic.topic import Topic
+from magnetar.concurrency.soft_limit import SoftLimit
 from magnetar.errors import (
     ConnectionFailed,
     InvalidFrame,
@@ -20,6 +21,11 @@ from magnetar.errors import (
     OperationTimeout,
 )
 from metadata.brokers import BrokerRegistration
+
+CONCURRENT_LOADS: Final = 128
+"""With more, all loads of a mass takeover would finish late, and their requests would time out."""
+SLOW_LOAD_S: Final = 2.0
+"""The time after which a load stops counting, so that it cannot hold up other topics."""
 
 Load = Callable[[str, Decision], Awaitable[Topic]]
 MAX_FAILURES: Final = 1_000
@@ -38,6 +44,7 @@ class TopicRegistry:
     def __init__(self, load: Load, limits: BrokerLimits) -> None:
         self._load = load
         self._limits = limits
+        self._loads = SoftLimit(CONCURRENT_LOADS, SLOW_LOAD_S)
         self._topics: dict[str, Topic] = {}
         self._loading: dict[str, asyncio.Task[Topic]] = {}
         self._closing: dict[str, asyncio.Task[None]] = {}
@@ -90,7 +97,7 @@ class TopicRegistry:
     async def _run_load(self, name: str, decision: Decision) -> Topic:
         await self.until_closed(name)
         try:
-            async with asyncio.timeout(self._limits.load_timeout_s):
+            async with self._loads.permit(), asyncio.timeout(self._limits.load_timeout_s):
                 topic = await self._load(name, decision)
         except TimeoutError:
             raise OperationTimeout(

@@ -21,6 +21,8 @@ from typing import Any, TypeVar
 from magnetar import __version__, request_id
 from magnetar.authentication import Authentication
 from magnetar.concurrency.after_fork import grpc
+from magnetar.concurrency.shared_calls import SharedCalls
+from magnetar.concurrency.soft_limit import SoftLimit
 from magnetar.errors import (
     AlreadyClosed,
     ConnectionFailed,
@@ -49,6 +51,11 @@ from magnetar.wire.options import MAX_FRAME_BYTES
 from magnetar.wire.renewal import RENEW_CREDENTIALS
 
 PROTOCOL_VERSION = 1
+CONCURRENT_LOOKUPS = 128
+SLOW_LOOKUP_S = 2.0
+"""The time after which a lookup stops counting, so that it cannot hold up other topics."""
+REFUSED_S = 1.0
+"""How long every lookup reports a broker that refused a connection. This saves a second lookup."""
 MIN_LOOKUP_TIMEOUT_S = 2.0
 """The minimum timeout of a lookup. The broker may have to take over the topic first."""
 SERVICE = "/magnetar.v1.Broker/"
@@ -298,6 +305,9 @@ class Connections:
         self._channels = Channels(url, settings.tls)
         self.sites = Sites(url, settings.site_switch_s, settings.site_provider, clock)
         self._relayed_owners = RelayedOwners(clock)
+        self._lookups = SoftLimit(CONCURRENT_LOOKUPS, SLOW_LOOKUP_S)
+        self._connecting: SharedCalls[str, grpc.aio.Channel] = SharedCalls()
+        self._refused_address, self._refused_until_s = "", 0.0
         self._renewals = Renewals(clock, self._credentials, self._renew)
         self._reached_broker = self._was_accepted = False
         self._wrong_ports: set[str] = set()
@@ -421,7 +431,11 @@ class Connections:
                 if moved_to and moved_to not in self._relayed_owners:
                     found, moved_to = Owner(moved_to, via, relay=False), ""
                 else:
-                    async with asyncio.timeout(attempts.limit_s(attempt_s)):
+                    async with (
+                        asyncio.timeout(attempts.left_s),
+                        self._lookups.permit(),
+                        asyncio.timeout(attempts.limit_s(attempt_s)),
+                    ):
                         via, reply = await self._find_owner(topic, unreachable, must_exist)
                     found = _owner(via, reply)
                 owner = found.address
@@ -565,6 +579,8 @@ class Connections:
         If this client cannot reach the owner directly, ask another broker to relay requests to the
         owner.
         """
+        if not unreachable and self.clock.monotonic_s() < self._refused_until_s:
+            unreachable = self._refused_address
         via, reply = await self._look_up(topic, unreachable, must_exist)
         if self._is_unlisted(reply.owner_address):
             reply.relay = True
@@ -755,6 +771,9 @@ class Connections:
         known = self._channels.known(address)
         if known is not None:
             return known
+        return await self._connecting.join(address, partial(self._connect, address))
+
+    async def _connect(self, address: str) -> grpc.aio.Channel:
         channel = self._channels.open(address)
         try:
             frame = await self.call_on(
@@ -764,6 +783,8 @@ class Connections:
             if version < 1:
                 raise NotSupported(f"{address} does not support this client's protocol version")
             self._reached_broker = True
+            if address == self._refused_address:
+                self._refused_until_s = 0.0
         except WrongPort as error:
             self._channels.close_soon(channel)
             self._wrong_ports.add(address)
@@ -773,6 +794,8 @@ class Connections:
             raise NoBroker(str(error)) from error
         except LinkLost as error:
             self._channels.close_soon(channel)
+            self._refused_address = address
+            self._refused_until_s = self.clock.monotonic_s() + REFUSED_S
             if self._reached_broker or not _HUNG_UP.search(str(error)):
                 raise
             raise LinkLost(f"{error}; {_NO_CERTIFICATE if self._url.tls else _NO_TLS}") from error
