@@ -28,6 +28,7 @@ from bench.scheduled_killed import scheduled_killed
 from bench.scheduled_rows import overdue, scheduled
 from bench.secured import secured
 from bench.soak import soak
+from bench.takeover import takeover
 from bench.two_sites import replication, site_outage
 from demo.cluster import ProcessCluster, tree_environment
 from demo.processes import Child, start
@@ -294,6 +295,7 @@ def slow_consumers(cluster: ProcessCluster, _quick: bool) -> Figures:
 
 
 MEASURES: Final[dict[str, Callable[[ProcessCluster, bool], Figures]]] = {
+    "takeover": takeover,
     "search": search,
     "console": console,
     "secured": secured,

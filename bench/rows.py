@@ -188,6 +188,10 @@ ROWS: Final = (
         Kind.FEATURE, (), runs=1,
     ),
     Row(
+        "takeover", "the owner of 1,000 active topics is killed; default timeouts", Kind.FEATURE,
+        (Target("errors", maximum=0),), runs=1,
+    ),
+    Row(
         "search", "lookups and scans in 10 million of 100 B, beside publishes at 1,000/s",
         Kind.FEATURE,
         (Target("lookup_max_ms", maximum=50), Target("scan_ratio", maximum=1),
