@@ -83,6 +83,7 @@ class TopicSubscriptions:
             record = await self.records.find(base, key)
             if record is not None and name.partition >= record.partitions:
                 await self.adopt(topic, base, record, None)
+        topic.replication.subscriptions.topic_deletions = partial(self.records.deletions, base)
         if topic.replication.routes:
             # A peer may have given this partition a subscription that was deleted here before.
             for deleted, time_ms in (await self.records.deletions(base)).items():

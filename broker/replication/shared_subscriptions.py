@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -29,6 +29,8 @@ class SharedSubscriptions:
         self._state = replica.state
         self._subscriptions = replica.ledger.subscriptions
         self._applying = asyncio.Lock()
+        self.topic_deletions: Callable[[], Awaitable[Mapping[str, int]]] | None = None
+        """For a partition, reads the deletion times that are recorded for the whole topic."""
         self.arriving: set[tuple[str, int]] = set()
         """The (origin, ledger id) pairs of the replicated batches that are being written."""
 
@@ -138,6 +140,7 @@ class SharedSubscriptions:
         Redelivery counts are applied later, by `complete`.
         """
         async with self._applying:
+            await self._follow_topic_deletion(update.name)
             oldest = 0 if update.name in self else await self._replica.first_ordinal()
             found = self._subscriptions.get(update.name)
             if found is not None and found.created is not None:
@@ -161,6 +164,13 @@ class SharedSubscriptions:
                 await self._follow_seek(subscription, update)
             if update.name in self and not self._is_outdated(update):
                 self._acknowledge(subscription, [*self._skipped(update), *update.acknowledged])
+
+    async def _follow_topic_deletion(self, name: str) -> None:
+        """Catch up on a deletion that was recorded while this partition was being loaded."""
+        if name in self._state.shared or self.topic_deletions is None:
+            return
+        if time_ms := (await self.topic_deletions()).get(name):
+            self.restore_deletion(name, time_ms)
 
     def _skipped(self, update: pb.SubscriptionUpdate) -> Sequence[pb.Span]:
         """Record and return the messages that precede the start of the peer's subscription.

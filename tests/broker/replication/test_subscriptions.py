@@ -293,9 +293,16 @@ async def test_a_deletion_covers_a_partition_that_is_added_before_the_peer_hears
                 return [*await cluster.client.admin.subscriptions.list(topic)] == names
             return False
 
+        async def has_no_link(cluster: Cluster) -> bool:
+            stats = await cluster.client.admin.topics.stats(TOPIC)
+            return not any(link.connected for one in stats.partitions for link in one.replication)
+
         for index in range(2):
             await eventually(partial(has, west, f"{TOPIC}-partition-{index}", ["s"]))
-        await east.cut_off(west)
+        for one, other in ((east, west), (west, east)):
+            await one.drained()
+            await one.cut_off(other)
+            await eventually(partial(has_no_link, one))
         if grow_first:
             await admin.topics.grow(TOPIC, 3)
         await admin.subscriptions.delete(TOPIC, "s")
@@ -305,6 +312,7 @@ async def test_a_deletion_covers_a_partition_that_is_added_before_the_peer_hears
             await (await subscribe(east)).close()
         await west.client.admin.topics.grow(TOPIC, 3)
         await west.client.admin.subscriptions.create(new, "witness")
+        await west.reconnect(east)
         await east.reconnect(west)
         await (await east.client.create_producer(new)).send(b"one")
         await east.drained(new)
