@@ -2,6 +2,9 @@
 
 When the topic is loaded, all messages that have reached `max_deliveries` are dead-lettered, even if
 the subscription has no consumers.
+
+A replicated subscription waits for a consumer instead. Its failures may have happened in another
+cluster, whose consumers have another `max_deliveries` and still expect the messages.
 """
 
 from __future__ import annotations

@@ -705,10 +705,11 @@ class Subscription:
                     self.counts.suspects.restore(first, mask)
         self._acknowledging.durable_floor = self.cursor.floor
 
-    def loaded(self) -> None:
+    def loaded(self, *, replicated: bool = False) -> None:
         """Finish recovery after the last `restore`."""
         self.counts.forget_acknowledged(self.cursor)
-        self.dead_letter_recovery.start()
+        if not replicated:
+            self.dead_letter_recovery.start()
         self.expected.loaded()
 
     def snapshot(self) -> list[StateRecord]:

@@ -172,7 +172,7 @@ class Topic:
         self.refuse_if_closing()
         self.forward_queues.resume()
         for subscription in self.state.subscriptions.values():
-            subscription.loaded()
+            subscription.loaded(replicated=subscription.name in self.replication.subscriptions)
         self.publishing.loaded()
         self.schedule.start()
         self.quota.loaded()

@@ -165,6 +165,28 @@ async def test_a_deletion_does_not_reach_the_subscription_of_a_later_topic() -> 
         assert "new" in await west.backlog()
 
 
+async def test_a_cluster_without_consumers_does_not_dead_letter_what_failed_elsewhere() -> None:
+    async with clusters("east", "west") as (east, west):
+        await (await subscribe(west, dead_letter_policy=DeadLetterPolicy(1))).close()
+        consumer = await subscribe(east)
+        await east.publish("fails once")
+        consumer.negative_acknowledge(await consumer.receive(WAIT_MS), 3_600)
+
+        async def counts() -> list[int]:
+            return [
+                one.redelivery_count
+                for one in await west.client.admin.subscriptions.peek(TOPIC, "s")
+            ]
+
+        await eventually(counts, [1])
+        await east.drained()
+        await west.client.admin.topics.unload(TOPIC)
+
+        reloaded = await west.topic()
+        assert not reloaded.state.subscriptions["s"].dead_letter_recovery._task
+        assert await west.backlog() == await east.backlog() == ["fails once"]
+
+
 async def test_a_dead_letter_stays_where_it_failed_and_is_acknowledged_everywhere() -> None:
     async with clusters("east", "west") as (east, west):
         dead = f"{TOPIC}-s-dead"
