@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import os
 import re
 from asyncio import _get_running_loop
@@ -401,10 +402,16 @@ class Connections:
         accepted this client's credentials, the error is raised at once.
         """
         retries, backoff = self.credential_retries(), self.backoff()
+        refusal: Exception | None = None
         while True:
+            left_s = math.inf if deadline_s is None else deadline_s - self.clock.monotonic_s()
             try:
                 return await operation()
             except Exception as error:
+                cut_short = left_s < self.settings.attempt_timeout_s
+                if refusal is not None and cut_short and isinstance(error, OperationTimeout):
+                    raise refusal from error
+                refusal = error
                 pause_s = backoff.next_s()
                 in_time = deadline_s is None or self.clock.monotonic_s() + pause_s < deadline_s
                 if not (self._was_accepted and in_time and retries.allow(error)):

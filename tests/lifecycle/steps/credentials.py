@@ -27,6 +27,8 @@ class ExpiringToken:
         self._token = KEY.sign({"sub": role, "exp": self.expires_s})
 
     def __call__(self) -> str:
+        if time.time() >= self.expires_s:  # a client that is still connecting waits for this
+            self.renew()
         return self._token
 
     def renew(self) -> None:
