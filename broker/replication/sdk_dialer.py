@@ -9,7 +9,7 @@ from broker.peers.links import PeerLinks
 from broker.replication.link import OutboundLink, TopicShape
 from magnetar.admin.transport import invoke
 from magnetar.errors import InvalidArgument, ResourceExists, ResourceNotFound, TopicNotFound
-from magnetar.links.connection import SERVICE
+from magnetar.links.stream import SERVICE
 from magnetar.wire import admin_pb2
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import to_exception

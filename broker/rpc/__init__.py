@@ -5,6 +5,7 @@ Modules, in reading order:
 - `server`: opens the ports and registers the services
 - `service`: the `Broker` service, with one handler per method
 - `producer_stream`, `consumer_stream`, `replication_stream`: the bidirectional streams
+- `multiplex_call`: serves many Produce and Consume streams in one call
 - `topic_watch_stream`: notifies clients when topics are created or deleted
 - `pull_service`: serves consumers that pull messages
 - `redrive_service`: republishes dead letters

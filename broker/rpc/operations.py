@@ -10,6 +10,7 @@ from broker.access.rules import CONSUME, LOOKUP, PRODUCE, REPLICATE, SEARCH, SHA
 OPERATIONS: Final[Mapping[str, str]] = {
     "Hello": "cluster.health",
     "RenewCredentials": "cluster.get",
+    "Multiplex": "cluster.health",  # each stream in the call is authorized when it opens
     "Lookup": LOOKUP,
     "Produce": PRODUCE,
     "Consume": CONSUME,

@@ -19,6 +19,7 @@ from broker.replication.receiver import replicate_request
 from broker.rpc.client_addresses import ClientAddresses
 from broker.rpc.consumer_stream import ConsumerStream
 from broker.rpc.credentials import principal_of
+from broker.rpc.multiplex_call import MultiplexCall, SubstreamContext
 from broker.rpc.peer_channels import OpenChannel, plain_channel
 from broker.rpc.producer_stream import ProducerStream
 from broker.rpc.pull_service import PullService
@@ -33,6 +34,7 @@ from magnetar import __version__
 from magnetar.errors import InvalidArgument, InvalidFrame, MagnetarError, TopicMoved
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.listener_name import LISTENER_VARIABLE
+from magnetar.wire.multiplex import MULTIPLEX_FEATURE
 
 PROTOCOL_VERSION = 1
 FEATURES = (
@@ -44,6 +46,7 @@ FEATURES = (
     "pull",
     "redrive",
     "renew-credentials",
+    MULTIPLEX_FEATURE,
 )
 
 _log = logging.getLogger(__name__)
@@ -92,6 +95,7 @@ class BrokerService:
             "Lookup": grpc.unary_unary_rpc_method_handler(self._lookup),
             "Produce": grpc.stream_stream_rpc_method_handler(self._produce),
             "Consume": grpc.stream_stream_rpc_method_handler(self._consume),
+            "Multiplex": grpc.stream_stream_rpc_method_handler(self._multiplex),
             "Replicate": grpc.stream_stream_rpc_method_handler(self._replicate),
             "Receive": grpc.unary_unary_rpc_method_handler(self._pulls.receive),
             "Settle": grpc.unary_unary_rpc_method_handler(self._pulls.settle),
@@ -164,6 +168,10 @@ class BrokerService:
     async def _consume(self, frames: AsyncIterator[bytes], context: Context) -> None:
         await self._serve_stream(_CONSUME, frames, context)
 
+    async def _multiplex(self, frames: AsyncIterator[bytes], context: Context) -> None:
+        handlers = {"Produce": self._produce, "Consume": self._consume}
+        await MultiplexCall(handlers, context, self._broker.clock, self._broker.random).run(frames)
+
     async def _replicate(self, frames: AsyncIterator[bytes], context: Context) -> None:
         await self._serve_stream(_REPLICATE, frames, context)
 
@@ -188,6 +196,8 @@ class BrokerService:
                         self.relay.run(owner, kind.method, first, frames, principal, context),
                     )
                 else:
+                    if isinstance(context, SubstreamContext):
+                        opening.keep_alive_ms = 0  # the Multiplex call has its own
                     await kind.stream(self._broker, principal, context).run(opening, frames)
         except TopicMoved as moved:
             await self._redirect(kind, moved, context)

@@ -77,7 +77,8 @@ class StreamWriter:
                 self.put(sent)
 
         interval_ms = keep_alive_interval_ms(wanted_ms)
-        self._keeping_alive = asyncio.ensure_future(repeat(clock, interval_ms, send))
+        if interval_ms:
+            self._keeping_alive = asyncio.ensure_future(repeat(clock, interval_ms, send))
         return interval_ms
 
     def finish(self, frame: bytes | None = None) -> None:

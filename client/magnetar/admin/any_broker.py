@@ -7,7 +7,8 @@ from google.protobuf.message import Message
 from magnetar.admin.transport import REPEATABLE, SERVICE
 from magnetar.errors import ConnectionFailed, MagnetarError, OperationTimeout
 from magnetar.links.attempts import Attempts
-from magnetar.links.connection import Connections, LinkLost
+from magnetar.links.connection import Connections
+from magnetar.links.stream import LinkLost
 from magnetar.wire import admin_pb2 as pb
 from magnetar.wire import broker_pb2
 from magnetar.wire.errors import to_exception

@@ -27,6 +27,8 @@ class Waiters:
 
     def wake(self) -> None:
         """Wake all waiting tasks."""
+        if not self._waiting:
+            return
         waiting, self._waiting = self._waiting, {}
         for future in waiting:
             if not future.done():

@@ -2,6 +2,8 @@
 
 - `service_url`: parses `magnetar://` URLs.
 - `connection`: finds the owner of a topic and opens streams to it.
+- `stream`: a stream of frames, and the translation of gRPC's errors.
+- `multiplexing`: lets the producers and consumers of one broker share a gRPC call.
 - `channels`: the pool of gRPC channels.
 - `trust`: certificate authorities and the client certificate.
 - `attempts`: retries an operation until its deadline.

@@ -1,7 +1,6 @@
 """Finds the owner of a topic and opens streams to it.
 
-Streams carry raw frames, which callers encode and decode. gRPC's errors are translated here, so
-that no other module of the SDK needs to know them.
+Streams carry raw frames, which callers encode and decode.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from random import Random
 from threading import local
 from typing import Any, TypeVar
 
-from magnetar import __version__, request_id
+from magnetar import request_id
 from magnetar.authentication import Authentication
 from magnetar.concurrency.after_fork import grpc
 from magnetar.concurrency.shared_calls import SharedCalls
@@ -29,9 +28,9 @@ from magnetar.errors import (
     ConnectionFailed,
     InvalidArgument,
     MagnetarError,
+    NotOwner,
     NotSupported,
     OperationTimeout,
-    Unauthorized,
     WrongEventLoop,
     made_before_fork,
 )
@@ -39,19 +38,30 @@ from magnetar.links.attempts import Attempts
 from magnetar.links.backoff import Backoff
 from magnetar.links.channels import Channels
 from magnetar.links.credential_retries import CredentialRetries, header_of
+from magnetar.links.multiplexing import MultiplexedCalls, NotMultiplexed
 from magnetar.links.relayed_owners import RelayedOwners
 from magnetar.links.renewals import Presented, Renewals
-from magnetar.links.service_url import DEFAULT_PORT, ServiceUrl
+from magnetar.links.service_url import ServiceUrl
 from magnetar.links.sites import SiteProvider, Sites
-from magnetar.links.trust import SERVER_NAME_VARIABLE, TRUST_VARIABLE, ClientTls
+from magnetar.links.stream import (
+    HELLO,
+    SERVICE,
+    LinkLost,
+    NoBroker,
+    Stream,
+    WrongPort,
+    cancelled,
+    translated,
+)
+from magnetar.links.trust import ClientTls
 from magnetar.runtime.clock import Clock
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import RETRYABLE, to_exception
 from magnetar.wire.listener_name import LISTENER_HEADER
+from magnetar.wire.multiplex import MULTIPLEX_FEATURE
 from magnetar.wire.options import MAX_FRAME_BYTES
 from magnetar.wire.renewal import RENEW_CREDENTIALS
 
-PROTOCOL_VERSION = 1
 CONCURRENT_LOOKUPS = 128
 SLOW_LOOKUP_S = 2.0
 """The time after which a lookup stops counting, so that it cannot hold up other topics."""
@@ -59,13 +69,11 @@ REFUSED_S = 1.0
 """How long every lookup reports a broker that refused a connection. This saves a second lookup."""
 MIN_LOOKUP_TIMEOUT_S = 2.0
 """The minimum timeout of a lookup. The broker may have to take over the topic first."""
-SERVICE = "/magnetar.v1.Broker/"
 PRODUCE = SERVICE + "Produce"
 CONSUME = SERVICE + "Consume"
 WATCH_TOPICS = SERVICE + "WatchTopics"
-_HELLO = pb.HelloRequest(
-    protocol_version=PROTOCOL_VERSION, client_version=__version__
-).SerializeToString()
+MULTIPLEX = SERVICE + "Multiplex"
+MAX_MULTIPLEXED_OPENING_BYTES = 1 << 20
 
 Result = TypeVar("Result")
 
@@ -110,55 +118,6 @@ class ConnectionSettings:
         return max(round(self.keep_alive_s * 1000), 1)
 
 
-class LinkLost(ConnectionFailed):
-    """The connection failed without a response from a broker."""
-
-
-class WrongPort(LinkLost):
-    """The address leads to the wrong server or port.
-
-    The server is not a broker, does not accept TLS, or presents a certificate for another host.
-    """
-
-
-class NoBroker(ConnectionFailed, NotSupported):
-    """No address in the service URL belongs to a broker, so retrying would not help."""
-
-
-def _translated(error: grpc.aio.AioRpcError, address: str) -> MagnetarError:
-    code, text = error.code(), f"{address}: {error.details() or error.code().name}"
-    if code in (grpc.StatusCode.UNAUTHENTICATED, grpc.StatusCode.PERMISSION_DENIED):
-        return Unauthorized(text)
-    if code is grpc.StatusCode.UNIMPLEMENTED:
-        return NotSupported(f"{text} (is this a Magnetar broker of this version?)")
-    if code is grpc.StatusCode.DEADLINE_EXCEEDED:
-        return OperationTimeout(text)
-    if "http1.x" in text:
-        return WrongPort(
-            f"{address} speaks HTTP/1, so it is a server's --http-port or another program; connect"
-            f" to a broker's --port, by default {DEFAULT_PORT}"
-        )
-    if "WRONG_VERSION_NUMBER" in text:
-        return WrongPort(
-            f"{address} does not accept TLS connections; begin its URL with magnetar://, or use"
-            " the broker's --tls-port or the port of the load balancer that terminates TLS"
-        )
-    if "Hostname Verification" in text or "is not in peer certificate" in text:
-        return WrongPort(
-            f"the certificate of {address} is for another host, so nothing was sent; connect with"
-            " a name that is in the certificate, or set that name as tls_server_name or"
-            f" {SERVER_NAME_VARIABLE}"
-        )
-    if "certificate has expired" in text:
-        text += "; the broker's operator must renew it"
-    elif "CERTIFICATE_VERIFY_FAILED" in text:
-        text += (
-            "; name the authority that signed it with tls_trust_certs_file_path,"
-            f" {TRUST_VARIABLE}, or `magnetar --tls-trust-certs FILE COMMAND`"
-        )
-    return LinkLost(text)
-
-
 def _check_size(request: bytes) -> None:
     """Raise InvalidArgument if the request exceeds the maximum frame size.
 
@@ -172,80 +131,19 @@ def _check_size(request: bytes) -> None:
         )
 
 
-def _cancelled(error: asyncio.CancelledError, address: str) -> BaseException:
-    """Convert a cancellation to LinkLost if the channel was closed.
-
-    Closing a channel cancels all calls on it. If the current task itself is being cancelled, the
-    error is returned unchanged.
-    """
-    task = asyncio.current_task()
-    if task is not None and task.cancelling():
-        return error  # this task itself is being cancelled
-    return LinkLost(f"{address}: the channel was closed")
-
-
-class Stream:
-    """A bidirectional stream of frames.
-
-    `read` and `write` raise ConnectionFailed once the stream has ended.
-    """
-
-    def __init__(self, call: Any, address: str, channel: grpc.aio.Channel) -> None:
-        self._call = call
-        self._channel = channel
-        self.address = address
-        self.relayed = False
-        self.frames_read = 0
-
-    async def broker_responds(self, within_s: float) -> bool:
-        """Return whether the broker responds to a separate call on the same connection."""
-        hello: Any = self._channel.unary_unary(SERVICE + "Hello")
-        try:
-            await hello(_HELLO, timeout=within_s)
-        except (grpc.aio.AioRpcError, grpc.aio.UsageError):
-            return False
-        return True
-
-    async def write(self, frame: bytes) -> None:
-        """Send a frame, and wait until the transport has accepted it."""
-        try:
-            await self._call.write(frame)
-        except grpc.aio.AioRpcError as error:
-            raise _translated(error, self.address) from error
-        except asyncio.InvalidStateError as error:
-            raise LinkLost(f"{self.address}: the stream has ended") from error
-        except asyncio.CancelledError as error:
-            raise _cancelled(error, self.address) from None
-
-    async def read(self) -> bytes:
-        """Wait for the next frame."""
-        try:
-            frame = await self._call.read()
-        except grpc.aio.AioRpcError as error:
-            raise _translated(error, self.address) from error
-        except asyncio.CancelledError as error:
-            raise _cancelled(error, self.address) from None
-        if not isinstance(frame, bytes):
-            raise LinkLost(f"{self.address}: the broker closed the stream")
-        self.frames_read += 1
-        return frame
-
-    def close(self) -> None:
-        """Cancel the stream."""
-        self._call.cancel()
-
-
 @dataclass(frozen=True, slots=True)
 class Owner:
     """The destination for requests about a topic.
 
     `address` is the topic's owner or, if `relay` is set, a broker that forwards requests to the
-    owner. `via` is the address of the broker that served the lookup.
+    owner. `via` is the address of the broker that served the lookup, and `here` says that
+    this broker was the owner.
     """
 
     address: str
     via: str
     relay: bool
+    here: bool = False
 
 
 Open = Callable[[bool], bytes]
@@ -271,7 +169,7 @@ def _owner(via: str, reply: pb.LookupReply) -> Owner:
     owner.
     """
     if reply.here or reply.relay:
-        return Owner(via, via, relay=reply.relay or via != reply.owner_address)
+        return Owner(via, via, relay=reply.relay or via != reply.owner_address, here=reply.here)
     return Owner(reply.owner_address, via, relay=False)
 
 
@@ -310,6 +208,7 @@ class Connections:
         self._connecting: SharedCalls[str, grpc.aio.Channel] = SharedCalls()
         self._refused_address, self._refused_until_s = "", 0.0
         self._renewals = Renewals(clock, self._credentials, self._renew)
+        self._multiplexed = MultiplexedCalls(clock, settings.keep_alive_ms)
         self._reached_broker = self._was_accepted = False
         self._wrong_ports: set[str] = set()
         self._next_seed = 0
@@ -431,9 +330,10 @@ class Connections:
         moved_to: str,
     ) -> Stream:
         attempts, attempt_s = self._attempts(deadline_s), self.settings.attempt_timeout_s
+        multiplex = method in (PRODUCE, CONSUME)
         while True:
             owner = via = ""
-            waiting = False
+            waiting = relay_left_out = False
             try:
                 if moved_to and moved_to not in self._relayed_owners:
                     found, moved_to = Owner(moved_to, via, relay=False), ""
@@ -448,7 +348,12 @@ class Connections:
                 owner = found.address
                 async with asyncio.timeout(attempts.limit_s(attempt_s)) as attempt:
                     cluster = self.sites.cluster_of(topic)
-                    stream = await self._open_at(owner, method, first_frame(found.relay))
+                    await self.reach(owner)
+                    if multiplex and self._may_multiplex(found):
+                        relay_left_out = found.relay
+                        stream = await self._open_multiplexed(owner, method, first_frame(False))
+                    else:
+                        stream = await self._open_at(owner, method, first_frame(found.relay))
                     self.sites.track(topic, cluster, stream)
                     stream.relayed = found.relay
                     while not await self._read_opening(stream, opened):
@@ -463,6 +368,11 @@ class Connections:
                 failure: MagnetarError = self._timeout_error(owner)
             except retry as error:
                 failure = error
+            if relay_left_out or isinstance(failure, NotMultiplexed):
+                # A load balancer led the Multiplex call to another broker, perhaps an older one.
+                multiplex = False
+                if isinstance(failure, NotOwner | NotMultiplexed):
+                    continue
             reported_before, unreachable = unreachable, ""
             if isinstance(failure, LinkLost | OperationTimeout) and owner != via:
                 unreachable = owner
@@ -474,6 +384,13 @@ class Connections:
             await attempts.failed(
                 failure, again_at_once=bool(unreachable) and unreachable != reported_before
             )
+
+    def _may_multiplex(self, owner: Owner) -> bool:
+        """Return whether a stream to this owner can share a call with other streams.
+
+        A relayed stream gets its own call, so that a load balancer can spread the relays.
+        """
+        return owner.address in self._multiplexed.addresses and (owner.here or not owner.relay)
 
     async def owner_of(self, topic: str, unreachable: str = "") -> Owner:
         """Look up the topic's owner, without retrying.
@@ -541,6 +458,7 @@ class Connections:
         self._closed = True
         await self.sites.close()
         await self._renewals.close()
+        await self._multiplexed.close()
         await self._channels.close()
 
     def to_each_site(self) -> list[Connections]:
@@ -676,14 +594,17 @@ class Connections:
 
     def _metadata(self, method: str, header: str) -> tuple[tuple[str, str], ...]:
         """Return the gRPC headers for a new call."""
-        request = request_id.given_or_new(request_id.current(), self.random)
-        _log.debug("calling %s as request %s", method, request, extra={"request_id": request})
         headers = {
-            request_id.HEADER: request,
+            request_id.HEADER: self._request_id(method),
             "authorization": header,
             LISTENER_HEADER: self.settings.listener_name,
         }
         return tuple((name, value) for name, value in headers.items() if value)
+
+    def _request_id(self, method: str) -> str:
+        request = request_id.given_or_new(request_id.current(), self.random)
+        _log.debug("calling %s as request %s", method, request, extra={"request_id": request})
+        return request
 
     async def call_on(
         self,
@@ -710,11 +631,11 @@ class Connections:
                 )
             return reply
         except grpc.aio.AioRpcError as error:
-            raise _translated(error, address) from error
+            raise translated(error, address) from error
         except grpc.aio.UsageError as error:
             raise LinkLost(f"{address}: the channel was closed") from error
         except asyncio.CancelledError as error:
-            raise _cancelled(error, address) from None
+            raise cancelled(error, address) from None
 
     async def open_response_stream(
         self, channel: grpc.aio.Channel, address: str, method: str, frame: bytes
@@ -731,16 +652,49 @@ class Connections:
     async def _begin(
         self, channel: grpc.aio.Channel, address: str, method: str, begin: Callable[..., Any]
     ) -> Stream:
+        with self._channels.call(channel):
+            header = await header_of(self.settings.authentication)
+            call = self._start_call(channel, address, begin, self._metadata(method, header))
+        self._renewals.follow(address, call, (header, self._channels.certificate_of(channel)))
+        return Stream(call, address, channel)
+
+    def _start_call(
+        self,
+        channel: grpc.aio.Channel,
+        address: str,
+        begin: Callable[..., Any],
+        metadata: tuple[tuple[str, str], ...],
+    ) -> Any:
         try:
-            with self._channels.call(channel):
-                header = await header_of(self.settings.authentication)
-                call = self._channels.stream(
-                    channel, begin(metadata=self._metadata(method, header))
-                )
-            self._renewals.follow(address, call, (header, self._channels.certificate_of(channel)))
-            return Stream(call, address, channel)
+            return self._channels.stream(channel, begin(metadata=metadata))
         except grpc.aio.UsageError as error:
             raise LinkLost(f"{address}: the channel was closed") from error
+
+    async def _open_multiplexed(self, address: str, method: str, frame: bytes) -> Stream:
+        _check_size(frame)
+        if len(frame) > MAX_MULTIPLEXED_OPENING_BYTES:
+            return await self._open_at(address, method, frame)
+        header = await header_of(self.settings.authentication)
+        channel = await self.reach(address)
+        presented = header, self._channels.certificate_of(channel)
+
+        def begin(**more: Any) -> Any:
+            return channel.stream_stream(MULTIPLEX)(**more)
+
+        def start_call() -> Stream:
+            call = self._start_call(channel, address, begin, self._metadata(MULTIPLEX, header))
+            return Stream(call, address, channel)
+
+        stream = self._multiplexed.open(
+            address,
+            presented,
+            start_call,
+            method.removeprefix(SERVICE),
+            self._request_id(method),
+            frame,
+        )
+        self._renewals.follow(address, stream.substream, presented)
+        return stream
 
     async def _open_at(self, address: str, method: str, frame: bytes) -> Stream:
         _check_size(frame)
@@ -784,12 +738,14 @@ class Connections:
         channel = self._channels.open(address)
         try:
             frame = await self.call_on(
-                channel, address, SERVICE + "Hello", _HELLO, self._lookup_timeout_s()
+                channel, address, SERVICE + "Hello", HELLO, self._lookup_timeout_s()
             )
-            version = pb.HelloReply.FromString(frame).protocol_version
-            if version < 1:
+            hello = pb.HelloReply.FromString(frame)
+            if hello.protocol_version < 1:
                 raise NotSupported(f"{address} does not support this client's protocol version")
             self._reached_broker = True
+            if MULTIPLEX_FEATURE in hello.features:
+                self._multiplexed.addresses.add(address)
             if address == self._refused_address:
                 self._refused_until_s = 0.0
         except WrongPort as error:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Iterator
 from typing import Any, Final, NoReturn
 
-from magnetar.links.connection import LinkLost, Stream
+from magnetar.links.stream import LinkLost, Stream
 from magnetar.runtime.clock import Clock
 
 SILENT_INTERVALS: Final = 3

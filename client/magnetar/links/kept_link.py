@@ -9,8 +9,9 @@ from typing import Any, ClassVar, NoReturn
 
 from magnetar.concurrency.together import last_chance, until_one_fails
 from magnetar.errors import AlreadyClosed, MagnetarError, TopicMoved
-from magnetar.links.connection import Connections, Stream
+from magnetar.links.connection import Connections
 from magnetar.links.keep_alive import KeepAlive
+from magnetar.links.stream import Stream
 
 
 class KeptLink(ABC):

@@ -7,8 +7,9 @@ from collections.abc import AsyncGenerator, Callable
 from typing import TypeVar
 
 from magnetar.errors import MagnetarError, NotOwner, OperationTimeout
-from magnetar.links.connection import SERVICE, Connections, LinkLost, Open, Owner
+from magnetar.links.connection import Connections, Open, Owner
 from magnetar.links.credential_retries import says_out_of_date
+from magnetar.links.stream import SERVICE, LinkLost
 from magnetar.wire.errors import RETRYABLE
 
 Reply = TypeVar("Reply")

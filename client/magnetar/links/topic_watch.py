@@ -16,8 +16,9 @@ from typing import Final, NoReturn
 from magnetar.concurrency.together import until_one_fails
 from magnetar.errors import ConnectionFailed, MagnetarError
 from magnetar.links.backoff import Backoff
-from magnetar.links.connection import Connections, LinkLost, Stream
+from magnetar.links.connection import Connections
 from magnetar.links.keep_alive import watching
+from magnetar.links.stream import LinkLost, Stream
 from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import RETRYABLE, to_exception

@@ -21,8 +21,9 @@ from magnetar.errors import (
     OperationTimeout,
     SiteChanged,
 )
-from magnetar.links.connection import CONSUME, Connections, Stream
+from magnetar.links.connection import CONSUME, Connections
 from magnetar.links.kept_link import KeptLink
+from magnetar.links.stream import Stream
 from magnetar.message import Message, cluster_of
 from magnetar.message_id import MessageId
 from magnetar.receiving.receive_queue import Position, ReceiveQueue

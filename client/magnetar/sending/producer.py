@@ -27,8 +27,9 @@ from magnetar.errors import (
     ProducerQueueFull,
     SequenceOverlap,
 )
-from magnetar.links.connection import PRODUCE, Connections, Stream
+from magnetar.links.connection import PRODUCE, Connections
 from magnetar.links.kept_link import KeptLink
+from magnetar.links.stream import Stream
 from magnetar.scheduled_id import ScheduledId
 from magnetar.sending.batch import Batch, Options, StoredPart
 from magnetar.sending.failures import Failures
@@ -89,6 +90,7 @@ class Producer(KeptLink, Closable):
         self._held_up: NotEnoughBookies | None = None
         """The reason why the broker cannot store messages at the moment."""
         self._space_waiters = Waiters()
+        self._writer_woken = Waiters()
         self._failures = Failures()
         self._close_requested = self._close_sent = False
         self.on_settled: Callable[[], None] | None = None
@@ -595,6 +597,7 @@ class Producer(KeptLink, Closable):
                 await stream.write(b"")
                 continue
             await self._until_woken()
+            self._writer_woken.wake()
 
     def _log_sent(self, batches: list[bytes]) -> None:
         for request in map(request_id.of_batch, batches):
@@ -612,6 +615,9 @@ class Producer(KeptLink, Closable):
     async def _watch_expiry(self) -> NoReturn:
         while True:
             left_s = self._core.seconds_to_expiry()
+            if left_s is None and self._waker is not None:
+                await self._writer_woken.wait()  # an idle producer needs no timer
+                continue
             await self._connections.clock.sleep(
                 1.0 if left_s is None else max(min(left_s, 1.0), 0.01)
             )

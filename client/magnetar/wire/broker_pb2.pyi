@@ -416,6 +416,176 @@ class RenewCredentialsReply(_message.Message):
 Global___RenewCredentialsReply: _TypeAlias = RenewCredentialsReply  # noqa: Y015
 
 @_typing.final
+class MultiplexFrame(_message.Message):
+    """A frame of a Multiplex call, in either direction. The receiver applies `open`, `headers`,
+    `window_updates`, `data` and `close`, in this order. It ignores the ids of closed streams.
+
+    Each stream has a window in each direction, which starts at 4 MiB. A payload may be sent while the
+    window is positive, and reduces it by the payload's length plus 64.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class WindowUpdatesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.int = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    DATA_FIELD_NUMBER: _builtins.int
+    STREAM_IDS_FIELD_NUMBER: _builtins.int
+    LENGTHS_FIELD_NUMBER: _builtins.int
+    OPEN_FIELD_NUMBER: _builtins.int
+    HEADERS_FIELD_NUMBER: _builtins.int
+    WINDOW_UPDATES_FIELD_NUMBER: _builtins.int
+    CLOSE_FIELD_NUMBER: _builtins.int
+    KEEP_ALIVE_MS_FIELD_NUMBER: _builtins.int
+    ERROR_FIELD_NUMBER: _builtins.int
+    data: _builtins.bytes
+    """The payloads, concatenated. Each is one request or reply of a Produce or Consume stream."""
+    keep_alive_ms: _builtins.int
+    """In the first frame of each side: the requested and the confirmed interval between empty frames.
+    The streams themselves need none, unless they are relayed.
+    """
+    @_builtins.property
+    def stream_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The stream of each payload."""
+
+    @_builtins.property
+    def lengths(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The length of each payload."""
+
+    @_builtins.property
+    def open(self) -> _containers.RepeatedCompositeFieldContainer[Global___OpenStream]:
+        """Sent only by the client. At most 16,384 streams may be open."""
+
+    @_builtins.property
+    def headers(self) -> _containers.RepeatedCompositeFieldContainer[Global___StreamHeaders]:
+        """Sent only by the broker, before the first payload."""
+
+    @_builtins.property
+    def window_updates(self) -> _containers.ScalarMap[_builtins.int, _builtins.int]:
+        """The bytes to add to a window, by stream id."""
+
+    @_builtins.property
+    def close(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """From the client, this cancels streams. From the broker, it follows their last payloads."""
+
+    @_builtins.property
+    def error(self) -> Global___Error:
+        """Sent only by the broker, which then ends the call."""
+
+    def __init__(
+        self,
+        *,
+        data: _builtins.bytes = ...,
+        stream_ids: _abc.Iterable[_builtins.int] | None = ...,
+        lengths: _abc.Iterable[_builtins.int] | None = ...,
+        open: _abc.Iterable[Global___OpenStream] | None = ...,
+        headers: _abc.Iterable[Global___StreamHeaders] | None = ...,
+        window_updates: _abc.Mapping[_builtins.int, _builtins.int] | None = ...,
+        close: _abc.Iterable[_builtins.int] | None = ...,
+        keep_alive_ms: _builtins.int = ...,
+        error: Global___Error | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["close", b"close", "data", b"data", "error", b"error", "headers", b"headers", "keep_alive_ms", b"keep_alive_ms", "lengths", b"lengths", "open", b"open", "stream_ids", b"stream_ids", "window_updates", b"window_updates"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MultiplexFrame: _TypeAlias = MultiplexFrame  # noqa: Y015
+
+@_typing.final
+class OpenStream(_message.Message):
+    """Opens a stream. The broker authenticates it with the credentials of the Multiplex call."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    STREAM_ID_FIELD_NUMBER: _builtins.int
+    METHOD_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    stream_id: _builtins.int
+    """Not used before in this call."""
+    method: _builtins.str
+    """"Produce" or "Consume"."""
+    request_id: _builtins.str
+    """Replaces the header `x-request-id`."""
+    def __init__(
+        self,
+        *,
+        stream_id: _builtins.int = ...,
+        method: _builtins.str = ...,
+        request_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["method", b"method", "request_id", b"request_id", "stream_id", b"stream_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___OpenStream: _TypeAlias = OpenStream  # noqa: Y015
+
+@_typing.final
+class StreamHeaders(_message.Message):
+    """The initial response metadata of a stream."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class HeadersEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    STREAM_ID_FIELD_NUMBER: _builtins.int
+    HEADERS_FIELD_NUMBER: _builtins.int
+    stream_id: _builtins.int
+    @_builtins.property
+    def headers(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        stream_id: _builtins.int = ...,
+        headers: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["headers", b"headers", "stream_id", b"stream_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StreamHeaders: _TypeAlias = StreamHeaders  # noqa: Y015
+
+@_typing.final
 class Error(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

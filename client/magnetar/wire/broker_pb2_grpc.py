@@ -54,6 +54,11 @@ class BrokerStub:
                 request_serializer=magnetar_dot_wire_dot_broker__pb2.ConsumeRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_broker__pb2.ConsumeReply.FromString,
                 _registered_method=True)
+        self.Multiplex = channel.stream_stream(
+                '/magnetar.v1.Broker/Multiplex',
+                request_serializer=magnetar_dot_wire_dot_broker__pb2.MultiplexFrame.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_broker__pb2.MultiplexFrame.FromString,
+                _registered_method=True)
         self.Receive = channel.unary_unary(
                 '/magnetar.v1.Broker/Receive',
                 request_serializer=magnetar_dot_wire_dot_broker__pb2.ReceiveRequest.SerializeToString,
@@ -112,6 +117,13 @@ class BrokerServicer:
 
     def Consume(self, request_iterator, context):
         """One stream per consumer or reader. The first frame opens it.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Multiplex(self, request_iterator, context):
+        """Carries many Produce and Consume streams in one call. Requires the feature "multiplex".
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -181,6 +193,11 @@ def add_BrokerServicer_to_server(servicer, server):
                     servicer.Consume,
                     request_deserializer=magnetar_dot_wire_dot_broker__pb2.ConsumeRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_broker__pb2.ConsumeReply.SerializeToString,
+            ),
+            'Multiplex': grpc.stream_stream_rpc_method_handler(
+                    servicer.Multiplex,
+                    request_deserializer=magnetar_dot_wire_dot_broker__pb2.MultiplexFrame.FromString,
+                    response_serializer=magnetar_dot_wire_dot_broker__pb2.MultiplexFrame.SerializeToString,
             ),
             'Receive': grpc.unary_unary_rpc_method_handler(
                     servicer.Receive,
@@ -321,6 +338,33 @@ class Broker:
             '/magnetar.v1.Broker/Consume',
             magnetar_dot_wire_dot_broker__pb2.ConsumeRequest.SerializeToString,
             magnetar_dot_wire_dot_broker__pb2.ConsumeReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Multiplex(request_iterator,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.stream_stream(
+            request_iterator,
+            target,
+            '/magnetar.v1.Broker/Multiplex',
+            magnetar_dot_wire_dot_broker__pb2.MultiplexFrame.SerializeToString,
+            magnetar_dot_wire_dot_broker__pb2.MultiplexFrame.FromString,
             options,
             channel_credentials,
             insecure,

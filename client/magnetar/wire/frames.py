@@ -1,4 +1,5 @@
-"""Hand-written protobuf codecs for batches in `ProduceRequest` and deliveries in `ConsumeReply`.
+"""Hand-written protobuf codecs for the fields that carry messages: batches in `ProduceRequest`,
+deliveries in `ConsumeReply`, and data in `MultiplexFrame`.
 
 They are faster than the generated protobuf code, which would copy every entry twice per hop. They
 handle only frames that contain nothing but batches or deliveries. For any other frame, the decoders
@@ -10,11 +11,14 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
+from google.protobuf.message import DecodeError
+
 from magnetar.errors import InvalidFrame
 from magnetar.wire import broker_pb2 as pb
 
 Buffer = bytes | bytearray | memoryview
 
+_FIELD_1 = b"\x0a"  # MultiplexFrame.data
 _FIELD_2 = b"\x12"  # ProduceRequest.batches and ConsumeReply.deliveries: field 2, bytes
 _MASK_64 = (1 << 64) - 1
 
@@ -83,6 +87,36 @@ def _fields_2(frame: bytes) -> list[memoryview] | None:
 def decode_batches(frame: bytes) -> list[memoryview] | None:
     """Return views of the batches in a `ProduceRequest`, or None if it has any other field."""
     return _fields_2(frame) if frame else None
+
+
+def encode_multiplex(frame: pb.MultiplexFrame, payloads: Sequence[bytes]) -> bytes:
+    """Encode a `MultiplexFrame` with these payloads. This sets `frame.lengths`."""
+    if not payloads:
+        return frame.SerializeToString()
+    lengths = [*map(len, payloads)]
+    frame.lengths.extend(lengths)
+    return b"".join((_FIELD_1, _varint(sum(lengths)), *payloads, frame.SerializeToString()))
+
+
+def decode_multiplex(encoded: bytes) -> tuple[pb.MultiplexFrame, list[bytes]]:
+    """Return a `MultiplexFrame` and its payloads. Raises InvalidFrame."""
+    data, at, end = encoded, 0, 0
+    if encoded.startswith(_FIELD_1):
+        length, at = _read_varint(encoded, 1, len(encoded))
+        end = at + length
+    try:
+        frame = pb.MultiplexFrame.FromString(encoded[end:])
+    except DecodeError as error:
+        raise InvalidFrame(f"invalid MultiplexFrame: {error}") from error
+    if later := frame.data:  # protobuf allows any order of fields
+        data, at, end = later, 0, len(later)
+    lengths = frame.lengths[:]
+    if end > len(data) or sum(lengths) != end - at or len(lengths) != len(frame.stream_ids):
+        raise InvalidFrame(
+            "invalid MultiplexFrame: `lengths` must add up to the size of `data`, and have as many"
+            " values as `stream_ids`"
+        )
+    return frame, [data[at : (at := at + length)] for length in lengths]
 
 
 def encode_deliveries(deliveries: Sequence[Delivered]) -> bytes:

@@ -22,7 +22,8 @@ from magnetar.errors import (
     SubscriptionNotFound,
     TopicNotFound,
 )
-from magnetar.links.connection import Connections, LinkLost
+from magnetar.links.connection import Connections
+from magnetar.links.stream import LinkLost
 from magnetar.wire import admin_pb2 as pb
 from magnetar.wire import broker_pb2
 from magnetar.wire.errors import to_exception

@@ -13,7 +13,7 @@ from typer.testing import CliRunner
 from magnetar import Client
 from magnetar.cli.admin.clusters import app
 from magnetar.errors import InvalidArgument, ResourceExists, ResourceInUse, ResourceNotFound
-from magnetar.links.connection import LinkLost
+from magnetar.links.stream import LinkLost
 from tests.broker.peers.sites import eventually, sites
 
 BOTH = {"replication_clusters": "east,west"}

@@ -103,11 +103,12 @@ async def test_a_program_that_blocks_its_loop_for_long_does_not_blame_the_broker
         async with Client(broker.url, keep_alive_interval_seconds=seconds) as client:
             producer: Any = await client.create_producer(TOPIC)
             stream = producer._stream
-            await until(lambda: stream.frames_read > 2)
+            call = stream._call.stream
+            await until(lambda: call.frames_read > 4)
 
             time.sleep(10 * seconds)
-            heard = stream.frames_read
-            await until(lambda: stream.frames_read > heard + 2)
+            heard = call.frames_read
+            await until(lambda: call.frames_read > heard + 2)
 
             assert producer._stream is stream
             await asyncio.wait_for(producer.send(b"x"), 5)

@@ -12,7 +12,8 @@ import pytest
 from magnetar import Client, InitialPosition, ProducerInterceptor, ScheduledId, ScheduleOutcome
 from magnetar.admin.schedule_values import ScheduledMessage
 from magnetar.errors import AlreadyClosed, ConnectionFailed, InvalidArgument
-from magnetar.links.connection import Connections, LinkLost
+from magnetar.links.connection import Connections
+from magnetar.links.stream import LinkLost
 from magnetar.sending.intercepted_producer import (
     InterceptedPartitionedProducer,
     InterceptedProducer,

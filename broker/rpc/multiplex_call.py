@@ -1,0 +1,120 @@
+"""The Multiplex call, which serves many Produce and Consume streams of one client.
+
+Each stream runs the same handler as in a call of its own, including authentication.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping
+from random import Random
+from typing import Any, Final
+
+from broker.rpc.stream_codec import error_of
+from broker.rpc.stream_writer import Context, keep_alive_interval_ms, repeat
+from magnetar import request_id
+from magnetar.abridge import quoted
+from magnetar.errors import InvalidFrame
+from magnetar.runtime.clock import Clock
+from magnetar.wire import broker_pb2 as pb
+from magnetar.wire.frames import decode_multiplex
+from magnetar.wire.multiplex import Multiplexer, Substream
+
+ERROR_GRACE_S: Final = 1.0
+"""How long the call stays open after an error, so that the client receives the error."""
+
+Handler = Callable[[AsyncIterator[bytes], Context], Coroutine[Any, Any, None]]
+
+_log = logging.getLogger(__name__)
+
+
+class SubstreamContext:
+    """The gRPC context of one stream. The peer and the credentials are those of the call."""
+
+    def __init__(self, context: Context, multiplexer: Multiplexer, stream: Substream) -> None:
+        self._multiplexer = multiplexer
+        self._stream_id = stream.stream_id
+        self.write = stream.write
+        self.peer = context.peer
+        self.auth_context = context.auth_context
+        self.invocation_metadata = context.invocation_metadata
+
+    async def send_initial_metadata(self, headers: Iterable[tuple[str, str]]) -> None:
+        self._multiplexer.next_frame().headers.add(stream_id=self._stream_id, headers=dict(headers))
+
+
+class MultiplexCall:
+    """One Multiplex call. A frame that violates the call's protocol ends all its streams."""
+
+    def __init__(
+        self, handlers: Mapping[str, Handler], context: Context, clock: Clock, random: Random
+    ) -> None:
+        self._handlers = handlers
+        self._context = context
+        self._clock = clock
+        self._random = random
+        self._multiplexer = Multiplexer()
+        self._tasks: set[asyncio.Task[Any]] = set()
+
+    async def run(self, frames: AsyncIterator[bytes]) -> None:
+        """Serve until the client ends the call."""
+        request_id.end()
+        reading = self._start(self._read(frames))
+        sending = self._start(self._multiplexer.send_forever(self._context.write))
+        try:
+            await asyncio.wait([reading, sending], return_when=asyncio.FIRST_COMPLETED)
+            if sending.done():
+                sending.exception()  # a write fails only if the client is gone
+                return
+            reading.result()
+        except InvalidFrame as error:
+            self._multiplexer.end()
+            self._multiplexer.next_frame().error.CopyFrom(error_of(error))
+            await self._clock.sleep(ERROR_GRACE_S)
+        finally:
+            self._multiplexer.end()
+            for task in self._tasks:
+                if not task.cancelling():  # a second cancellation would interrupt its cleanup
+                    task.cancel()
+            await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    async def _read(self, frames: AsyncIterator[bytes]) -> None:
+        multiplexer, first = self._multiplexer, True
+        async for encoded in frames:
+            frame, payloads = decode_multiplex(encoded)
+            if first:
+                first = False
+                interval_ms = keep_alive_interval_ms(frame.keep_alive_ms)
+                multiplexer.next_frame().keep_alive_ms = interval_ms
+                self._start(repeat(self._clock, interval_ms, multiplexer.next_frame))
+            if frame.open:
+                await multiplexer.wait_for_capacity()  # in case the client reads no replies
+                for opening in frame.open:
+                    self._open(opening)
+            multiplexer.deliver(frame, payloads)
+            del frame, payloads
+
+    def _open(self, opening: pb.OpenStream) -> None:
+        if opening.method not in self._handlers:
+            raise InvalidFrame(
+                f"the method {quoted(opening.method)} cannot be multiplexed; use one of:"
+                f" {', '.join(self._handlers)}"
+            )
+        stream = self._multiplexer.add(opening.stream_id)
+        request = request_id.given_or_new(opening.request_id, self._random)
+        task = self._start(self._serve(opening.method, request, stream))
+        task.add_done_callback(lambda _: stream.close())
+        stream.add_done_callback(lambda _: task.cancel())
+
+    async def _serve(self, method: str, request: str, stream: Substream) -> None:
+        context = SubstreamContext(self._context, self._multiplexer, stream)
+        with request_id.using(request):
+            _log.debug("multiplexed %s from %s", method, context.peer())
+            await self._handlers[method](stream, context)
+
+    def _start(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
+        task = asyncio.get_running_loop().create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task

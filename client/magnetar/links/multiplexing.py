@@ -1,0 +1,201 @@
+"""Lets the producers and consumers of one broker share a Multiplex call.
+
+The broker authenticates each stream with the credentials of its call. After the credentials have
+changed, new streams therefore use a new call. A call ends with its last stream.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Coroutine
+from contextvars import Context
+from copy import copy
+from typing import Any, Final, NoReturn
+
+from magnetar.errors import ConnectionFailed, InvalidFrame, MagnetarError, NotSupported
+from magnetar.links.keep_alive import watching
+from magnetar.links.renewals import Presented
+from magnetar.links.stream import LinkLost, Stream
+from magnetar.runtime.clock import Clock
+from magnetar.wire.errors import to_exception
+from magnetar.wire.frames import decode_multiplex
+from magnetar.wire.multiplex import MAX_STREAMS, Multiplexer, Substream
+
+STREAMS_PER_CALL: Final = MAX_STREAMS // 4
+"""Well below the broker's limit, because the broker applies a frame's opens before its closes."""
+MAX_STREAM_ID: Final = 2**31 - 1
+
+_log = logging.getLogger(__name__)
+
+
+class NotMultiplexed(ConnectionFailed):
+    """The broker lacks the Multiplex call, although an earlier broker at its address had it."""
+
+
+class MultiplexedStream(Stream):
+    """A stream that shares its gRPC call with other streams."""
+
+    def __init__(self, call: _Call, substream: Substream) -> None:
+        super().__init__(call, call.stream.address, call.stream._channel)
+        self.substream = substream
+        self._call_frames_at_opening = call.stream.frames_read
+
+    @property
+    def ended(self) -> bool:
+        return self.substream.ended
+
+    async def write(self, frame: bytes) -> None:
+        await self.substream.write(frame)
+
+    async def read(self) -> bytes:
+        try:
+            frame = await self.substream.__anext__()
+        except StopAsyncIteration:
+            raise self._call.error() from None
+        self.frames_read += 1
+        return frame
+
+    def close(self) -> None:
+        if self._call.stream.frames_read == self._call_frames_at_opening:
+            self._call.responsive = False
+        self.substream.close()
+
+
+class _Call:
+    """One Multiplex call, with its tasks for reading, writing and keep-alives."""
+
+    def __init__(self, calls: MultiplexedCalls, stream: Stream, presented: Presented) -> None:
+        self._calls = calls
+        self.stream = stream
+        self.presented = presented
+        self.responsive = True
+        """False once a stream was closed without any frame from the broker since it was opened."""
+        self._multiplexer = Multiplexer()
+        self._multiplexer.next_frame().keep_alive_ms = calls.keep_alive_ms
+        self._last_stream_id = 0
+        self._error: MagnetarError | None = None
+        self._tasks: list[asyncio.Task[NoReturn]] = []
+        self._start(self._read())
+        self._start(self._multiplexer.send_forever(self._write))
+
+    @property
+    def accepts_streams(self) -> bool:
+        return (
+            self.responsive
+            and not self.stream.ended
+            and len(self._multiplexer.streams) < STREAMS_PER_CALL
+            and self._last_stream_id < MAX_STREAM_ID
+        )
+
+    def open(self, method: str, request_id: str, first_frame: bytes) -> MultiplexedStream:
+        self._last_stream_id += 1
+        substream = self._multiplexer.add(self._last_stream_id)
+        substream.add_done_callback(self._end_if_unused)
+        self._multiplexer.next_frame().open.add(
+            stream_id=substream.stream_id, method=method, request_id=request_id
+        )
+        substream.put(first_frame)
+        return MultiplexedStream(self, substream)
+
+    def error(self) -> MagnetarError:
+        """Return a new exception that says why a stream of this call has ended."""
+        return copy(self._error) or LinkLost(f"{self.stream.address}: the stream has ended")
+
+    def end(self, error: MagnetarError) -> None:
+        if self._error is None:
+            self._error = error
+            self._calls.ended(self)
+            self._multiplexer.end()
+            self.stream.close()
+            for task in self._tasks:
+                task.cancel()
+
+    def _end_if_unused(self, _substream: Substream) -> None:
+        if not self._multiplexer.streams:
+            self.end(LinkLost(f"{self.stream.address}: the stream has ended"))
+
+    def _start(self, work: Coroutine[Any, Any, NoReturn]) -> None:
+        # The call outlives the request that started it, so it must not inherit its context.
+        task = asyncio.get_running_loop().create_task(
+            work, name=f"magnetar streams to {self.stream.address}", context=Context()
+        )
+        self._tasks.append(task)
+        self._calls.tasks.add(task)
+        task.add_done_callback(self._task_ended)
+
+    def _task_ended(self, task: asyncio.Task[NoReturn]) -> None:
+        self._calls.tasks.discard(task)
+        address = self.stream.address
+        match error := None if task.cancelled() else task.exception():
+            case None:
+                self.end(LinkLost(f"{address}: the stream was cancelled"))
+            case NotSupported():
+                self._calls.addresses.discard(address)
+                self.end(NotMultiplexed(str(error)))
+            case InvalidFrame():
+                self.end(ConnectionFailed(f"{address}: {error}; reconnecting"))
+            case MagnetarError():
+                self.end(error)
+            case _:
+                _log.error("the streams to %s failed", address, exc_info=error)
+                self.end(LinkLost(f"{address}: the stream failed: {error!r}"))
+
+    async def _write(self, frame: bytes) -> None:
+        try:
+            await self.stream.write(frame)
+        except MagnetarError:
+            # The reader reports the end of the call, with its cause and after the last frames.
+            await self._multiplexer.create_future()
+
+    async def _read(self) -> NoReturn:
+        while True:
+            frame, payloads = decode_multiplex(await self.stream.read())
+            if frame.HasField("error"):
+                raise to_exception(frame.error)
+            if self.stream.frames_read == 1:
+                for watchdog in watching(
+                    self.stream, self._calls.clock, frame.keep_alive_ms, self._send_keep_alive
+                ):
+                    self._start(watchdog)
+            self._multiplexer.deliver(frame, payloads)
+            del frame, payloads  # an idle call must not keep its last frame
+
+    def _send_keep_alive(self) -> None:
+        self._multiplexer.next_frame()
+
+
+class MultiplexedCalls:
+    """The Multiplex calls of one client."""
+
+    def __init__(self, clock: Clock, keep_alive_ms: int) -> None:
+        self.clock = clock
+        self.keep_alive_ms = keep_alive_ms
+        self.addresses: set[str] = set()
+        """The addresses at which a broker has offered the Multiplex call."""
+        self.tasks: set[asyncio.Task[NoReturn]] = set()
+        self._newest: dict[str, _Call] = {}
+
+    def open(
+        self,
+        address: str,
+        presented: Presented,
+        start_call: Callable[[], Stream],
+        method: str,
+        request_id: str,
+        first_frame: bytes,
+    ) -> MultiplexedStream:
+        """Open a stream. If no call to the address can take it, use `start_call` for a new one."""
+        call = self._newest.get(address)
+        if call is None or call.presented != presented or not call.accepts_streams:
+            call = self._newest[address] = _Call(self, start_call(), presented)
+        return call.open(method, request_id, first_frame)
+
+    def ended(self, call: _Call) -> None:
+        if self._newest.get(call.stream.address) is call:
+            del self._newest[call.stream.address]
+
+    async def close(self) -> None:
+        for task in self.tasks:
+            task.cancel()
+        await asyncio.gather(*self.tasks, return_exceptions=True)

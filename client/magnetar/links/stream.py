@@ -1,0 +1,144 @@
+"""A stream of frames to a broker.
+
+gRPC's errors are translated here, so that no other module of the SDK needs to know them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+from magnetar import __version__
+from magnetar.concurrency.after_fork import grpc
+from magnetar.errors import (
+    ConnectionFailed,
+    MagnetarError,
+    NotSupported,
+    OperationTimeout,
+    Unauthorized,
+)
+from magnetar.links.service_url import DEFAULT_PORT
+from magnetar.links.trust import SERVER_NAME_VARIABLE, TRUST_VARIABLE
+from magnetar.wire import broker_pb2 as pb
+
+PROTOCOL_VERSION = 1
+SERVICE = "/magnetar.v1.Broker/"
+HELLO = pb.HelloRequest(
+    protocol_version=PROTOCOL_VERSION, client_version=__version__
+).SerializeToString()
+
+
+class LinkLost(ConnectionFailed):
+    """The connection failed without a response from a broker."""
+
+
+class WrongPort(LinkLost):
+    """The address leads to the wrong server or port.
+
+    The server is not a broker, does not accept TLS, or presents a certificate for another host.
+    """
+
+
+class NoBroker(ConnectionFailed, NotSupported):
+    """No address in the service URL belongs to a broker, so retrying would not help."""
+
+
+def translated(error: grpc.aio.AioRpcError, address: str) -> MagnetarError:
+    code, text = error.code(), f"{address}: {error.details() or error.code().name}"
+    if code in (grpc.StatusCode.UNAUTHENTICATED, grpc.StatusCode.PERMISSION_DENIED):
+        return Unauthorized(text)
+    if code is grpc.StatusCode.UNIMPLEMENTED:
+        return NotSupported(f"{text} (is this a Magnetar broker of this version?)")
+    if code is grpc.StatusCode.DEADLINE_EXCEEDED:
+        return OperationTimeout(text)
+    if "http1.x" in text:
+        return WrongPort(
+            f"{address} speaks HTTP/1, so it is a server's --http-port or another program; connect"
+            f" to a broker's --port, by default {DEFAULT_PORT}"
+        )
+    if "WRONG_VERSION_NUMBER" in text:
+        return WrongPort(
+            f"{address} does not accept TLS connections; begin its URL with magnetar://, or use"
+            " the broker's --tls-port or the port of the load balancer that terminates TLS"
+        )
+    if "Hostname Verification" in text or "is not in peer certificate" in text:
+        return WrongPort(
+            f"the certificate of {address} is for another host, so nothing was sent; connect with"
+            " a name that is in the certificate, or set that name as tls_server_name or"
+            f" {SERVER_NAME_VARIABLE}"
+        )
+    if "certificate has expired" in text:
+        text += "; the broker's operator must renew it"
+    elif "CERTIFICATE_VERIFY_FAILED" in text:
+        text += (
+            "; name the authority that signed it with tls_trust_certs_file_path,"
+            f" {TRUST_VARIABLE}, or `magnetar --tls-trust-certs FILE COMMAND`"
+        )
+    return LinkLost(text)
+
+
+def cancelled(error: asyncio.CancelledError, address: str) -> BaseException:
+    """Convert a cancellation to LinkLost if the channel was closed.
+
+    Closing a channel cancels all calls on it. If the current task itself is being cancelled, the
+    error is returned unchanged.
+    """
+    task = asyncio.current_task()
+    if task is not None and task.cancelling():
+        return error  # this task itself is being cancelled
+    return LinkLost(f"{address}: the channel was closed")
+
+
+class Stream:
+    """A bidirectional stream of frames.
+
+    `read` and `write` raise ConnectionFailed once the stream has ended.
+    """
+
+    def __init__(self, call: Any, address: str, channel: grpc.aio.Channel) -> None:
+        self._call = call
+        self._channel = channel
+        self.address = address
+        self.relayed = False
+        self.frames_read = 0
+
+    @property
+    def ended(self) -> bool:
+        return bool(self._call.done())
+
+    async def broker_responds(self, within_s: float) -> bool:
+        """Return whether the broker responds to a separate call on the same connection."""
+        hello: Any = self._channel.unary_unary(SERVICE + "Hello")
+        try:
+            await hello(HELLO, timeout=within_s)
+        except (grpc.aio.AioRpcError, grpc.aio.UsageError):
+            return False
+        return True
+
+    async def write(self, frame: bytes) -> None:
+        """Send a frame, and wait until the transport has accepted it."""
+        try:
+            await self._call.write(frame)
+        except grpc.aio.AioRpcError as error:
+            raise translated(error, self.address) from error
+        except asyncio.InvalidStateError as error:
+            raise LinkLost(f"{self.address}: the stream has ended") from error
+        except asyncio.CancelledError as error:
+            raise cancelled(error, self.address) from None
+
+    async def read(self) -> bytes:
+        """Wait for the next frame."""
+        try:
+            frame = await self._call.read()
+        except grpc.aio.AioRpcError as error:
+            raise translated(error, self.address) from error
+        except asyncio.CancelledError as error:
+            raise cancelled(error, self.address) from None
+        if not isinstance(frame, bytes):
+            raise LinkLost(f"{self.address}: the broker closed the stream")
+        self.frames_read += 1
+        return frame
+
+    def close(self) -> None:
+        """Cancel the stream."""
+        self._call.cancel()

@@ -1,0 +1,256 @@
+"""Many streams in one gRPC call, as both the client and the broker handle them.
+
+Whatever the streams write while the previous frame is being sent leaves in one `MultiplexFrame`.
+Each stream has its own window, so a stream whose reader has paused holds up no other. This module
+does no I/O: the caller passes received frames to `deliver`, and a write function to `send_forever`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Final, NoReturn
+
+from magnetar.concurrency.waiters import Waiters
+from magnetar.errors import InvalidFrame
+from magnetar.wire import broker_pb2 as pb
+from magnetar.wire.frames import encode_multiplex
+
+MULTIPLEX_FEATURE: Final = "multiplex"
+MAX_STREAMS: Final = 16_384
+WINDOW_BYTES: Final = 4 << 20
+PAYLOAD_OVERHEAD_BYTES: Final = 64
+"""The bytes added to each payload's length, so that empty payloads use up the window too."""
+WINDOW_UPDATE_BYTES: Final = WINDOW_BYTES // 8
+FRAME_BYTES: Final = 1 << 20
+"""The max size of the payloads in one frame. A larger payload gets a frame of its own."""
+
+
+class Substream:
+    """One stream in a Multiplex call. It has at most one reading and one writing task."""
+
+    __slots__ = (
+        "_changes",
+        "_done_callbacks",
+        "_headers",
+        "_multiplexer",
+        "_read_bytes",
+        "_reader",
+        "_receive_window",
+        "_received",
+        "_send_window",
+        "ended",
+        "stream_id",
+    )
+
+    def __init__(self, multiplexer: Multiplexer, stream_id: int) -> None:
+        self._multiplexer = multiplexer
+        self.stream_id = stream_id
+        self.ended = False
+        self._received: deque[bytes] = deque()
+        self._reader: asyncio.Future[None] | None = None
+        self._send_window = self._receive_window = WINDOW_BYTES
+        self._read_bytes = 0
+        """The bytes that were read since the last window update."""
+        self._headers: Mapping[str, str] | None = None
+        self._changes = Waiters()
+        self._done_callbacks: list[Callable[[Substream], object]] = []
+
+    async def write(self, payload: bytes) -> None:
+        """Queue a payload. Waits while the window is used up, or the call's queue is full.
+
+        After the stream has ended, the payload is dropped. The reader learns of the end, but only
+        after the last payloads, which may hold receipts.
+        """
+        while self._send_window <= 0 and not self.ended:
+            await self._changes.wait()
+        if not self.ended and self.put(payload):
+            await self._multiplexer.wait_for_capacity()
+
+    def put(self, payload: bytes) -> bool:
+        """Queue a payload without checking the window. Return whether the call's queue is full."""
+        self._send_window -= len(payload) + PAYLOAD_OVERHEAD_BYTES
+        return self._multiplexer.put(self.stream_id, payload)
+
+    def __aiter__(self) -> Substream:
+        return self
+
+    async def __anext__(self) -> bytes:
+        while not self._received:
+            if self.ended:
+                raise StopAsyncIteration
+            self._reader = reader = self._multiplexer.create_future()
+            await reader
+        payload = self._received.popleft()
+        self._read_bytes += len(payload) + PAYLOAD_OVERHEAD_BYTES
+        if self._read_bytes >= WINDOW_UPDATE_BYTES and not self.ended:
+            updates = self._multiplexer.next_frame().window_updates
+            updates[self.stream_id] += self._read_bytes
+            self._receive_window += self._read_bytes
+            self._read_bytes = 0
+        return payload
+
+    def close(self) -> None:
+        """End the stream after the queued payloads, and discard the unread ones."""
+        self._received.clear()
+        if not self.ended:
+            self._multiplexer.next_frame().close.append(self.stream_id)
+            self.end()
+
+    # The methods of a gRPC call that `magnetar.links.renewals` uses.
+
+    async def initial_metadata(self) -> tuple[tuple[str, str], ...]:
+        while self._headers is None and not self.ended:
+            await self._changes.wait()
+        return tuple((self._headers or {}).items())
+
+    def done(self) -> bool:
+        return self.ended
+
+    def add_done_callback(self, callback: Callable[[Substream], object]) -> None:
+        self._done_callbacks.append(callback)
+
+    # Events from the peer.
+
+    def receive(self, payload: bytes) -> None:
+        if self._receive_window <= 0:
+            raise InvalidFrame(
+                f"stream {self.stream_id} exceeded its window; wait for a window update before"
+                " sending more"
+            )
+        self._receive_window -= len(payload) + PAYLOAD_OVERHEAD_BYTES
+        self._received.append(payload)
+        if self._headers is None:
+            self.receive_headers({})
+        self._wake_reader()
+
+    def receive_headers(self, headers: Mapping[str, str]) -> None:
+        self._headers = headers
+        self._changes.wake()
+
+    def grow_window(self, size_bytes: int) -> None:
+        self._send_window += size_bytes
+        self._changes.wake()
+
+    def end(self) -> None:
+        """End the stream without notifying the peer. Unread payloads can still be read."""
+        self.ended = True
+        del self._multiplexer.streams[self.stream_id]
+        self._wake_reader()
+        self._changes.wake()
+        for callback in self._done_callbacks:
+            callback(self)
+        self._done_callbacks.clear()
+
+    def _wake_reader(self) -> None:
+        reader, self._reader = self._reader, None
+        if reader is not None and not reader.done():
+            reader.set_result(None)
+
+
+class _QueuedFrame:
+    __slots__ = ("frame", "payloads", "size_bytes", "stream_ids", "writers")
+
+    def __init__(self) -> None:
+        self.frame = pb.MultiplexFrame()
+        self.stream_ids: list[int] = []
+        self.payloads: list[bytes] = []
+        self.size_bytes = 0
+        self.writers = Waiters()
+
+
+class Multiplexer:
+    """The open streams and the unsent frames of one side of a Multiplex call.
+
+    While more than one frame is queued, each writer waits for its own payload to be sent. The queue
+    thus holds at most one further payload per stream, and busy streams take turns.
+    """
+
+    def __init__(self) -> None:
+        self.streams: dict[int, Substream] = {}
+        self.create_future = asyncio.get_running_loop().create_future
+        self._queue: deque[_QueuedFrame] = deque()
+        self._sender: asyncio.Future[None] | None = None
+
+    def add(self, stream_id: int) -> Substream:
+        """Add a stream. Raises InvalidFrame if the id is in use, or too many streams are open."""
+        if stream_id in self.streams:
+            raise InvalidFrame(f"stream {stream_id} is already open; use a new stream id")
+        if len(self.streams) >= MAX_STREAMS:
+            raise InvalidFrame(
+                f"too many streams in one Multiplex call: the limit is {MAX_STREAMS:,}; start"
+                " another call"
+            )
+        stream = self.streams[stream_id] = Substream(self, stream_id)
+        return stream
+
+    def next_frame(self) -> pb.MultiplexFrame:
+        """Return the newest queued frame, for setting fields. If there is none, queue an empty one.
+
+        Calling this and setting nothing sends a keep-alive.
+        """
+        return (self._queue[-1] if self._queue else self._queue_frame()).frame
+
+    def put(self, stream_id: int, payload: bytes) -> bool:
+        """Queue a payload, and return whether its writer must call `wait_for_capacity`."""
+        queue, size_bytes = self._queue, len(payload) + PAYLOAD_OVERHEAD_BYTES
+        last = queue[-1] if queue else self._queue_frame()
+        if last.size_bytes + size_bytes > FRAME_BYTES and last.payloads:
+            last = self._queue_frame()
+        last.stream_ids.append(stream_id)
+        last.payloads.append(payload)
+        last.size_bytes += size_bytes
+        return len(queue) > 1
+
+    async def wait_for_capacity(self) -> None:
+        """If more than one frame is queued, wait until the newest of them is being sent."""
+        if len(self._queue) > 1:
+            await self._queue[-1].writers.wait()
+
+    async def send_forever(self, write: Callable[[bytes], Awaitable[None]]) -> NoReturn:
+        while True:
+            while not self._queue:
+                self._sender = sender = self.create_future()
+                await sender
+            queued = self._queue.popleft()
+            queued.writers.wake()
+            queued.frame.stream_ids.extend(queued.stream_ids)
+            encoded = encode_multiplex(queued.frame, queued.payloads)
+            del queued
+            await write(encoded)
+            del encoded  # an idle call must not keep its last frame
+
+    def deliver(self, frame: pb.MultiplexFrame, payloads: Sequence[bytes]) -> None:
+        """Pass a received frame to the streams, except for its field `open`.
+
+        Raises InvalidFrame if the peer has exceeded a window.
+        """
+        streams = self.streams
+        for sent in frame.headers:
+            if stream := streams.get(sent.stream_id):
+                stream.receive_headers(dict(sent.headers))
+        for stream_id in frame.window_updates:
+            if stream := streams.get(stream_id):
+                stream.grow_window(frame.window_updates[stream_id])
+        for stream_id, payload in zip(frame.stream_ids[:], payloads, strict=True):
+            if stream := streams.get(stream_id):
+                stream.receive(payload)
+        for stream_id in frame.close:
+            if stream := streams.get(stream_id):
+                stream.end()
+
+    def end(self) -> None:
+        """End all streams, because the call has ended."""
+        for stream in list(self.streams.values()):
+            if not stream.ended:
+                stream.end()
+        while self._queue:
+            self._queue.popleft().writers.wake()
+
+    def _queue_frame(self) -> _QueuedFrame:
+        self._queue.append(queued := _QueuedFrame())
+        sender, self._sender = self._sender, None
+        if sender is not None and not sender.done():
+            sender.set_result(None)
+        return queued

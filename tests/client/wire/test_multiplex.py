@@ -1,0 +1,158 @@
+"""The frames and the flow control of a Multiplex call, without gRPC."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import asynccontextmanager
+from random import Random
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from magnetar.errors import InvalidFrame
+from magnetar.wire import broker_pb2 as pb
+from magnetar.wire.frames import decode_multiplex, encode_multiplex
+from magnetar.wire.multiplex import FRAME_BYTES, MAX_STREAMS, WINDOW_BYTES, Multiplexer
+
+
+@given(st.lists(st.binary(max_size=300), max_size=20))
+def test_the_codec_agrees_with_protobuf(payloads):
+    fields = {"stream_ids": range(len(payloads)), "close": [7]}
+    generated = pb.MultiplexFrame(data=b"".join(payloads), lengths=map(len, payloads), **fields)
+    data_last = (
+        pb.MultiplexFrame(lengths=map(len, payloads), **fields).SerializeToString()
+        + pb.MultiplexFrame(data=b"".join(payloads)).SerializeToString()
+    )
+
+    encoded = encode_multiplex(pb.MultiplexFrame(**fields), payloads)
+
+    assert pb.MultiplexFrame.FromString(encoded) == generated
+    for frame in (encoded, generated.SerializeToString(), data_last):
+        assert decode_multiplex(frame)[1] == payloads
+
+
+@pytest.mark.parametrize(
+    "frame",
+    [
+        b"\xff",
+        b"\x0a\x05abc",
+        pb.MultiplexFrame(data=b"abc", stream_ids=[1], lengths=[4]).SerializeToString(),
+        pb.MultiplexFrame(data=b"abc", stream_ids=[1], lengths=[1, 2]).SerializeToString(),
+        pb.MultiplexFrame(stream_ids=[1], lengths=[1]).SerializeToString(),
+    ],
+)
+def test_malformed_frames_are_refused(frame):
+    with pytest.raises(InvalidFrame):
+        decode_multiplex(frame)
+
+
+async def settle():
+    for _ in range(200):
+        await asyncio.sleep(0)
+
+
+@asynccontextmanager
+async def connected(streams):
+    """Yield two connected sides and the frames that the first has sent."""
+    one, other, sent = Multiplexer(), Multiplexer(), []
+    for stream_id in range(streams):
+        one.add(stream_id), other.add(stream_id)
+
+    async def forth(frame):
+        sent.append(frame)
+        await asyncio.sleep(0)
+        other.deliver(*decode_multiplex(frame))
+
+    async def back(frame):
+        one.deliver(*decode_multiplex(frame))
+
+    async with asyncio.timeout(60), asyncio.TaskGroup() as group:
+        tasks = [group.create_task(one.send_forever(forth))]
+        tasks.append(group.create_task(other.send_forever(back)))
+        yield one, other, sent
+        for task in tasks:
+            task.cancel()
+
+
+async def write_all(stream, payloads):
+    for payload in payloads:
+        await stream.write(payload)
+    stream.close()
+
+
+async def test_the_writes_of_many_streams_share_a_frame():
+    async with connected(100) as (one, other, sent):
+        for stream_id, stream in one.streams.items():
+            await stream.write(b"%d" % stream_id)
+
+        assert [await anext(stream) for stream in other.streams.values()] == [
+            b"%d" % stream_id for stream_id in range(100)
+        ]
+        assert len(sent) == 1
+
+
+@pytest.mark.parametrize("size", [0, 100_000])
+async def test_a_stream_that_is_not_read_stops_at_its_window_and_holds_up_no_other(size):
+    async with connected(2) as (one, other, _):
+        paused, payloads = other.streams[0], [bytes(size)] * (3 * WINDOW_BYTES // (size + 64))
+        writing = asyncio.create_task(write_all(one.streams[0], payloads))
+        await settle()
+
+        await one.streams[1].write(b"passes")
+
+        assert await anext(other.streams[1]) == b"passes"
+        assert len(paused._received) == -(-WINDOW_BYTES // (size + 64))
+        assert [payload async for payload in paused] == payloads
+        await writing
+
+
+@pytest.mark.parametrize("seed", range(3))
+async def test_each_stream_gets_all_its_payloads_in_order_before_its_end(seed):
+    random = Random(seed)
+    sizes = (0, 1, 1_000, 300_000, FRAME_BYTES + 1, WINDOW_BYTES + 1)
+    written = [
+        [bytes([number]) * size for number, size in enumerate(random.choices(sizes, k=8))]
+        for _ in range(5)
+    ]
+
+    async def read_all(stream):
+        found = []
+        async for payload in stream:
+            found.append(payload)
+            for _ in range(random.randrange(20)):
+                await asyncio.sleep(0)
+        return found
+
+    async with connected(len(written)) as (one, other, sent):
+        reading = asyncio.gather(*map(read_all, other.streams.values()))
+        await asyncio.gather(*map(write_all, one.streams.values(), written))
+
+        assert await reading == written
+        for _, payloads in map(decode_multiplex, sent):
+            assert len(payloads) <= 1 or sum(map(len, payloads)) <= FRAME_BYTES
+
+
+async def test_writers_wait_while_nothing_is_sent_and_return_when_the_call_ends():
+    side = Multiplexer()
+    writers = [
+        asyncio.create_task(write_all(side.add(stream_id), [bytes(FRAME_BYTES)] * 3))
+        for stream_id in range(4)
+    ]
+    await settle()
+    assert sum(len(queued.payloads) for queued in side._queue) == 1 + len(writers)
+
+    side.end()
+
+    await asyncio.wait_for(asyncio.gather(*writers), 60)
+
+
+async def test_a_peer_cannot_exceed_the_window_or_the_number_of_streams():
+    side = Multiplexer()
+    for stream_id in range(MAX_STREAMS):
+        side.add(stream_id)
+
+    with pytest.raises(InvalidFrame, match="too many streams"):
+        side.add(MAX_STREAMS)
+    with pytest.raises(InvalidFrame, match="exceeded its window"):
+        side.deliver(pb.MultiplexFrame(stream_ids=[0, 0]), [bytes(WINDOW_BYTES), b""])
