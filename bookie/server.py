@@ -26,6 +26,7 @@ from ledger.wire import (
     ReadRequest,
     Status,
     decode_add,
+    decode_add_batch,
     decode_message,
     encode_add_reply,
     encode_read_lac_reply,
@@ -41,6 +42,7 @@ from serverlib.histogram import SECONDS, Histogram
 
 _MAX_HANDSHAKE_FRAME_BYTES: Final = 4096
 _ADD_KIND: Final = bytes([Kind.ADD])
+_ADD_BATCH_KIND: Final = bytes([Kind.ADD_BATCH])
 
 _log = logging.getLogger(__name__)
 
@@ -140,10 +142,9 @@ class _ServerLink:
             if not self._ready:
                 self._on_handshake_frame(frame)
             elif frame[:1] == _ADD_KIND:
-                add = decode_add(frame)
-                request_id = int.from_bytes(frame[1:9], "big")
-                on_done = partial(self._reply_to_add, request_id, self._now_s())
-                self._storage.add(add, _logged(add, on_done) if self._logs_adds else on_done)
+                self._add(frame, [decode_add(frame)])
+            elif frame[:1] == _ADD_BATCH_KIND:
+                self._add(frame, decode_add_batch(frame))
             else:
                 self._dispatch(frame)
         except InvalidFrame as error:
@@ -191,6 +192,12 @@ class _ServerLink:
 
     def _on_handshake_timeout(self) -> None:
         self.refuse(Status.UNAUTHORIZED, "the client did not complete the handshake in time")
+
+    def _add(self, frame: memoryview, adds: list[AddRequest]) -> None:
+        store, reply, began_s = self._storage.add, self._reply_to_add, self._now_s()
+        for request_id, add in enumerate(adds, int.from_bytes(frame[1:9], "big")):
+            on_done = partial(reply, request_id, began_s)
+            store(add, _logged(add, on_done) if self._logs_adds else on_done)
 
     def _dispatch(self, frame: memoryview) -> None:
         request_id, message = decode_message(frame)

@@ -9,6 +9,9 @@ they fail with UNKNOWN immediately, so that the caller can try another bookie. A
 fails all pending requests with UNKNOWN. If a request times out and nothing was received in the
 meantime, the connection is considered dead and is closed.
 
+The first add in a turn of the event loop is sent alone. Further adds in the same turn share one
+frame, if the bookie supports that.
+
 A firewall may drop an idle connection and silently discard later packets. So requests sent after an
 idle period are kept until any frame arrives. If none arrives soon, they are sent again on a new
 connection. Bookies accept duplicate requests.
@@ -22,11 +25,12 @@ import logging
 import random
 from collections.abc import Callable
 from enum import Enum
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
-from ledger.handshake import NONCE_BYTES, STATE_ADDS, ClientHandshake, HandshakeState
+from ledger.handshake import ADD_BATCHES, NONCE_BYTES, STATE_ADDS, ClientHandshake, HandshakeState
 from ledger.limits import BookieClientLimits
 from ledger.wire import (
+    AddRequest,
     Kind,
     ReadLacReply,
     ReadReply,
@@ -34,6 +38,8 @@ from ledger.wire import (
     decode_add_reply,
     decode_read_lac_reply,
     decode_read_reply,
+    encode_add,
+    encode_add_batch,
     peek,
     without_state_flag,
 )
@@ -42,6 +48,10 @@ from magnetar.ids import BookieId
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address, Buffer, FrameLink, Network
 from metadata.cluster import ClusterKeys
+
+BATCH_BYTES: Final = 256 << 10
+"""The max size of the bodies in one batch of adds."""
+BATCH_ADDS: Final = 1_024
 
 _log = logging.getLogger(__name__)
 
@@ -56,9 +66,8 @@ class LinkState(Enum):
     CLOSED = "closed"
 
 
-class _PendingAdd(NamedTuple):
-    deadline_s: float
-    on_reply: Callable[[Status], None]
+_PendingAdd = tuple[float, Callable[[Status], None]]
+"""The deadline and the callback of an add. A plain tuple is much faster to create."""
 
 
 class _PendingRead(NamedTuple):
@@ -112,7 +121,11 @@ class BookieLink:
         it was idle.
         """
         self._handshake: ClientHandshake | None = None
-        self._takes_state = False
+        self._takes_state = self._takes_batches = False
+        self._batch: list[AddRequest] | None = None
+        """The unsent adds with the latest request ids, or None if no batch is being collected."""
+        self._batch_bytes = 0
+        self._batch_deadline_s = 0.0
         self.unreachable = False
         """Whether the last attempt to connect failed."""
         self._opened: asyncio.Future[None] | None = None
@@ -122,6 +135,7 @@ class BookieLink:
 
     def next_request_id(self) -> int:
         """Return the next request id. Ids are consecutive, so one reply can cover many adds."""
+        self._send_batch()
         self._request_id += 1
         return self._request_id
 
@@ -130,21 +144,41 @@ class BookieLink:
         """Whether any request is waiting for its reply."""
         return bool(self._adds or self._reads)
 
-    def submit_add(
-        self,
-        request_id: int,
-        parts: tuple[Buffer, ...],
-        size_bytes: int,
-        on_reply: Callable[[Status], None],
-    ) -> None:
+    def submit_add(self, request: AddRequest, on_reply: Callable[[Status], None]) -> None:
         """Send an add. If it cannot be sent, `on_reply` receives UNKNOWN or OVERLOADED."""
+        batch, size_bytes = self._batch, len(request.body)
+        self._batch_bytes += size_bytes
+        if batch is not None and self._batch_bytes <= BATCH_BYTES and len(batch) < BATCH_ADDS:
+            self._request_id += 1
+            self._adds[self._request_id] = self._batch_deadline_s, on_reply
+            batch.append(request)
+            return
+        request_id, loop = self.next_request_id(), asyncio.get_running_loop()
         refusal = self._refusal(size_bytes)
         if refusal is not None:
-            asyncio.get_running_loop().call_soon(on_reply, refusal)
+            loop.call_soon(on_reply, refusal)
             return
         now_s = self._clock.monotonic_s()
-        self._adds[request_id] = _PendingAdd(now_s + self._limits.add_timeout_s, on_reply)
-        self._send(parts, size_bytes, now_s)
+        deadline_s = now_s + self._limits.add_timeout_s
+        self._adds[request_id] = deadline_s, on_reply
+        if self._takes_batches and self._is_known_alive(now_s):
+            self._batch, self._batch_bytes, self._batch_deadline_s = [], 0, deadline_s
+            loop.call_soon(self._send_batch)  # runs before the link writes what follows
+        self._send(encode_add(request_id, request), size_bytes, now_s)
+
+    def _is_known_alive(self, now_s: float) -> bool:
+        """Return whether requests can be sent without keeping them for a new connection."""
+        return (
+            self.state is LinkState.READY
+            and self._probe_started_s is None
+            and now_s - self._last_received_s < self._limits.idle_s
+        )
+
+    def _send_batch(self) -> None:
+        batch, self._batch = self._batch, None
+        if batch:
+            assert self._link is not None
+            self._link.send(*encode_add_batch(self._request_id - len(batch) + 1, batch))
 
     def submit_read(
         self, request_id: int, frame: bytes, on_reply: Callable[[ReadReply], None]
@@ -256,6 +290,7 @@ class BookieLink:
         self.state, self.unreachable = LinkState.READY, False
         self._backoff_s = 0.0
         self._takes_state = bool(handshake.features & STATE_ADDS)
+        self._takes_batches = bool(handshake.features & ADD_BATCHES)
         early = self._early
         self._mark_alive()
         for parts in early:
@@ -307,7 +342,7 @@ class BookieLink:
             for add_id in range(request_id, request_id + reply.count):
                 add = adds.pop(add_id, None)
                 if add is not None:
-                    add.on_reply(status)
+                    add[1](status)
             return
         read = self._reads.pop(request_id, None)
         if kind == Kind.READ_REPLY:
@@ -333,10 +368,12 @@ class BookieLink:
         expired = False
         while self._adds:
             request_id = next(iter(self._adds))
-            if self._adds[request_id].deadline_s > now_s:
+            deadline_s, on_reply = self._adds[request_id]
+            if deadline_s > now_s:
                 break
             expired = True
-            self._adds.pop(request_id).on_reply(Status.UNKNOWN)
+            del self._adds[request_id]
+            on_reply(Status.UNKNOWN)
         while self._reads:
             request_id = next(iter(self._reads))
             if self._reads[request_id].deadline_s > now_s:
@@ -380,7 +417,7 @@ class BookieLink:
 
     def _drop(self) -> None:
         self._connection += 1
-        link, self._link = self._link, None
+        link, self._link, self._batch = self._link, None, None
         if link is not None:
             link.close()
         opened, self._opened, self._handshake = self._opened, None, None
@@ -394,8 +431,8 @@ class BookieLink:
         adds, self._adds = self._adds, {}
         reads, self._reads = self._reads, {}
         soon = asyncio.get_running_loop().call_soon
-        for add in adds.values():
-            soon(add.on_reply, Status.UNKNOWN)
+        for _, on_reply in adds.values():
+            soon(on_reply, Status.UNKNOWN)
         for read in reads.values():
             soon(_fail_read, read)
 

@@ -17,7 +17,6 @@ from ledger.wire import (
     ReadReply,
     ReadRequest,
     Status,
-    encode_add,
     encode_read,
     encode_read_lac,
 )
@@ -60,9 +59,7 @@ class FramedBookieClient:
         self, bookie: BookieId, request: AddRequest, on_reply: Callable[[Status], None]
     ) -> None:
         link = self._links.get(bookie) or self._open(bookie)
-        request_id = link.next_request_id()
-        header, body = encode_add(request_id, request)
-        link.submit_add(request_id, (header, body), len(body), on_reply)
+        link.submit_add(request, on_reply)
         if self._sweeper is None:
             self._schedule_sweep()
 

@@ -39,7 +39,9 @@ STATE_ADDS: Final = 1
 
 Topic state includes consumers' acknowledgements. A bookie reserves disk space for these adds.
 """
-FEATURES: Final = STATE_ADDS
+ADD_BATCHES: Final = 2
+"""The handshake feature bit for ADD_BATCH frames. It implies `STATE_ADDS`."""
+FEATURES: Final = STATE_ADDS | ADD_BATCHES
 """The optional protocol features that this version supports, as a bit mask.
 
 A connection uses only the features that both sides support.

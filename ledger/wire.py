@@ -3,6 +3,9 @@
     frame body   u8 kind | u64 request id | payload            all integers big-endian
     ADD          u64 ledger | i64 entry | i64 LAC | u8 flags | u32 digest | body
                  flags: 1 recovery, 2 state (only on links that agreed on it, see the handshake)
+    ADD_BATCH    u32 count | count x (u64 ledger | i64 entry | i64 LAC | u8 flags | u32 digest |
+                 u32 length) | bodies       `count` adds with consecutive request ids; only on
+                 links that agreed on it
     ADD_REPLY    u8 status | u32 count      covers `count` adds from the request id on
     READ         u64 ledger | i64 first entry | u32 max entries | u32 max bytes | u8 flags
     READ_REPLY   u8 status | u32 count | count x
@@ -18,7 +21,7 @@ Every decoder raises InvalidFrame on malformed bytes.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
 from typing import Final
@@ -50,6 +53,7 @@ class Kind(IntEnum):
     READ_REPLY = 19
     READ_LAC = 20
     READ_LAC_REPLY = 21
+    ADD_BATCH = 22
 
 
 class Status(IntEnum):
@@ -77,6 +81,8 @@ NEGATIVES: Final = frozenset((Status.NO_ENTRY, Status.NO_LEDGER))
 
 _HEADER = struct.Struct(">BQ")
 _ADD = struct.Struct(">BQQqqBI")
+_ADD_BATCH = struct.Struct(">BQI")
+_BATCHED_ADD = struct.Struct(">QqqBII")
 _ADD_REPLY = struct.Struct(">BQBI")
 _READ = struct.Struct(">BQQqIIB")
 _READ_REPLY = struct.Struct(">BQBI")
@@ -252,20 +258,61 @@ def decode_add(frame: memoryview) -> AddRequest:
             f"invalid ADD frame: expected at least {_ADD.size} bytes, got {len(frame)}"
         )
     _, _, ledger_id, entry_id, confirmed, flags, digest = _ADD.unpack_from(frame)
+    return _checked_add(ledger_id, entry_id, confirmed, flags, digest, frame[_ADD.size :])
+
+
+def encode_add_batch(first_request_id: int, requests: Sequence[AddRequest]) -> list[Buffer]:
+    """Encode adds as the parts of one frame, without copying the bodies."""
+    pack = _BATCHED_ADD.pack
+    headers = [
+        pack(
+            one.ledger_id,
+            one.entry_id,
+            one.last_add_confirmed,
+            one.recovery * _RECOVERY_FLAG | one.state * _STATE_FLAG,
+            one.digest,
+            len(one.body),
+        )
+        for one in requests
+    ]
+    head = _ADD_BATCH.pack(Kind.ADD_BATCH, first_request_id, len(requests))
+    return [head + b"".join(headers), *[one.body for one in requests]]
+
+
+def decode_add_batch(frame: memoryview) -> list[AddRequest]:
+    """Decode a batch of adds, each as `decode_add` does."""
+    count = _ADD_BATCH.unpack_from(frame)[2] if len(frame) >= _ADD_BATCH.size else 0
+    at = _ADD_BATCH.size + count * _BATCHED_ADD.size
+    if not count or at > len(frame):
+        raise InvalidFrame(
+            f"invalid ADD_BATCH frame: {len(frame)} bytes cannot hold a batch of {count} adds"
+        )
+    requests = [
+        _checked_add(ledger_id, entry_id, confirmed, flags, digest, frame[at : (at := at + length)])
+        for ledger_id, entry_id, confirmed, flags, digest, length in _BATCHED_ADD.iter_unpack(
+            frame[_ADD_BATCH.size : _ADD_BATCH.size + count * _BATCHED_ADD.size]
+        )
+    ]
+    if at != len(frame):
+        raise InvalidFrame(f"invalid ADD_BATCH frame: expected {at} bytes, got {len(frame)}")
+    return requests
+
+
+def _checked_add(
+    ledger_id: LedgerId,
+    entry_id: EntryId,
+    confirmed: EntryId,
+    flags: int,
+    digest: int,
+    body: memoryview,
+) -> AddRequest:
     if entry_id < 0 or not -1 <= confirmed < entry_id or flags & ~(_RECOVERY_FLAG | _STATE_FLAG):
         raise InvalidFrame(
             f"invalid ADD frame: a field is out of range (entry id {entry_id}, last add confirmed"
             f" {confirmed}, flags {flags})"
         )
-    return AddRequest(
-        ledger_id,
-        entry_id,
-        confirmed,
-        bool(flags & _RECOVERY_FLAG),
-        frame[_ADD.size :],
-        digest,
-        bool(flags & _STATE_FLAG),
-    )
+    recovery, state = flags & _RECOVERY_FLAG != 0, flags & _STATE_FLAG != 0
+    return AddRequest(ledger_id, entry_id, confirmed, recovery, body, digest, state)
 
 
 def encode_add_reply(first_request_id: int, status: Status, count: int = 1) -> bytes:
@@ -398,7 +445,7 @@ _DECODERS: Final[dict[int, Callable[[memoryview], Message]]] = {
 
 
 def decode_message(frame: memoryview) -> tuple[int, Message]:
-    """Decode any frame other than a handshake frame, and return its request id and message."""
+    """Decode a frame that holds one request or reply, and return its request id and message."""
     kind, request_id = peek(frame)
     decoder = _DECODERS.get(kind)
     if decoder is None:

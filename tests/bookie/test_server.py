@@ -25,6 +25,7 @@ from ledger.wire import (
     Status,
     decode_message,
     encode_add,
+    encode_add_batch,
     encode_read,
     encode_read_lac,
     peek,
@@ -304,3 +305,19 @@ async def test_truncated_requests_are_bad_requests(kind: Kind) -> None:
         on_frame(memoryview(bytes([kind]) + bytes(11)))
         assert link.closed
         assert it.storage.serving
+
+
+async def test_each_add_of_a_batch_gets_its_own_status() -> None:
+    async with serving() as (_, server):
+        client = await connect(server)
+        adds = [request(number, lac=number - 1) for number in range(3)]
+        adds[1].digest ^= 1
+
+        client.sender.send(*encode_add_batch(7, adds))
+
+        await client.until("3")
+        assert {number: reply.status for number, reply in client.replies.items()} == {
+            7: Status.OK,
+            8: Status.BAD_REQUEST,
+            9: Status.OK,
+        }

@@ -21,6 +21,7 @@ from ledger.wire import (
     ReadRequest,
     Status,
     StoredEntry,
+    decode_add_batch,
     decode_message,
     encode_add_reply,
     encode_read_lac_reply,
@@ -55,6 +56,7 @@ class ScriptedBookie:
         self.storage = MemoryBookie()
         self.refuse = self.mute = self.coalesce = False
         self.links: list[Link] = []
+        self.kinds: list[int] = []
         self.held: list[tuple[int, Status]] = []
 
     async def connect(
@@ -74,7 +76,7 @@ class ScriptedBookie:
         raise NotImplementedError
 
     def serve(self, frame: bytes, link: Link) -> None:
-        kind, _ = peek(memoryview(frame))
+        kind, first_id = peek(memoryview(frame))
         if link.handshake.state is not HandshakeState.READY:
             step = link.handshake.receive(memoryview(frame))
             if step.reply is not None:
@@ -84,7 +86,15 @@ class ScriptedBookie:
             return
         if self.mute:
             return
-        request_id, message = decode_message(memoryview(frame))
+        self.kinds.append(kind)
+        if kind == Kind.ADD_BATCH:
+            assert link.handshake.features & handshake.ADD_BATCHES
+            for request_id, add in enumerate(decode_add_batch(memoryview(frame)), first_id):
+                self._respond(request_id, add, link)
+        else:
+            self._respond(*decode_message(memoryview(frame)), link)
+
+    def _respond(self, request_id: int, message: object, link: Link) -> None:
         if isinstance(message, AddRequest):
             status = self.storage.add(message)
             if self.coalesce:
@@ -94,9 +104,9 @@ class ScriptedBookie:
         elif isinstance(message, ReadRequest):
             reply = self.storage.read(message)
             link.deliver(b"".join(bytes(p) for p in encode_read_reply(request_id, reply)))
-        elif isinstance(message, ReadLacRequest):
+        else:
+            assert isinstance(message, ReadLacRequest)
             link.deliver(encode_read_lac_reply(request_id, self.storage.read_lac(message)))
-        assert kind in (Kind.ADD, Kind.READ, Kind.READ_LAC)
 
 
 class Link:
@@ -372,3 +382,60 @@ async def test_a_bookie_that_knows_no_state_adds_is_sent_plain_ones(
         assert [add.state for add in added] == [marked, marked]
         assert all(add.verify() for add in added)
         await calls.close()
+
+
+def numbered_add(number: int, size: int = 1) -> AddRequest:
+    return AddRequest.make(LEDGER, EntryId(number), EntryId(-1), bytes([number % 256]) * size)
+
+
+@pytest.mark.parametrize(
+    ("features", "size", "frames"),
+    [
+        (handshake.FEATURES, 1_000, 2),
+        (handshake.FEATURES, 100_000, 67),
+        (handshake.STATE_ADDS, 1, 100),
+    ],
+)
+async def test_the_adds_of_one_turn_share_frames_if_the_bookie_supports_that(
+    monkeypatch, features, size, frames
+):
+    monkeypatch.setattr(handshake, "FEATURES", features)
+    bookie = ScriptedBookie()
+    calls, adds = client(bookie), [numbered_add(number, size) for number in range(100)]
+    await calls.read_lac(K1, ReadLacRequest(LEDGER))
+    bookie.kinds.clear()
+
+    assert await asyncio.gather(*(calls.add(K1, one) for one in adds)) == [Status.OK] * 100
+
+    assert len(bookie.kinds) == frames
+    stored = await calls.read(K1, ReadRequest(LEDGER, EntryId(0), 100, 1 << 30))
+    assert [entry.body for entry in stored.entries] == [one.body for one in adds]
+    await calls.close()
+
+
+async def test_a_fence_stays_between_the_adds_around_it():
+    calls = client(ScriptedBookie())
+    await calls.read_lac(K1, ReadLacRequest(LEDGER))
+
+    outcomes = await asyncio.gather(
+        *(calls.add(K1, numbered_add(number)) for number in range(3)),
+        calls.read_lac(K1, ReadLacRequest(LEDGER, fence=True)),
+        *(calls.add(K1, numbered_add(number)) for number in range(3, 6)),
+    )
+
+    assert outcomes.pop(3).last_entry_id == 2
+    assert outcomes == [Status.OK] * 3 + [Status.FENCED] * 3
+    await calls.close()
+
+
+async def test_batched_adds_fail_once_if_the_link_closes_before_they_are_sent():
+    calls, statuses = client(ScriptedBookie()), []
+    await calls.read_lac(K1, ReadLacRequest(LEDGER))
+    for number in range(3):
+        calls.add_nowait(K1, numbered_add(number), statuses.append)
+
+    await calls.close()
+
+    for _ in range(10):
+        await asyncio.sleep(0)
+    assert statuses == [Status.UNKNOWN] * 3

@@ -155,3 +155,25 @@ def test_a_read_reply_with_a_gap_is_refused() -> None:
     frame = b"".join(bytes(part) for part in wire.encode_read_reply(1, reply))
     with pytest.raises(InvalidFrame):
         wire.decode_read_reply(memoryview(frame))
+
+
+def batch_frame() -> tuple[list[AddRequest], bytes]:
+    state = AddRequest.make(LedgerId(8), EntryId(0), EntryId(-1), b"state", state=True)
+    adds = [add(), add(b"", recovery=True), state]
+    return adds, b"".join(wire.encode_add_batch(9, adds))
+
+
+def test_the_golden_frame_of_a_batch_of_adds_never_changes() -> None:
+    adds, frame = batch_frame()
+
+    assert frame.hex() == GOLDEN.with_name("bookie_add_batch.txt").read_text().strip()
+    assert wire.decode_add_batch(memoryview(frame)) == adds
+
+
+def test_a_batch_of_adds_with_missing_or_extra_bytes_is_rejected() -> None:
+    _, frame = batch_frame()
+    empty = b"".join(wire.encode_add_batch(9, []))
+
+    for wrong in (*(frame[:end] for end in range(len(frame))), frame + b"x", empty):
+        with pytest.raises(InvalidFrame):
+            wire.decode_add_batch(memoryview(wrong))
