@@ -39,6 +39,7 @@ id is split into three parts, so that no list of children approaches the packet 
 from __future__ import annotations
 
 import zlib
+from functools import lru_cache
 from hashlib import blake2b
 from typing import Final
 from urllib.parse import quote, unquote
@@ -217,6 +218,7 @@ def is_leaf(path: str) -> bool:
     return any(path.startswith(top) and path.count("/") == depth for top, depth in _LEAVES)
 
 
+@lru_cache(1_024)  # loading a topic needs its path about twenty times
 def _topic_part(name: str) -> str:
     tenant_name, namespace_name, local = split_topic(name)
     bucket = zlib.crc32(local.encode()) & 0xFF

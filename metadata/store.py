@@ -16,6 +16,7 @@ and fires every watch. Callers must then recreate their ephemeral nodes.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import Enum
@@ -23,6 +24,8 @@ from typing import Final, Protocol
 
 from magnetar.errors import InvalidArgument, NotFound
 
+_PLAIN_PATH: Final = re.compile(r"(/(?!\.\.?(/|$))[ -.0-~]+)+")
+"""Matches the valid paths that are ASCII, much faster than the checks that name a problem."""
 MAX_VALUE_BYTES: Final = 1_000_000
 """Maximum size of a node's value; ZooKeeper refuses packets above 1 MiB."""
 
@@ -136,7 +139,7 @@ class MetadataStore(Protocol):
 
 def check_path(path: str) -> None:
     """Raise InvalidArgument unless `path` is `/` or `/name/name`, with plain names."""
-    if path == "/":
+    if path == "/" or _PLAIN_PATH.fullmatch(path):
         return
     parts = path.split("/")
     if parts[0] or len(parts) < 2 or any(part in ("", ".", "..") for part in parts[1:]):

@@ -156,6 +156,7 @@ class ZooKeeperServer:
     def pause(self) -> None:
         """Pause the process, which leaves all connections open."""
         os.kill(self.pid, signal.SIGSTOP)
+        os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)  # all its threads
 
     def resume(self) -> None:
         os.kill(self.pid, signal.SIGCONT)

@@ -23,7 +23,7 @@ import logging
 import socket
 import ssl
 import threading
-from collections.abc import Callable, Collection
+from collections.abc import AsyncIterator, Callable, Collection
 from functools import partial
 from typing import Any, Final
 
@@ -59,7 +59,8 @@ from metadata.tree import check_version
 from metadata.zookeeper.kazoo_batches import KazooBatches
 from metadata.zookeeper.kazoo_links import KazooLinks
 from metadata.zookeeper.kazoo_tls import KazooTls
-from metadata.zookeeper.kazoo_window import KazooWindow
+from metadata.zookeeper.kazoo_window import KazooWindow, Settle
+from metadata.zookeeper.write_batches import Write, WriteBatches
 
 HEARTBEATS_PER_TIMEOUT: Final = 6
 MIN_CALL_TIMEOUT_S: Final = 2.0
@@ -179,6 +180,8 @@ class ZooKeeperStore:
         self._links = KazooLinks(
             client, clock, lambda: self._timeout_s, self._negotiated, ForceRetryError
         )
+        self._writes = WriteBatches(self._window, client.transaction)
+        self._reading: set[tuple[object, str]] = set()
         self._reads: SharedCalls[tuple[object, str], Any] = SharedCalls()
         self._session_id = 0
         self._state = SessionState.SUSPENDED
@@ -309,16 +312,14 @@ class ZooKeeperStore:
         check_path(path)
         check_value(path, value)
         check_version(version)
-        if guard is None:
-            await self._call(lambda full: self._client.set_async(full, value, version), path)
-            return version + 1
-        guard_path, current = self._full(guard.path), guard.version
+        full = self._full(path)
 
-        def steps(transaction: Any, full: str) -> None:
-            transaction.check(guard_path, current)
+        def steps(transaction: Any) -> None:
+            if guard is not None:
+                transaction.check(self._full(guard.path), guard.version)
             transaction.set_data(full, value, version)
 
-        await self._transact(steps, path)
+        await self._transact(steps, path, len(value))
         return version + 1
 
     async def delete(
@@ -333,13 +334,12 @@ class ZooKeeperStore:
         if guard is None:
             await self._call(lambda full: self._client.delete_async(full, expected), path)
             return
-        guard_path, current = self._full(guard.path), guard.version
 
-        def steps(transaction: Any, full: str) -> None:
-            transaction.set_data(guard_path, b"", current)
-            transaction.delete(full, expected)
+        def steps(transaction: Any) -> None:
+            transaction.set_data(self._full(guard.path), b"", guard.version)
+            transaction.delete(self._full(path), expected)
 
-        await self._transact(steps, path)
+        await self._transact(steps, path, 0)
 
     async def restrict(self, path: str, users: Collection[str | Subject]) -> bool:
         """Set a node's ACL so that only the given users have access.
@@ -402,7 +402,7 @@ class ZooKeeperStore:
         self._listeners.clear()
         self._watches.clear()
         self._armed.clear()
-        self._window.fail(kazoo_errors.ConnectionClosedError)
+        self._fail_unsent(kazoo_errors.ConnectionClosedError)
         self._ready.set()
         if self._heartbeat_task is not None:
             self._heartbeat_task.cancel()
@@ -432,37 +432,69 @@ class ZooKeeperStore:
         """
         check_path(path)
         try:
-            return await self._call(begin, path, shared=True)
+            return await self._shared_call(begin, path)
         except NotFound:
-            await self._call(self._client.sync_async, "/", shared=True)
-            return await self._call(begin, path, shared=True)
+            await self._shared_call(self._client.sync_async, "/")
+            return await self._shared_call(begin, path)
 
-    async def _transact(self, steps: Callable[[Any, str], None], path: str) -> None:
-        """Run `steps` as one transaction. Raises the error of the step that failed."""
+    async def _shared_call(self, begin: Callable[[str], Any], path: str) -> Any:
+        key = begin, path
+        if key in self._reading:
+            async with self._timeout():
+                return await self._reads.join_next(key, partial(self._call, begin, path))
+        self._reading.add(key)  # most reads have no rival, and sharing costs a task
+        try:
+            return await self._call(begin, path)
+        finally:
+            self._reading.remove(key)
 
-        def begin(full: str) -> Any:
-            transaction = self._client.transaction()
-            steps(transaction, full)
-            return transaction.commit_async()
-
-        for outcome in await self._call(begin, path):
+    async def _transact(self, steps: Callable[[Any], None], path: str, size_bytes: int) -> None:
+        """Run `steps` atomically. Raises the error of the step that failed."""
+        timeout_s = await self._connected()
+        response, settle = self._new_response(path)
+        self._writes.submit(Write(steps, size_bytes + 2 * len(self._full(path)), response, settle))
+        for outcome in await self._within(response, timeout_s):
             if isinstance(outcome, Exception) and not isinstance(outcome, _NOT_THE_CAUSE):
                 raise translate(outcome, path)
 
-    async def _call(self, begin: Callable[[str], Any], path: str, *, shared: bool = False) -> Any:
-        timeout_s = max(self._timeout_s, MIN_CALL_TIMEOUT_S)
+    async def _call(self, begin: Callable[[str], Any], path: str) -> Any:
+        timeout_s = await self._connected()
+        return await self._within(self._request(begin, self._full(path)), timeout_s)
 
-        async def request() -> Any:
-            await self._wait_connected()
-            return await self._request(begin, self._full(path))
+    @property
+    def _call_timeout_s(self) -> float:
+        return max(self._timeout_s, MIN_CALL_TIMEOUT_S)
 
+    def _no_response(self) -> ConnectionLoss:
+        return ConnectionLoss(f"no response from ZooKeeper in {self._call_timeout_s:g} s")
+
+    @contextlib.asynccontextmanager
+    async def _timeout(self) -> AsyncIterator[None]:
         try:
-            async with asyncio.timeout(timeout_s):
-                return await (
-                    self._reads.join_next((begin, path), request) if shared else request()
-                )
+            async with asyncio.timeout(self._call_timeout_s):
+                yield
         except TimeoutError:
-            raise ConnectionLoss(f"no response from ZooKeeper in {timeout_s:g} s") from None
+            raise self._no_response() from None
+
+    async def _connected(self) -> float:
+        """Wait until the session is connected, and return the rest of the call's timeout."""
+        if self._state is SessionState.CONNECTED and not self._closed:
+            return self._call_timeout_s
+        deadline_s = self._clock.monotonic_s() + self._call_timeout_s
+        async with self._timeout():
+            await self._wait_connected()
+        return deadline_s - self._clock.monotonic_s()
+
+    async def _within(self, response: asyncio.Future[Any], timeout_s: float) -> Any:
+        def expire() -> None:
+            if not response.done():
+                response.set_exception(self._no_response())
+
+        timer = response.get_loop().call_later(timeout_s, expire)  # cheaper than asyncio.timeout
+        try:
+            return await response
+        finally:
+            timer.cancel()
 
     async def _wait_connected(self) -> None:
         while not self._closed and self._state is not SessionState.CONNECTED:
@@ -472,36 +504,37 @@ class ZooKeeperStore:
         if self._closed:
             raise AlreadyClosed("the metadata session is closed")
 
-    async def _request(
+    def _request(
         self, begin: Callable[[str], Any], full: str, *, is_heartbeat: bool = False
-    ) -> Any:
-        """Pass a request to kazoo and return its result.
+    ) -> asyncio.Future[Any]:
+        """Pass a request to kazoo and return the future of its result."""
+        response, settle = self._new_response(full)
+        send = partial(begin, full)
+        if is_heartbeat:
+            self._window.send_now(send, settle)
+        else:
+            self._window.submit(send, settle, is_wanted=lambda: not response.done())
+        return response
 
-        A response also proves that the session was alive when the request was sent.
+    def _new_response(self, path: str) -> tuple[asyncio.Future[Any], Settle]:
+        """Return the future for a request that is about to be queued, and its callback.
+
+        A response also proves that the session was alive when the request was queued.
         """
         response: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-        sent_s = 0.0
-
-        def send() -> Any:
-            nonlocal sent_s
-            sent_s = self._clock.monotonic_s()
-            return begin(full)
+        queued_s = self._clock.monotonic_s()
 
         def settle(value: Any, error: BaseException | None) -> None:
             if error is None or isinstance(error, _PROOFS):
-                self._proof_s = max(self._proof_s, sent_s)
+                self._proof_s = max(self._proof_s, queued_s)
             if response.done():
                 return
             if error is None:
                 response.set_result(value)
             else:
-                response.set_exception(translate(error, full))
+                response.set_exception(translate(error, path))
 
-        if is_heartbeat:
-            self._window.send_now(send, settle)
-        else:
-            self._window.submit(send, settle, is_wanted=lambda: not response.done())
-        return await response
+        return response, settle
 
     def _full(self, path: str) -> str:
         return path if not self.chroot else self.chroot + ("" if path == "/" else path)
@@ -599,8 +632,12 @@ class ZooKeeperStore:
         self._ready.clear()
         if state is SessionState.LOST:
             self._ready.set()
-            self._window.fail(kazoo_errors.SessionExpiredError)
+            self._fail_unsent(kazoo_errors.SessionExpiredError)
         self._listeners.fire(state)
+
+    def _fail_unsent(self, make_error: Callable[[], BaseException]) -> None:
+        self._writes.fail(make_error())
+        self._window.fail(make_error)
 
     async def _send_heartbeats(self) -> None:
         """Send heartbeats, and drop the connection if the server stops responding."""

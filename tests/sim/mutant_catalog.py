@@ -293,7 +293,7 @@ CATALOG: tuple[Mutant, ...] = (
         "R8: after the metadata were set back, recovery reads only their ensemble",
         (
             "ledger/driver.py",
-            "        if metadata.ledger_id >= (await self._restorations.read()).end:\n",
+            "        if metadata.ledger_id >= restorations.end:\n",
             "        if metadata.ledger_id >= 0:\n",
         ),
         workload="log",

@@ -10,14 +10,14 @@ from collections.abc import AsyncIterator, Iterator
 import pytest
 from kazoo.client import KazooClient
 
-from magnetar.errors import ConnectionFailed, ConnectionLoss, NotFound
+from magnetar.errors import BadVersion, ConnectionFailed, ConnectionLoss, NotFound
 from magnetar.ids import BookieId
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address
 from metadata.bookies import BookieRegistration, BookieRepository
 from metadata.cas import put_settled
 from metadata.open import open_store
-from metadata.store import SessionState
+from metadata.store import Guard, SessionState
 from metadata.zookeeper.store import ZooKeeperStore
 from tests.metadata.memory_network import MemoryNetwork
 from tests.metadata.waiting import Signal, States
@@ -240,3 +240,48 @@ async def test_many_large_responses_arrive_whole_and_in_order(store: ZooKeeperSt
     found = await asyncio.gather(*(store.get(f"/{len(one)}") for one in values))
 
     assert [one.value for one in found] == values
+
+
+async def test_concurrent_writes_share_requests(store: ZooKeeperStore) -> None:
+    names = [f"/{number}" for number in range(200)]
+    await asyncio.gather(*(store.create(name, b"") for name in names))
+    before = store._client._connection._xid
+
+    await asyncio.gather(*(store.put(name, name.encode(), 0) for name in names))
+
+    assert store._client._connection._xid - before < 20
+    assert [(await store.get(name)).value.decode() for name in names] == names
+
+
+async def test_a_refused_write_does_not_affect_the_others_of_its_batch(
+    store: ZooKeeperStore,
+) -> None:
+    await asyncio.gather(*(store.create(f"/{number}", b"") for number in range(30)))
+    large = bytes(600_000)
+    writes = [
+        *(store.put(f"/{number}", b"new", 0) for number in range(20)),
+        store.put("/10", b"second", 0),
+        store.put("/absent", b"", 0),
+        store.put("/20", b"", 0, Guard("/0", 7)),
+        *(store.put(f"/{number}", large, 0) for number in range(21, 30)),
+    ]
+
+    outcomes = await asyncio.gather(*writes, return_exceptions=True)
+
+    assert [type(one) for one in outcomes] == (
+        [int] * 20 + [BadVersion, NotFound, BadVersion] + [int] * 9
+    )
+    values = [(await store.get(f"/{number}")).value for number in range(30)]
+    assert values == [b"new"] * 20 + [b""] + [large] * 9
+
+
+async def test_a_write_that_is_cancelled_while_it_waits_for_a_batch_is_not_sent(
+    store: ZooKeeperStore,
+) -> None:
+    await asyncio.gather(*(store.create(f"/{number}", b"") for number in range(10)))
+    writes = [asyncio.create_task(store.put(f"/{number}", b"new", 0)) for number in range(10)]
+    asyncio.get_running_loop().call_soon(writes[8].cancel)
+
+    await asyncio.wait(writes)
+
+    assert [(await store.get(f"/{number}")).version for number in (7, 8, 9)] == [1, 0, 1]
