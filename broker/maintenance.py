@@ -33,6 +33,8 @@ Exclusive dispatch promises that only one consumer receives the messages. It mus
 session expires, because another broker may then serve the topic too.
 """
 MAINTAINED_AT_ONCE: Final = 64
+MAX_POSTPONED_S: Final = 60
+"""How long periodic maintenance may wait while many topics are loading, as in a takeover."""
 
 _log = logging.getLogger(__name__)
 
@@ -144,6 +146,10 @@ class Maintenance:
     async def _maintain_forever(self) -> None:
         for turn in count():
             await self._clock.sleep(self._limits.maintenance_interval_s)
+            for _ in range(MAX_POSTPONED_S):
+                if not self._registry.is_loading_many():
+                    break
+                await self._clock.sleep(1)
             now_s, topics = self._clock.monotonic_s(), self._registry.all()
             stride = 1 + len(topics) // self._limits.maintained_unused_topics
             for number, topic in enumerate(topics):

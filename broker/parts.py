@@ -11,6 +11,7 @@ from broker.access.rules import PRODUCE, Resource
 from broker.api import Principal
 from broker.balance.arrivals import Arrivals
 from broker.balance.balancer import Balancer
+from broker.balance.peer import delegate_takeover
 from broker.catalog.topic_catalog import TopicCatalog
 from broker.catalog.topic_deletion import TopicDeletion
 from broker.catalog.topic_lifecycle import TopicLifecycle
@@ -138,8 +139,9 @@ class BrokerParts:
         self.registry = registry = TopicRegistry(self._load, limits)
         self.takeovers = TakeoverWatch(store, self.topic_records, registry, directory)
         self.cut_off = CutOffWatch(store, directory.all, probe, clock, random, registry.abandon_all)
+        delegate = partial(delegate_takeover, context.connect)
         self.ownership = Ownership(
-            me, self.membership.brokers, directory, placement, probe, clock, limits
+            me, self.membership.brokers, directory, placement, probe, delegate, clock, limits
         )
         self.memory_topics = MemoryTopics(
             me,
@@ -235,6 +237,7 @@ class BrokerParts:
             self._arrivals,
             self.claims,
             context.connect,
+            self.locator.take_over,
             context.clock,
             context.settings,
         )
@@ -261,7 +264,9 @@ class BrokerParts:
     def _build_monitoring(self, context: BrokerContext) -> None:
         store, clock, settings = context.store, context.clock, context.settings
         rate = settings.limits.administration.inventory_reads_per_second
-        self.inventory = TopicInventory(store, self.directory, settings.broker_id, clock, rate)
+        self.inventory = TopicInventory(
+            store, self.directory, settings.broker_id, clock, rate, self.registry.is_loading_many
+        )
         self.history = BrokerHistory(self.registry, self.inventory, clock)
         self.departures = Departures(self.directory, clock)
         self.ledger_census = LedgerCensus(LedgerRepository(store), clock)

@@ -70,6 +70,26 @@ class TopicLocator:
         relay = decision.verdict is Verdict.RELAY
         return LookupResult(str(decision.broker.address), name.full, relay)
 
+    async def take_over(self, topic: str, owner_address: str) -> None:
+        """Start to take a topic over from its owner, if this broker cannot reach that one either.
+
+        Raises NotOwner if this broker does not take the topic.
+        """
+        name = TopicName.parse(topic)
+        self.membership.check_serving()
+        if name.persistent and not self._has(name):
+            record = await self._unpartitioned_record(name, create=False, must_exist=True)
+            decision = await self.ownership.for_lookup(
+                name.full, record.owner, owner_address, delegated=True
+            )
+            if decision.verdict is Verdict.HERE and not self._has(name):
+                self.registry.start_loading(name.full, decision)
+        if not self._has(name):
+            raise NotOwner(f"this broker does not take {name.full} over from {owner_address}")
+
+    def _has(self, name: TopicName) -> bool:
+        return self.registry.get(name.full) is not None or self.registry.is_loading(name.full)
+
     async def owner_address(self, name: TopicName) -> Address | None:
         """Return the address of the topic's owner, or None if this broker should serve it."""
         if not name.persistent:
@@ -93,7 +113,7 @@ class TopicLocator:
             return found
         if not name.persistent:
             return await self.memory_topics.topic(name, create=create and not must_exist)
-        if name.full in self.arrivals.tasks:
+        if name.full in self.arrivals.tasks or self.registry.is_taking_over(name.full):
             return await self.registry.obtain(name.full)  # loading checks the record anyway
         record = await self._unpartitioned_record(name, create, must_exist)
         decision = await self.ownership.for_opening(record.owner)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
 
@@ -50,6 +51,7 @@ class Balancer:
         arrivals: Arrivals,
         claims: Claims,
         connect: Connect,
+        take_over: Callable[[str, str], Awaitable[None]],
         clock: Clock,
         settings: BrokerSettings,
     ) -> None:
@@ -58,6 +60,7 @@ class Balancer:
         self._registry = registry
         self._claims = claims
         self._connect = connect
+        self._take_over = take_over
         self._clock = clock
         self._broker_id = me = settings.broker_id
         self._limits = limits = settings.limits.balance
@@ -130,10 +133,17 @@ class Balancer:
         return await report(self._broker_id, self._registry.all(), self._clock, self._limits)
 
     async def expect(self, topic: str) -> None:
+        self._check_takes_topics()
+        await self.arrivals.expect(topic)
+
+    async def take_over(self, topic: str, owner_address: str) -> None:
+        self._check_takes_topics()
+        await self._take_over(topic, owner_address)
+
+    def _check_takes_topics(self) -> None:
         self._membership.me()
         if self._membership.draining:
             raise ResourceInUse(f"{self._broker_id} is draining and takes no topics")
-        await self.arrivals.expect(topic)
 
     async def hand_off(self, topic: str, target_id: str) -> None:
         found = self._registry.get(topic)

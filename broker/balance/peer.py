@@ -6,6 +6,8 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Protocol
 
+from broker.access.context import acting_as
+from broker.api import SYSTEM
 from magnetar.admin.values import BrokerLoad
 from magnetar.errors import ConnectionFailed, MagnetarError
 from metadata.brokers import BrokerRegistration
@@ -22,11 +24,22 @@ class Peer(Protocol):
     async def hand_off(self, topic: str, target_id: str) -> None:
         """Move one of this broker's topics to the broker `target_id`."""
 
+    async def take_over(self, topic: str, owner_address: str) -> None:
+        """Start to take a topic from its unreachable owner. Raise an error to refuse the topic."""
+
     async def drain(self, draining: bool) -> int:
         """Start or stop draining, and return the number of topics that the broker still has."""
 
 
 Connect = Callable[[BrokerRegistration], Peer]
+
+
+async def delegate_takeover(
+    connect: Connect, broker: BrokerRegistration, topic: str, owner_address: str
+) -> None:
+    """Call `take_over` as the cluster, since the client whose lookup led to it may not."""
+    with acting_as(SYSTEM):
+        await connect(broker).take_over(topic, owner_address)
 
 
 def unreachable(broker: BrokerRegistration) -> Peer:

@@ -39,6 +39,8 @@ LISTING_PAUSE_FACTOR: Final = 20
 RELIST_S: Final = 600.0
 """The longest time between two listings of a namespace, in case a notification was lost."""
 RETRY_S: Final = 1.0
+BUSY_PAUSE_S: Final = 2.0
+"""The pause between reads while the broker has more urgent work, such as a takeover."""
 SETTLE_S: Final = 0.25
 
 _log = logging.getLogger(__name__)
@@ -73,6 +75,7 @@ class TopicInventory:
         broker_id: str,
         clock: Clock,
         reads_per_second: float,
+        is_busy: Callable[[], bool] = lambda: False,
     ) -> None:
         self._tenants = TenantRepository(store)
         self._namespaces = NamespaceRepository(store)
@@ -83,6 +86,7 @@ class TopicInventory:
         self._broker_id = broker_id
         self._clock = clock
         self._reads_per_second = reads_per_second
+        self._is_busy = is_busy
         self._root = _Node("", self._tenants.watch_list, self._read_tenants)
         self._unwatched: dict[_Node, None] = {}
         self._stale: dict[_Node, None] = {}
@@ -125,7 +129,9 @@ class TopicInventory:
                     del self._unwatched[node]
                     node.cancel = node.watch(partial(self._changed, node))
                     self._stale[node] = None
-                if self._stale:
+                if self._stale and self._is_busy():
+                    await self._clock.sleep(BUSY_PAUSE_S)
+                elif self._stale:
                     await self._clock.sleep(
                         min(len(self._stale), READS_AT_ONCE) / self._reads_per_second
                     )

@@ -5,29 +5,34 @@ decision only routes clients. Safety comes from ledger fencing and compare-and-s
 
 A client may report in a lookup that it cannot reach the owner. This broker then probes the owner
 itself, so that one client's bad network cannot move a topic. If the owner responds, this broker
-relays the client's streams to the owner. Otherwise this broker takes the topic over. Takeovers are
-rate-limited.
+relays the client's streams to the owner. Otherwise the topic is taken over, by the broker that
+hashing selects among the others, so that they share the work. If that broker does not respond, this
+one takes the topic. Takeovers are rate-limited.
 """
 
 from __future__ import annotations
 
+import asyncio
+import logging
 import zlib
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from enum import Enum
 from functools import partial
 from hashlib import blake2b
-from typing import Protocol
+from typing import Final, Protocol
 
 from broker.ownership.placement import Placement
 from broker.settings import BrokerLimits
 from magnetar.concurrency.shared_calls import SharedCalls
-from magnetar.errors import NotFound
+from magnetar.errors import ConnectionFailed, MagnetarError, NotFound, NotOwner
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address
 from metadata.brokers import BrokerDirectory, BrokerRegistration, BrokerRepository, not_draining
 from metadata.levels import EVEN_PLACEMENT, common_level
 from metadata.topics import Owner
+
+_log = logging.getLogger(__name__)
 
 
 class ProbeResult(Enum):
@@ -72,6 +77,11 @@ class Decision:
 
 
 HERE = Decision(Verdict.HERE)
+DELEGATION_TIMEOUT_S: Final = 1.0
+"""Shorter than a client's timeout for a lookup, so that this broker can still take the topic."""
+
+Delegate = Callable[[BrokerRegistration, str, str], Awaitable[None]]
+"""Asks a broker to take a topic over from the owner at the given address."""
 
 
 class TakeoverLimiter:
@@ -135,10 +145,15 @@ class Ownership:
         directory: BrokerDirectory,
         placement: Placement,
         probe: Probe,
+        delegate: Delegate,
         clock: Clock,
         limits: BrokerLimits,
     ) -> None:
         self._me = me
+        self._delegate = delegate
+        self._clock = clock
+        self._skipped_until_s: dict[str, float] = {}
+        """The brokers that have recently failed a request to take a topic over."""
         self._brokers = brokers
         self._directory = directory
         self._placement = placement
@@ -175,11 +190,12 @@ class Ownership:
         return HERE if alive is None else Decision(Verdict.ELSEWHERE, alive)
 
     async def for_lookup(
-        self, topic: str, owner: Owner | None, unreachable_address: str
+        self, topic: str, owner: Owner | None, unreachable_address: str, *, delegated: bool = False
     ) -> Decision:
         """Decide where a client that looks up the topic should go.
 
         `unreachable_address` is an address to which the client failed to connect, or "".
+        `delegated` is true if another broker asks this one to take the topic over.
         """
         if owner is not None and self._is_me(owner):
             return HERE
@@ -188,20 +204,52 @@ class Ownership:
         if target is None:
             allowed = await self._placement.brokers_for(topic)
             target = preferred(topic, allowed, common_level(self._directory.all()))
-            if target is None or target.broker_id == self._me().broker_id:
+            if delegated or target is None or target.broker_id == self._me().broker_id:
                 return HERE
         if str(target.address) != unreachable_address:
             return Decision(Verdict.ELSEWHERE, target)
-        probe = partial(self._probe.probe, target.address, self._limits.probe_timeout_s)
-        result = await self._probes.join(target.incarnation, probe)
+        result = await self._probed(target)
         if not owned:
             return HERE
         if result is ProbeResult.ALIVE:
             return Decision(Verdict.RELAY, target)
+        if not delegated and (successor := await self._hand_to_successor(topic, target)):
+            return Decision(Verdict.ELSEWHERE, successor)
         if not self._limiter.allow(topic):
             return Decision(Verdict.ELSEWHERE, target)
         self.takeovers_total += 1
         return Decision(Verdict.HERE, None, owner, hold_back=result is ProbeResult.SILENT)
+
+    async def _probed(self, broker: BrokerRegistration) -> ProbeResult:
+        probe = partial(self._probe.probe, broker.address, self._limits.probe_timeout_s)
+        return await self._probes.join(broker.incarnation, probe)
+
+    async def _hand_to_successor(
+        self, topic: str, owner: BrokerRegistration
+    ) -> BrokerRegistration | None:
+        """Ask the broker that hashing selects to take the topic, and return it if it does."""
+        if len(self._directory.all()) <= 2:
+            return None
+        allowed, now_s = await self._placement.brokers_for(topic), self._clock.monotonic_s()
+        skipped = {one: at_s for one, at_s in self._skipped_until_s.items() if now_s < at_s}
+        self._skipped_until_s = skipped
+        others = tuple(one for one in allowed if one.broker_id not in (owner.broker_id, *skipped))
+        successor = preferred(topic, others, common_level(self._directory.all()))
+        if successor is None or successor.broker_id == self._me().broker_id:
+            return None
+        try:
+            async with asyncio.timeout(DELEGATION_TIMEOUT_S):
+                if await self._probed(successor) is ProbeResult.REFUSED:
+                    raise ConnectionFailed("it refuses connections")
+                await self._delegate(successor, topic, str(owner.address))
+        except NotOwner:
+            return None
+        except (MagnetarError, TimeoutError) as error:
+            _log.info("%s did not take %s over: %r", successor.broker_id, topic, error)
+            until_s = self._clock.monotonic_s() + self._limits.takeover_pause_s
+            self._skipped_until_s[successor.broker_id] = until_s
+            return None
+        return successor
 
     def _is_me(self, owner: Owner) -> bool:
         me = self._me()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 from typing import Any, Final, NamedTuple
@@ -24,6 +25,9 @@ from metadata.brokers import BrokerRegistration
 
 CONCURRENT_LOADS: Final = 128
 """With more, all loads of a mass takeover would finish late, and their requests would time out."""
+MANY_LOADS: Final = 32
+MANY_LOADS_LINGER_S: Final = 3.0
+"""Loads come in waves, and the producers of a loaded topic still have to open its next ledger."""
 SLOW_LOAD_S: Final = 2.0
 """The time after which a load stops counting, so that it cannot hold up other topics."""
 
@@ -47,6 +51,8 @@ class TopicRegistry:
         self._loads = SoftLimit(CONCURRENT_LOADS, SLOW_LOAD_S)
         self._topics: dict[str, Topic] = {}
         self._loading: dict[str, asyncio.Task[Topic]] = {}
+        self._loading_many_until_s = -math.inf
+        self._taking_over: set[str] = set()
         self._closing: dict[str, asyncio.Task[None]] = {}
         self._failures: dict[str, LoadFailure] = {}
         self._ending: set[asyncio.Task[None]] = set()
@@ -80,12 +86,7 @@ class TopicRegistry:
         topic = self.get(name)
         if topic is not None:
             return topic
-        task = self._loading.get(name)
-        if task is None:
-            self.check_capacity()
-            task = asyncio.get_running_loop().create_task(self._run_load(name, decision))
-            self._loading[name] = task
-            task.add_done_callback(lambda done: self._loaded(name, done))
+        task = self.start_loading(name, decision)
         try:
             return await asyncio.shield(task)
         except asyncio.CancelledError:
@@ -93,6 +94,31 @@ class TopicRegistry:
             if task.cancelled() and (waiter is None or not waiter.cancelling()):
                 raise NotOwner(f"this broker gave up loading {name}; look it up again") from None
             raise
+
+    def is_loading_many(self) -> bool:
+        """Return whether so many topics are loading that background work should give way."""
+        return asyncio.get_running_loop().time() < self._loading_many_until_s
+
+    def is_loading(self, name: str) -> bool:
+        return name in self._loading
+
+    def is_taking_over(self, name: str) -> bool:
+        """Return whether the topic is being taken from an owner that its record may still name."""
+        return name in self._taking_over
+
+    def start_loading(self, name: str, decision: Decision) -> asyncio.Task[Topic]:
+        """Start to load a topic that is not loaded, unless that has begun. Return the task."""
+        task = self._loading.get(name)
+        if task is None:
+            self.check_capacity()
+            task = asyncio.get_running_loop().create_task(self._run_load(name, decision))
+            self._loading[name] = task
+            if len(self._loading) >= MANY_LOADS:
+                self._loading_many_until_s = task.get_loop().time() + MANY_LOADS_LINGER_S
+            if decision.former is not None:
+                self._taking_over.add(name)
+            task.add_done_callback(lambda done: self._loaded(name, done))
+        return task
 
     async def _run_load(self, name: str, decision: Decision) -> Topic:
         await self.until_closed(name)
@@ -120,6 +146,7 @@ class TopicRegistry:
 
     def _loaded(self, name: str, task: asyncio.Task[Topic]) -> None:
         self._loading.pop(name, None)
+        self._taking_over.discard(name)
         self._failures.pop(name, None)
         error = None if task.cancelled() else task.exception()
         if isinstance(error, LedgerError | InvalidFrame | NotSupported | OperationTimeout):

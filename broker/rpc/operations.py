@@ -87,6 +87,7 @@ OPERATIONS: Final[Mapping[str, str]] = {
     "DrainBroker": "brokers.drain",
     "ExpectTopic": "brokers.move_topic",
     "HandOffTopic": "brokers.move_topic",
+    "TakeOverTopic": "brokers.move_topic",
     "ListBookies": "cluster.get",
     "ListUnclaimed": "ledgers.list",
     "AdoptLedgers": "ledgers.adopt",

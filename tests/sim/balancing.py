@@ -59,6 +59,9 @@ class SimPeer:
     async def hand_off(self, topic: str, target_id: str) -> None:
         await self._call("hand_off", topic, target_id)
 
+    async def take_over(self, topic: str, owner_address: str) -> None:
+        await self._call("take_over", topic, owner_address)
+
     async def drain(self, draining: bool) -> int:
         return int(await self._call("drain", draining))
 

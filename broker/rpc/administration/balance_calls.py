@@ -17,7 +17,7 @@ from magnetar.errors import NotOwner, OperationTimeout
 from magnetar.wire import admin_pb2 as pb
 from metadata.brokers import BrokerRegistration
 
-Request = pb.BrokerRequest | pb.DrainBrokerRequest | pb.MoveTopicRequest
+Request = pb.BrokerRequest | pb.DrainBrokerRequest | pb.MoveTopicRequest | pb.TakeOverTopicRequest
 
 
 class BalanceCalls:
@@ -46,6 +46,9 @@ class BalanceCalls:
     async def HandOffTopic(self, request: pb.MoveTopicRequest, _: pb.DoneReply) -> None:
         await self._peer(request).hand_off(request.topic, request.target_id)
 
+    async def TakeOverTopic(self, request: pb.TakeOverTopicRequest, _: pb.DoneReply) -> None:
+        await self._peer(request).take_over(request.topic, request.owner_address)
+
 
 class GrpcPeer:
     """Implements the balancer's `Peer` by calling another broker over gRPC."""
@@ -71,6 +74,12 @@ class GrpcPeer:
     async def hand_off(self, topic: str, target_id: str) -> None:
         request = pb.MoveTopicRequest(broker_id=self._id, topic=topic, target_id=target_id)
         await self._call("HandOffTopic", request, pb.DoneReply, self._limits.settle_s)
+
+    async def take_over(self, topic: str, owner_address: str) -> None:
+        request = pb.TakeOverTopicRequest(
+            broker_id=self._id, topic=topic, owner_address=owner_address
+        )
+        await self._call("TakeOverTopic", request, pb.DoneReply)
 
     async def _call(
         self, method: str, request: Message, kind: type[Reply], extra_s: float = 0.0

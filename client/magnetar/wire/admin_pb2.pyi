@@ -4367,6 +4367,37 @@ class MoveTopicRequest(_message.Message):
 Global___MoveTopicRequest: _TypeAlias = MoveTopicRequest  # noqa: Y015
 
 @_typing.final
+class TakeOverTopicRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    BROKER_ID_FIELD_NUMBER: _builtins.int
+    TOPIC_FIELD_NUMBER: _builtins.int
+    OWNER_ADDRESS_FIELD_NUMBER: _builtins.int
+    FORWARDED_FIELD_NUMBER: _builtins.int
+    broker_id: _builtins.str
+    """The broker that must execute the call."""
+    topic: _builtins.str
+    """The full name."""
+    owner_address: _builtins.str
+    """The registered address of the unreachable owner."""
+    forwarded: _builtins.bool
+    def __init__(
+        self,
+        *,
+        broker_id: _builtins.str = ...,
+        topic: _builtins.str = ...,
+        owner_address: _builtins.str = ...,
+        forwarded: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_id", b"broker_id", "forwarded", b"forwarded", "owner_address", b"owner_address", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TakeOverTopicRequest: _TypeAlias = TakeOverTopicRequest  # noqa: Y015
+
+@_typing.final
 class ListBookiesRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

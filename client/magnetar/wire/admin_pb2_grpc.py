@@ -374,6 +374,11 @@ class AdminStub:
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.MoveTopicRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
                 _registered_method=True)
+        self.TakeOverTopic = channel.unary_unary(
+                '/magnetar.v1.Admin/TakeOverTopic',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.TakeOverTopicRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+                _registered_method=True)
         self.ListBookies = channel.unary_unary(
                 '/magnetar.v1.Admin/ListBookies',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.ListBookiesRequest.SerializeToString,
@@ -838,6 +843,13 @@ class AdminServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def TakeOverTopic(self, request, context):
+        """Between brokers. The broker starts to take a topic over, if it cannot reach the owner either.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ListBookies(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -1204,6 +1216,11 @@ def add_AdminServicer_to_server(servicer, server):
             'HandOffTopic': grpc.unary_unary_rpc_method_handler(
                     servicer.HandOffTopic,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.MoveTopicRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.SerializeToString,
+            ),
+            'TakeOverTopic': grpc.unary_unary_rpc_method_handler(
+                    servicer.TakeOverTopic,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.TakeOverTopicRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.SerializeToString,
             ),
             'ListBookies': grpc.unary_unary_rpc_method_handler(
@@ -3062,6 +3079,33 @@ class Admin:
             target,
             '/magnetar.v1.Admin/HandOffTopic',
             magnetar_dot_wire_dot_admin__pb2.MoveTopicRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def TakeOverTopic(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/TakeOverTopic',
+            magnetar_dot_wire_dot_admin__pb2.TakeOverTopicRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
             options,
             channel_credentials,

@@ -136,6 +136,8 @@ class AdminStub:
     """Between brokers. The owner announces a topic to its successor."""
     HandOffTopic: _grpc.UnaryUnaryMultiCallable[_admin_pb2.MoveTopicRequest, _admin_pb2.DoneReply]
     """Between brokers. The leader asks a topic's owner to move it."""
+    TakeOverTopic: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TakeOverTopicRequest, _admin_pb2.DoneReply]
+    """Between brokers. The broker starts to take a topic over, if it cannot reach the owner either."""
     ListBookies: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListBookiesRequest, _admin_pb2.ListBookiesReply]
     ListUnclaimed: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListUnclaimedRequest, _admin_pb2.ListUnclaimedReply]
     """Lists the ledgers that bookies store but that metadata restored from a backup does not list."""
@@ -246,6 +248,8 @@ class AdminAsyncStub(AdminStub):
     """Between brokers. The owner announces a topic to its successor."""
     HandOffTopic: _aio.UnaryUnaryMultiCallable[_admin_pb2.MoveTopicRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
     """Between brokers. The leader asks a topic's owner to move it."""
+    TakeOverTopic: _aio.UnaryUnaryMultiCallable[_admin_pb2.TakeOverTopicRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
+    """Between brokers. The broker starts to take a topic over, if it cannot reach the owner either."""
     ListBookies: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListBookiesRequest, _admin_pb2.ListBookiesReply]  # type: ignore[assignment]
     ListUnclaimed: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListUnclaimedRequest, _admin_pb2.ListUnclaimedReply]  # type: ignore[assignment]
     """Lists the ledgers that bookies store but that metadata restored from a backup does not list."""
@@ -761,6 +765,14 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.DoneReply, _abc.Awaitable[_admin_pb2.DoneReply]]:
         """Between brokers. The leader asks a topic's owner to move it."""
+
+    @_abc_1.abstractmethod
+    def TakeOverTopic(
+        self,
+        request: _admin_pb2.TakeOverTopicRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.DoneReply, _abc.Awaitable[_admin_pb2.DoneReply]]:
+        """Between brokers. The broker starts to take a topic over, if it cannot reach the owner either."""
 
     @_abc_1.abstractmethod
     def ListBookies(

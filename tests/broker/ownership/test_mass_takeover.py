@@ -4,9 +4,15 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
+from types import SimpleNamespace
 
+import pytest
+
+from broker.balance.balancer import Balancer
 from broker.ownership.topic_registry import TopicRegistry
+from magnetar.errors import NotSupported
 from magnetar.links.channels import Channels
+from tests.broker.world import TOPIC, world
 from tests.features.cluster import client_of
 from tests.features.embedded_cluster import EmbeddedCluster
 
@@ -49,3 +55,72 @@ async def test_connections_and_concurrent_loads_do_not_grow_with_the_topics(tmp_
 
         assert opened[cluster.address_of("broker-2")] <= 2
         assert max(most_loading) == 8
+
+
+@pytest.mark.parametrize("trouble", ["none", "dead", "older release", "hangs"])
+async def test_the_survivors_share_the_topics_of_an_owner_that_is_still_registered(
+    tmp_path, monkeypatch, trouble
+):
+    owner, *survivors = names = tuple(f"broker-{number}" for number in range(1, 5))
+    monkeypatch.setattr("tests.features.embedded_cluster.BROKERS", names)
+    last, take_over = survivors[-1], Balancer.take_over
+
+    async def troubled(balancer, topic, owner_address):
+        if balancer._broker_id == last and trouble == "older release":
+            raise NotSupported("no such call")
+        if balancer._broker_id == last and trouble == "hangs":
+            await asyncio.Event().wait()
+        await take_over(balancer, topic, owner_address)
+
+    monkeypatch.setattr(Balancer, "take_over", troubled)
+    if trouble != "hangs":
+        monkeypatch.setattr("broker.ownership.ownership.DELEGATION_TIMEOUT_S", 60)
+    async with EmbeddedCluster(tmp_path) as cluster, client_of(cluster) as client:
+        for name in survivors:
+            await cluster.kill(name)
+        topics = [f"topic-{number}" for number in range(TOPICS // 2)]
+        producers = await asyncio.gather(*map(client.create_producer, topics))
+        await asyncio.gather(*(one.send(b"first") for one in producers))
+        for name in survivors:
+            await cluster.restart(name)
+
+        for name in [survivors.pop(), owner] if trouble == "dead" else [owner]:
+            await cluster.brokers[name].abort()
+        await asyncio.gather(*(one.send(b"again") for one in producers))
+
+        shares = [len(cluster.brokers[name].broker.registry) for name in survivors]
+        if trouble == "none":
+            assert min(shares) >= len(topics) // 6
+        elif trouble != "dead":
+            assert shares[-1] == 0
+        for topic in topics:
+            async with await client.create_reader(topic) as reader:
+                found = [(await reader.read_next(30_000)).data for _ in range(2)]
+                assert found == [b"first", b"again"]
+                assert not await reader.has_message_available()
+
+
+async def test_maintenance_waits_while_many_topics_load_but_not_forever(monkeypatch):
+    monkeypatch.setattr("broker.maintenance.MAX_POSTPONED_S", 3)
+    monkeypatch.setattr("broker.ownership.topic_registry.MANY_LOADS", 2)
+    monkeypatch.setattr("broker.ownership.topic_registry.MANY_LOADS_LINGER_S", 3_600)
+    async with world() as made:
+        node, pauses = await made.broker(), []
+        registry, maintenance = node.broker.registry, node.broker.parts.maintenance
+        await node.topic()
+        assert not registry.is_loading_many()
+        await asyncio.gather(*(node.topic(f"{TOPIC}-{number}") for number in range(4)))
+
+        async def sleep(seconds):
+            pauses.append(seconds)
+            await asyncio.sleep(0)
+
+        def maintain(_topic):
+            raise StopAsyncIteration
+
+        monkeypatch.setattr(maintenance, "_clock", SimpleNamespace(sleep=sleep, monotonic_s=float))
+        monkeypatch.setattr(maintenance, "_maintain_soon", maintain)
+        with pytest.raises(StopAsyncIteration):
+            await maintenance._maintain_forever()
+
+        assert pauses == [node.broker.settings.limits.maintenance_interval_s, 1, 1, 1]
