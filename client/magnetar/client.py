@@ -344,7 +344,7 @@ class Client(Handling, Closable):
         negative_ack_redelivery_delay_ms: int = 1000,
         redelivery_backoff: RedeliveryBackoff | Sequence[Delay] | None = None,
         unacked_messages_timeout_ms: int = 0,
-        ack_grouping_time_ms: int = 50,
+        ack_grouping_time_ms: int | None = None,
         hold_failed_keys: bool | None = None,
         dead_letter_policy: DeadLetterPolicy | None = None,
         batch_receive_policy: BatchReceivePolicy | None = None,
@@ -379,7 +379,8 @@ class Client(Handling, Closable):
             unacked_messages_timeout_ms: A received message that is not acknowledged within this
                 time counts as failed. 0 means no limit.
             ack_grouping_time_ms: Acknowledgements that are not awaited are sent together after at
-                most this time. 0 sends them at once.
+                most this time. 0 sends them at once. The default is 50 ms, or 5 ms per partition if
+                that is more, up to 500 ms.
             hold_failed_keys: Whether later messages with the same key wait for a failed message. By
                 default they wait only in a key-shared subscription.
             dead_letter_policy: Moves a message to a dead-letter topic after too many failed

@@ -5,23 +5,36 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from math import inf
+from typing import Final
 
 from magnetar.runtime.clock import Clock
 
+MIN_DEFAULT_MS: Final = 50
+MAX_DEFAULT_MS: Final = 500
+DEFAULT_MS_PER_PARTITION: Final = 5
+"""Each partition stores its own acknowledgements, so a consumer of many groups them for longer."""
+
 
 class AcknowledgementGrouper:
-    """Delays one consumer's acknowledgements, to send at most one request per `interval_s`.
+    """Delays one consumer's acknowledgements, to send at most one request per interval.
 
     This saves work, because each request costs the broker a write to its bookies. The `flush`
-    callback is called when the delayed acknowledgements must be sent.
+    callback is called when the delayed acknowledgements must be sent. If `interval_ms` is None, the
+    interval depends on the number of partitions.
     """
 
-    def __init__(self, clock: Clock, interval_s: float, flush: Callable[[], None]) -> None:
+    def __init__(self, clock: Clock, interval_ms: int | None, flush: Callable[[], None]) -> None:
         self._clock = clock
-        self._interval_s = interval_s
+        self._chosen_ms = interval_ms
+        self.set_partitions(1)
         self._flush = flush
         self._sent_s = -inf
         self._timer: asyncio.TimerHandle | None = None
+
+    def set_partitions(self, count: int) -> None:
+        """Set the number of partitions and topics that the application's consumer has."""
+        default_ms = min(max(count * DEFAULT_MS_PER_PARTITION, MIN_DEFAULT_MS), MAX_DEFAULT_MS)
+        self._interval_s = (default_ms if self._chosen_ms is None else self._chosen_ms) / 1000
 
     @property
     def holds(self) -> bool:

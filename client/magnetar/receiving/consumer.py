@@ -68,7 +68,7 @@ class TopicConsumer(ConsumerLink, Consumer):
         self._returns = Returns(self.topic, queue, self._return)
         self._acknowledger = Acknowledger(queue, self._awaited)
         self._grouper = AcknowledgementGrouper(
-            connections.clock, options.ack_grouping_time_ms / 1000, self._wake
+            connections.clock, options.ack_grouping_time_ms, self._wake
         )
         self._reported_unacknowledged: dict[Position, int] = {}
         """The messages that the application had received but not acknowledged at the last
@@ -187,6 +187,7 @@ class TopicConsumer(ConsumerLink, Consumer):
     def share_window(self, links: int) -> None:
         chosen = self._options.receiver_queue_size is not None
         self._queue.share_window(links, 1 if chosen else MIN_SHARED_WINDOW)
+        self._grouper.set_partitions(links)
 
     def hold_back(self, held_back: bool) -> None:
         """Stop requesting messages from the broker if `held_back` is true, and resume otherwise."""

@@ -53,7 +53,7 @@ class ConsumerOptions:
     tags: str = "*"
     on_active_changed: OnActiveChanged | None = None
     interceptors: tuple[ConsumerInterceptor, ...] = ()
-    ack_grouping_time_ms: int = 50
+    ack_grouping_time_ms: int | None = None
     replicated: bool = False
     whole_topic: bool = False
     """Whether the consumer subscribes to all partitions of its topic, including future ones."""
@@ -82,7 +82,8 @@ class ConsumerOptions:
                 " position under that name"
             )
         check_size(self.receiver_queue_size)
-        check_range("ack_grouping_time_ms", self.ack_grouping_time_ms, 0, MAX_ACK_GROUPING_MS)
+        if self.ack_grouping_time_ms is not None:
+            check_range("ack_grouping_time_ms", self.ack_grouping_time_ms, 0, MAX_ACK_GROUPING_MS)
         if self.unacked_messages_timeout_ms < 0:
             raise InvalidArgument(
                 "unacked_messages_timeout_ms must not be negative; use 0 for no timeout"

@@ -207,7 +207,7 @@ class Client(Closable):
         negative_ack_redelivery_delay_ms: int = 1000,
         redelivery_backoff: RedeliveryBackoff | Sequence[Delay] | None = None,
         unacked_messages_timeout_ms: int = 0,
-        ack_grouping_time_ms: int = 50,
+        ack_grouping_time_ms: int | None = None,
         hold_failed_keys: bool | None = None,
         dead_letter_policy: DeadLetterPolicy | None = None,
         batch_receive_policy: BatchReceivePolicy | None = None,
