@@ -239,11 +239,8 @@ class ManagedLog(LogPositions):
 
         def done(result: Position | LedgerError) -> None:
             if isinstance(result, Position):
-                invariant(
-                    result > self.last_confirmed,
-                    "I5",
-                    f"position {result} is not after the last confirmed one",
-                )
+                in_order = result > self.last_confirmed
+                invariant(in_order, "I5", "an entry was confirmed after a later entry")
                 self.last_confirmed = result
             on_done(result)
 

@@ -34,14 +34,15 @@ class SubstreamContext:
 
     def __init__(self, context: Context, multiplexer: Multiplexer, stream: Substream) -> None:
         self._multiplexer = multiplexer
-        self._stream_id = stream.stream_id
+        self.substream = stream
         self.write = stream.write
         self.peer = context.peer
         self.auth_context = context.auth_context
         self.invocation_metadata = context.invocation_metadata
 
     async def send_initial_metadata(self, headers: Iterable[tuple[str, str]]) -> None:
-        self._multiplexer.next_frame().headers.add(stream_id=self._stream_id, headers=dict(headers))
+        frame = self._multiplexer.next_frame()
+        frame.headers.add(stream_id=self.substream.stream_id, headers=dict(headers))
 
 
 class MultiplexCall:

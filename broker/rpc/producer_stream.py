@@ -106,9 +106,10 @@ class ProducerStream:
         return pb.ProduceReply(waiting=True).SerializeToString() if self._waits else None
 
     def _reply(self, receipts: list[Receipt]) -> None:
-        if not self._receipts:
-            self._writer.put_later(self._frame)
+        first = not self._receipts
         self._receipts += receipts
+        if first:
+            self._writer.put_later(self._frame)
         if self._closing:
             asyncio.get_running_loop().call_soon(self._close_if_done)
 

@@ -8,6 +8,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from magnetar.runtime.clock import Clock
+from magnetar.wire.multiplex import Substream
 
 Context = Any  # grpc.aio.ServicerContext[bytes, bytes], which the stubs cannot express
 CALL_KINDS = ("unary_unary", "unary_stream", "stream_unary", "stream_stream")
@@ -46,6 +47,9 @@ class StreamWriter:
         self._low_bytes = low_bytes
         self._has_capacity: asyncio.Event | None = None
         self._context = context
+        self._substream: Substream | None = getattr(context, "substream", None)
+        self._idle = True
+        """Whether no frame is queued or being written."""
         self._drained = drained
         self._frames: deque[bytes | Callable[[], bytes]] = deque()
         self._wakeup = asyncio.Event()
@@ -56,13 +60,28 @@ class StreamWriter:
 
     def put(self, frame: bytes) -> None:
         """Queue a frame without waiting."""
+        if substream := self._writable_substream():
+            substream.put(frame)
+            if len(frame) >= self._low_bytes > 0:  # the caller may have paused for this frame alone
+                asyncio.get_running_loop().call_soon(self._drained)
+            return
         self._frames.append(frame)
         self.pending_bytes += len(frame)
+        self._idle = False
         self._wakeup.set()
 
+    def _writable_substream(self) -> Substream | None:
+        """Return the multiplexed stream if a frame can go there at once, without the task."""
+        stream = self._substream
+        return stream if stream and self._idle and not self._finished and stream.writable else None
+
     def put_later(self, make: Callable[[], bytes]) -> None:
-        """Queue a frame that is built later: `make` is called just before the frame is written."""
+        """Queue a frame that `make` builds just before it is written, which may be at once."""
+        if substream := self._writable_substream():
+            substream.put(make())
+            return
         self._frames.append(make)
+        self._idle = False
         self._wakeup.set()
 
     def keep_alive(self, clock: Clock, wanted_ms: int, frame: Callable[[], bytes | None]) -> int:
@@ -134,6 +153,7 @@ class StreamWriter:
                     self._has_capacity.set()
             if self._finished:
                 return
+            self._idle = True
             self._drained()
 
     @property

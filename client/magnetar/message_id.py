@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import struct
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from typing import ClassVar
 
 from magnetar.abridge import quoted
@@ -99,6 +99,21 @@ class MessageId(_FromCluster):
                 " LEDGER:ENTRY for a topic without partitions"
             ) from None
         return found
+
+
+_set_partition, _set_ledger_id, _set_entry_id, _set_batch_index = (
+    getattr(MessageId, field.name).__set__ for field in fields(MessageId)
+)
+
+
+def new_message_id(partition: int, ledger_id: int, entry_id: int, batch_index: int) -> MessageId:
+    """Create a `MessageId` in half the time that the constructor of a frozen dataclass takes."""
+    made = object.__new__(MessageId)
+    _set_partition(made, partition)
+    _set_ledger_id(made, ledger_id)
+    _set_entry_id(made, entry_id)
+    _set_batch_index(made, batch_index)
+    return made
 
 
 _MAX_I32 = 2**31 - 1

@@ -211,6 +211,8 @@ class World:
                 "max_backoff_interval_ms": pause_ms,
             },
         )
+        if self._traits.random() < 0.3:  # a call per stream, as in released clients
+            client._connections._may_multiplex = lambda _owner: False
         return kind(
             f"{kind.__name__.lower()}-{next(self._worker_numbers)}",
             client,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from array import array
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, cast
 
 from crc32c import crc32c
 
@@ -51,6 +51,10 @@ class Columns:
 
 
 def _text_column(texts: Texts) -> bytes:
+    if None not in texts:
+        present = cast("Sequence[str]", texts)
+        if (joined := "".join(present)).isascii():
+            return column_bytes(array("I", map(len, present))) + joined.encode()
     encoded = [None if text is None else text.encode() for text in texts]
     lengths = array("I", [NO_TEXT if text is None else len(text) for text in encoded])
     return column_bytes(lengths) + b"".join([text for text in encoded if text is not None])
@@ -133,15 +137,12 @@ def encode_batch(
     if derived:
         flags |= Flag.DERIVED
     stored = size
-    if codec is Codec.NONE:
-        parts += payloads
+    if codec and len(compressed := compress(b"".join(payloads), codec)) < size:
+        stored = len(compressed)
+        parts.append(compressed)
     else:
-        payload = compress(b"".join(payloads), codec)
-        codec, payload = (
-            (codec, payload) if len(payload) < size else (Codec.NONE, b"".join(payloads))
-        )
-        stored = len(payload)
-        parts.append(payload)
+        codec = Codec.NONE
+        parts += payloads
     name = producer_name.encode()
     parts[0] = (
         HEADER.pack(

@@ -48,7 +48,7 @@ class ScheduleMark(NamedTuple):
     sequence: int
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)  # a frozen one takes five times as long to create
 class Prefix:
     """The broker's metadata for one entry.
 

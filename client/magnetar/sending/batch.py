@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 from bisect import bisect_right
 from collections.abc import Callable, Mapping
 from math import ceil
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from magnetar.entry import (
     Codec,
@@ -17,7 +18,7 @@ from magnetar.entry import (
     with_delivery_times,
 )
 from magnetar.errors import MagnetarError
-from magnetar.message_id import MessageId
+from magnetar.message_id import MessageId, new_message_id
 from magnetar.runtime.clock import Clock
 from magnetar.scheduled_id import ScheduledId
 from magnetar.sending.failures import Failure
@@ -43,6 +44,18 @@ class Options(NamedTuple):
     time_to_live_ms: int | None = None
     size_bytes: int = 0
     """The total encoded size of the keys, tag and properties."""
+
+
+_COLUMNS: Final = (
+    ("properties", None),
+    ("partition_keys", None),
+    ("ordering_keys", None),
+    ("event_times_ms", 0),
+    ("deliver_at_ms", 0),
+    ("tags", None),
+    ("expires_after_ms", 0),
+)
+"""For each field of `Options` but the last: its field of `Columns`, and the default value."""
 
 
 class StoredPart(NamedTuple):
@@ -81,6 +94,7 @@ class Batch:
         "sequence_ids",
         "size_bytes",
         "stored_parts",
+        "ticket_waiters",
         "waiter",
     )
 
@@ -114,8 +128,10 @@ class Batch:
         self.waiter: Any = None
         """The future that completes with the outcome. It is created when a task awaits the
         batch."""
-        self.observers: list[Callable[[], object]] | None = None
-        """Callbacks to run when the outcome is known."""
+        self.ticket_waiters: dict[asyncio.Future[None], None] | None = None
+        """The futures of the tasks that await one of the batch's tickets."""
+        self.observers: list[tuple[Callable[[Any], object], object]] | None = None
+        """The callbacks to run when the outcome is known, each with its argument."""
 
     @property
     def last_sequence_id(self) -> int:
@@ -225,11 +241,11 @@ class Batch:
         """Return the id of one message, or raise the batch's error. The outcome must be known."""
         outcome = self.outcome
         if isinstance(outcome, tuple):
-            kind = ScheduledId if self.delayed else MessageId
+            kind = ScheduledId if self.delayed else new_message_id
             if self.stored_parts and (place := self._repeated_place(index)) is not None:
                 return kind(partition, *place)
             if index >= self.already_stored:
-                return kind(partition, *outcome, index - self.already_stored)
+                return kind(partition, outcome[0], outcome[1], index - self.already_stored)
             return kind(partition, 0, -1, index)
         assert outcome is not None
         self.report(index, 1)
@@ -261,28 +277,20 @@ class Batch:
             return Columns(sequence_ids=self.sequence_ids)
 
         indexes, given = zip(*self.options, strict=True)
-        values_of = dict(zip(Options._fields, zip(*given, strict=True), strict=True))
-
-        def column(field: str, default: Any) -> list[Any] | None:
-            values = values_of[field]
-            if values.count(None) == len(values):
-                return None
-            filled = [default] * self.count
-            for index, value in zip(indexes, values, strict=True):
-                if value is not None:
-                    filled[index] = value
-            return filled
-
-        return Columns(
-            sequence_ids=self.sequence_ids,
-            event_times_ms=column("event_time_ms", 0),
-            deliver_at_ms=column("deliver_at_ms", 0),
-            partition_keys=column("partition_key", None),
-            ordering_keys=column("ordering_key", None),
-            expires_after_ms=column("time_to_live_ms", 0),
-            tags=column("tag", None),
-            properties=column("properties", None),
-        )
+        columns, count = Columns(self.sequence_ids), self.count
+        for (name, default), values in zip(_COLUMNS, zip(*given, strict=True), strict=False):
+            missing = values.count(None)
+            if missing == len(values):
+                continue
+            if missing or len(values) < count:
+                filled = [default] * count
+                for index, value in zip(indexes, values, strict=True):
+                    if value is not None:
+                        filled[index] = value
+                setattr(columns, name, filled)
+            else:
+                setattr(columns, name, values)
+        return columns
 
 
 def encoded_batch(encoded: bytes, header: EntryHeader, created_s: float) -> Batch:

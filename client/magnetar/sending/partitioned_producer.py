@@ -232,7 +232,9 @@ class PartitionedProducer(Closable):
         if self._free_bytes <= 0:
             self._check_space()
         round_robin = None
-        count = self._partitions_for(numbered=sequence_id is not None)
+        count = len(self._producers)
+        if self._kept_partitions:
+            count = self._partitions_for(numbered=sequence_id is not None)
         if self._router is not None:
             number = route(
                 self._router,
@@ -250,7 +252,8 @@ class PartitionedProducer(Closable):
             assert round_robin is not None
             number = round_robin.partition(count)
         producer = self._producers[number]
-        before = producer.pending_bytes
+        core = producer._core
+        before = core.pending_bytes
         ticket = producer.send(
             content,
             properties,
@@ -263,7 +266,7 @@ class PartitionedProducer(Closable):
             tag,
             time_to_live,
         )
-        size_bytes = producer.pending_bytes - before
+        size_bytes = core.pending_bytes - before
         self._free_bytes -= size_bytes
         if round_robin is not None:
             round_robin.sent(size_bytes, ticket)

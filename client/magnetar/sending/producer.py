@@ -638,10 +638,7 @@ class Producer(KeptLink, Closable):
             self._held_up = None
         for receipt in reply.receipts:
             error = to_exception(receipt.error) if receipt.HasField("error") else None
-            parts = [
-                StoredPart(part.first_sequence_id, part.count, part.ledger_id, part.entry_id)
-                for part in receipt.parts
-            ]
+            parts = _stored_parts(receipt) if receipt.parts else ()
             try:
                 batch = self._core.receipt(
                     receipt.first_sequence_id,
@@ -709,6 +706,13 @@ def as_bytes(content: object) -> bytes:
     if isinstance(content, bytes | bytearray | memoryview):
         return bytes(content)
     raise InvalidArgument(f"a message must be bytes, not {type(content).__name__}; encode it first")
+
+
+def _stored_parts(receipt: pb.Receipt) -> list[StoredPart]:
+    return [
+        StoredPart(part.first_sequence_id, part.count, part.ledger_id, part.entry_id)
+        for part in receipt.parts
+    ]
 
 
 def _parsed(frame: bytes) -> pb.ProduceReply:

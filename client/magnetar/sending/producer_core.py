@@ -137,7 +137,7 @@ class ProducerCore:
         """The bytes left in the current batch for messages that `add` may append without further
         checks.
 
-        This shortcut applies only to messages without options.
+        This shortcut applies only to messages without a delay or an explicit sequence id.
         """
         self.joined = False
         """Whether the last `add` only appended its message to the current batch.
@@ -160,8 +160,14 @@ class ProducerCore:
         """
         size = len(content) + OVERHEAD_BYTES
         batch = self._open
-        if size <= self._free_bytes and options is None and sequence_id is None:
+        delayed = False
+        if options is not None:
+            size += options.size_bytes
+            delayed = options.deliver_at_ms is not None
+        if size <= self._free_bytes and sequence_id is None and not delayed:
             assert batch is not None
+            if options is not None:
+                batch.options.append((len(batch.payloads), options))
             self._free_bytes -= size
             batch.payloads.append(content)
             batch.size_bytes += size
@@ -171,8 +177,6 @@ class ProducerCore:
             self.joined = True
             return batch
         self._free_bytes, self.joined = 0, False
-        if options is not None:
-            size += options.size_bytes
         if size - OVERHEAD_BYTES > self.max_message_bytes:
             raise MessageTooLarge(
                 f"the message is too large: {size - OVERHEAD_BYTES} bytes; the topic allows"
@@ -197,7 +201,6 @@ class ProducerCore:
                 " use a higher id. To resend earlier messages, create a new producer with the same"
                 " name"
             )
-        delayed = options is not None and options.deliver_at_ms is not None
         if (
             batch is None
             or batch.delayed is not delayed

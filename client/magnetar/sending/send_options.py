@@ -28,6 +28,16 @@ def options_of(
     time_to_live: timedelta | float | None = None,
 ) -> Options:
     """Convert the arguments of `Producer.send`. Raises InvalidArgument if one is invalid."""
+    if (
+        type(partition_key) is str
+        and ordering_key is tag is None
+        and event_timestamp is deliver_at is None
+        and deliver_after is time_to_live is None
+        and not properties
+        and partition_key.isascii()
+    ):  # the most common options
+        fields = None, partition_key, None, None, None, None, None, len(partition_key)
+        return tuple.__new__(Options, fields)
     if tag is not None and not _is_tag(tag):
         raise InvalidArgument(
             f"{quoted(tag)} is not a valid tag: it must be a non-empty string, must not contain"

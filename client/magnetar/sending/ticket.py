@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Generator, Iterator, Sequence
-from functools import partial
 
 from magnetar.errors import MagnetarError
 from magnetar.message_id import MessageId
@@ -30,10 +29,15 @@ def notify_waiters(batch: Batch) -> None:
     future: asyncio.Future[None] | None = batch.waiter
     if future is not None and not future.done():
         future.set_result(None)
+    if batch.ticket_waiters is not None:
+        waiters, batch.ticket_waiters = batch.ticket_waiters, None
+        for waiter in waiters:
+            if not waiter.done():
+                waiter.set_result(None)
     if batch.observers is not None:
         observers, batch.observers = batch.observers, None
-        for observer in observers:
-            observer()
+        for callback, argument in observers:
+            callback(argument)
 
 
 class Ticket:
@@ -93,12 +97,23 @@ class Ticket:
             return
         if batch.observers is None:
             batch.observers = []
-        batch.observers.append(partial(tell, self))
+        batch.observers.append((tell, self))
 
     def __await__(self) -> Generator[object, None, MessageId | ScheduledId]:
-        if self._batch.outcome is None:
-            yield from asyncio.shield(settled(self._batch))
-        return self._batch.message_id(self._partition, self._index)
+        batch = self._batch
+        if batch.outcome is None:
+            # A future of its own wakes the task one turn earlier than a shielded shared one.
+            future = asyncio.get_running_loop().create_future()
+            if batch.ticket_waiters is None:
+                batch.ticket_waiters = {}
+            batch.ticket_waiters[future] = None
+            try:
+                yield from future
+            except asyncio.CancelledError:
+                if batch.ticket_waiters is not None:
+                    del batch.ticket_waiters[future]
+                raise
+        return batch.message_id(self._partition, self._index)
 
     def _located(self) -> Iterator[MessageRange]:
         yield self._batch, self._index, 1, self._partition

@@ -25,6 +25,11 @@ PAYLOAD_OVERHEAD_BYTES: Final = 64
 WINDOW_UPDATE_BYTES: Final = WINDOW_BYTES // 8
 FRAME_BYTES: Final = 1 << 20
 """The max size of the payloads in one frame. A larger payload gets a frame of its own."""
+FRAME_PAYLOADS: Final = 48
+"""The max number of payloads in one frame.
+
+If all pending batches travelled in one frame, the client, broker and bookies would work in turn.
+"""
 
 
 class Substream:
@@ -67,6 +72,11 @@ class Substream:
             await self._changes.wait()
         if not self.ended and self.put(payload):
             await self._multiplexer.wait_for_capacity()
+
+    @property
+    def writable(self) -> bool:
+        """Whether a payload may be queued with `put`, without waiting."""
+        return self._send_window > 0 and not self.ended and not self._multiplexer.is_full
 
     def put(self, payload: bytes) -> bool:
         """Queue a payload without checking the window. Return whether the call's queue is full."""
@@ -163,14 +173,15 @@ class _QueuedFrame:
 class Multiplexer:
     """The open streams and the unsent frames of one side of a Multiplex call.
 
-    While more than one frame is queued, each writer waits for its own payload to be sent. The queue
-    thus holds at most one further payload per stream, and busy streams take turns.
+    While more than `FRAME_BYTES` are queued, each writer waits for its own payload to be sent. The
+    queue thus holds at most one further payload per stream, and busy streams take turns.
     """
 
     def __init__(self) -> None:
         self.streams: dict[int, Substream] = {}
         self.create_future = asyncio.get_running_loop().create_future
         self._queue: deque[_QueuedFrame] = deque()
+        self._queued_bytes = 0
         self._sender: asyncio.Future[None] | None = None
 
     def add(self, stream_id: int) -> Substream:
@@ -192,20 +203,27 @@ class Multiplexer:
         """
         return (self._queue[-1] if self._queue else self._queue_frame()).frame
 
+    @property
+    def is_full(self) -> bool:
+        return self._queued_bytes > FRAME_BYTES
+
     def put(self, stream_id: int, payload: bytes) -> bool:
         """Queue a payload, and return whether its writer must call `wait_for_capacity`."""
-        queue, size_bytes = self._queue, len(payload) + PAYLOAD_OVERHEAD_BYTES
-        last = queue[-1] if queue else self._queue_frame()
-        if last.size_bytes + size_bytes > FRAME_BYTES and last.payloads:
+        size_bytes = len(payload) + PAYLOAD_OVERHEAD_BYTES
+        last = self._queue[-1] if self._queue else self._queue_frame()
+        if (count := len(last.payloads)) and (
+            count >= FRAME_PAYLOADS or last.size_bytes + size_bytes > FRAME_BYTES
+        ):
             last = self._queue_frame()
         last.stream_ids.append(stream_id)
         last.payloads.append(payload)
         last.size_bytes += size_bytes
-        return len(queue) > 1
+        self._queued_bytes += size_bytes
+        return self._queued_bytes > FRAME_BYTES
 
     async def wait_for_capacity(self) -> None:
-        """If more than one frame is queued, wait until the newest of them is being sent."""
-        if len(self._queue) > 1:
+        """If the queue is full, wait until its newest frame is being sent."""
+        if self.is_full:
             await self._queue[-1].writers.wait()
 
     async def send_forever(self, write: Callable[[bytes], Awaitable[None]]) -> NoReturn:
@@ -214,6 +232,7 @@ class Multiplexer:
                 self._sender = sender = self.create_future()
                 await sender
             queued = self._queue.popleft()
+            self._queued_bytes -= queued.size_bytes
             queued.writers.wake()
             queued.frame.stream_ids.extend(queued.stream_ids)
             encoded = encode_multiplex(queued.frame, queued.payloads)
@@ -245,6 +264,7 @@ class Multiplexer:
         for stream in list(self.streams.values()):
             if not stream.ended:
                 stream.end()
+        self._queued_bytes = 0
         while self._queue:
             self._queue.popleft().writers.wake()
 

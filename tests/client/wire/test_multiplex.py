@@ -14,6 +14,7 @@ from magnetar.errors import InvalidFrame
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.frames import decode_multiplex, encode_multiplex
 from magnetar.wire.multiplex import FRAME_BYTES, MAX_STREAMS, WINDOW_BYTES, Multiplexer
+from tests.ledger.cluster import until
 
 
 @given(st.lists(st.binary(max_size=300), max_size=20))
@@ -81,7 +82,7 @@ async def write_all(stream, payloads):
     stream.close()
 
 
-async def test_the_writes_of_many_streams_share_a_frame():
+async def test_the_writes_of_many_streams_share_frames():
     async with connected(100) as (one, other, sent):
         for stream_id, stream in one.streams.items():
             await stream.write(b"%d" % stream_id)
@@ -89,7 +90,7 @@ async def test_the_writes_of_many_streams_share_a_frame():
         assert [await anext(stream) for stream in other.streams.values()] == [
             b"%d" % stream_id for stream_id in range(100)
         ]
-        assert len(sent) == 1
+        assert len(sent) == 3
 
 
 @pytest.mark.parametrize("size", [0, 100_000])
@@ -97,7 +98,7 @@ async def test_a_stream_that_is_not_read_stops_at_its_window_and_holds_up_no_oth
     async with connected(2) as (one, other, _):
         paused, payloads = other.streams[0], [bytes(size)] * (3 * WINDOW_BYTES // (size + 64))
         writing = asyncio.create_task(write_all(one.streams[0], payloads))
-        await settle()
+        await until(lambda: paused._receive_window <= 0)
 
         await one.streams[1].write(b"passes")
 
@@ -140,7 +141,7 @@ async def test_writers_wait_while_nothing_is_sent_and_return_when_the_call_ends(
         for stream_id in range(4)
     ]
     await settle()
-    assert sum(len(queued.payloads) for queued in side._queue) == 1 + len(writers)
+    assert sum(len(queued.payloads) for queued in side._queue) == len(writers)
 
     side.end()
 

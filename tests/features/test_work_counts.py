@@ -1,0 +1,101 @@
+"""Guards against lost speed that count frames, commits and metadata requests, without a clock."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+
+import pytest
+
+from bookie.server import _ServerLink
+from broker.settings import BrokerLimits
+from magnetar.links.stream import Stream
+from magnetar.receiving.collecting import AcknowledgementGrouper
+from metadata.embedded.store import EmbeddedSession
+from tests.features.cluster import client_of
+from tests.features.embedded_cluster import EmbeddedCluster, Options
+
+PARTITIONS = 100
+KEYS = [f"key-{number}" for number in range(1_000)]
+WITHOUT_MAINTENANCE = Options(limits=BrokerLimits(maintenance_interval_s=3_600))
+
+
+@pytest.fixture
+async def counted(tmp_path, monkeypatch):
+    """Yield a cluster with one running broker, and the counts of its work."""
+    counts, cluster = Counter(), EmbeddedCluster(tmp_path, WITHOUT_MAINTENANCE)
+
+    def count(kind, method, name, applies):
+        original = getattr(kind, method)
+
+        def counting(self, first, *more, **options):
+            counts[name] += bool(applies(self, first))
+            return original(self, first, *more, **options)
+
+        monkeypatch.setattr(kind, method, counting)
+
+    def by_broker(session, path):
+        is_broker = any(session is cluster._sessions.get(name) for name in cluster.broker_names)
+        return is_broker and path.startswith(("/topics", "/ledgers", "/policies"))
+
+    count(Stream, "write", "client frames", lambda _, frame: frame)
+    count(_ServerLink, "on_frame", "bookie frames", lambda link, _: link._ready)
+    count(EmbeddedSession, "get", "metadata reads", by_broker)
+    count(EmbeddedSession, "put", "metadata writes", by_broker)
+    count(EmbeddedSession, "create", "metadata writes", by_broker)
+    async with cluster:
+        await cluster.kill("broker-2")
+        yield cluster, counts
+
+
+async def test_a_thousand_messages_to_a_hundred_partitions(counted):
+    cluster, counts = counted
+    log = cluster.bookies["bookie-1"].storage.log
+    async with client_of(cluster) as client:
+        await client.admin.topics.create("orders", partitions=PARTITIONS)
+        producer = await client.create_producer("orders")
+        await asyncio.gather(*(producer.send(b"opens", partition_key=key) for key in KEYS))
+        counts.clear()
+        commits = log.commits
+
+        await asyncio.gather(*(producer.send(bytes(100), partition_key=key) for key in KEYS))
+
+        assert 0 < counts["client frames"] <= 3
+        assert 0 < counts["bookie frames"] <= 3 * 10
+        assert log.commits - commits <= 10
+        assert counts["metadata writes"] == 0
+
+
+async def test_a_takeover(counted):
+    cluster, counts = counted
+    async with client_of(cluster) as client:
+        topics = [f"topic-{number}" for number in range(50)]
+        producers = await asyncio.gather(*map(client.create_producer, topics))
+        await asyncio.gather(*(one.send(b"first") for one in producers))
+        await cluster.restart("broker-2")
+        await cluster.kill("broker-1")
+        counts.clear()
+
+        await asyncio.gather(*(one.send(b"again") for one in producers))
+
+        per_topic = {name: count / len(topics) for name, count in counts.items()}
+        assert 1 <= per_topic["metadata writes"] < 8
+        assert per_topic["metadata reads"] <= 20
+        assert per_topic["bookie frames"] <= 3 * 8
+
+
+@pytest.mark.parametrize(("chosen_ms", "interval_s"), [(None, 0.1), (20, 0.02)])
+async def test_a_consumer_of_many_partitions_groups_acknowledgements_for_longer(
+    counted, monkeypatch, chosen_ms, interval_s
+):
+    cluster, _ = counted
+    groupers, make = [], AcknowledgementGrouper.__init__
+    monkeypatch.setattr(
+        AcknowledgementGrouper, "__init__", lambda *given: groupers.append(given[0]) or make(*given)
+    )
+    async with client_of(cluster) as client:
+        await client.admin.topics.create("orders", partitions=20)
+
+        await client.subscribe("orders", "s", ack_grouping_time_ms=chosen_ms)
+
+        assert [one._interval_s for one in groupers] == [interval_s] * 20
