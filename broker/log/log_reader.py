@@ -141,7 +141,7 @@ class LogReader:
             self.problem = f"cannot read after {after}: {unknown}"
             await self._clock.sleep(self._limits.read_retry_s)
             return None
-        following = hole.following
+        following, last = hole.following, self._log.last_position
         end = self._log.end_ordinal if following is None else following.first_ordinal
         messages = end - max(self._next_ordinal, self._given_up_below())
         attempts_left = LOST_RETRY_S / self._limits.read_retry_s
@@ -158,5 +158,5 @@ class LogReader:
             await self._clock.sleep(self._limits.read_retry_s)
         self.problem = None
         if following is None:
-            return self._log.last_position
+            return last
         return Position(LedgerId(following.ledger_id), EntryId(following.entry_id - 1))

@@ -259,9 +259,17 @@ class TopicLog:
         """
         first = self.managed.position_after(position)
         known = self._hole
-        if known is None or known.first != first or known.following is None:
+        if known is not None and known.first == first and known.following is not None:
+            return known
+        return await self._hole_from(first, error)
+
+    async def _hole_from(self, first: Position, error: MagnetarError) -> Hole:
+        while True:
+            last = self.last_position
             known = self._hole = await hole_at(self.managed, first, error)
-        return known
+            # An entry that was stored meanwhile is not lost. The next pass ends at that entry.
+            if known.following is not None or last == self.last_position:
+                return known
 
     async def first_ordinal_of(self, ledger_id: LedgerId) -> int | None:
         """Return the ordinal of a ledger's first message, or None if the ledger is empty.
@@ -339,7 +347,7 @@ class TopicLog:
             if not self.has_ledger(ledger_id):
                 raise  # trimmed meanwhile
             if self._hole is None or not self._hole.contains(wanted):
-                self._hole = await hole_at(self.managed, wanted, error)
+                return (await self._hole_from(wanted, error)).following
             return self._hole.following
         if not found or found[0].position != wanted:
             return None

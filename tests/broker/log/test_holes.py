@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from broker.api import HeldUp, InitialPosition, MessagePosition
+from broker.log.holes import hole_at
 from broker.settings import BrokerLimits
 from broker.subscriptions.backlog import skip_messages
 from magnetar.entry import MAX_MESSAGES_A_BATCH
@@ -87,7 +88,8 @@ async def test_the_next_owner_goes_on_behind_what_was_skipped() -> None:
         assert await consumer.receive(3) == [b"1", b"2", b"3"]
 
 
-async def test_a_lost_end_keeps_no_topic_from_taking_messages() -> None:
+@pytest.mark.parametrize("published_while", ["the gap is examined", "the consumer waits"])
+async def test_a_lost_end_keeps_no_topic_from_taking_messages(monkeypatch, published_while):
     async with world() as made:
         places = await published(made, 6)
         node = await made.broker("b2", limits=FAST)
@@ -95,11 +97,21 @@ async def test_a_lost_end_keeps_no_topic_from_taking_messages() -> None:
         await made.kill(node)
         damage(made, *places[3:])
         node = await made.broker("b3", limits=FAST)
+        publisher, unsent = await Publisher.open(node, "p"), [b"new"]
+
+        async def examine_and_publish(*arguments):
+            hole = await hole_at(*arguments)
+            if unsent and published_while == "the gap is examined":
+                await publisher.publish(unsent.pop())
+            return hole
+
+        monkeypatch.setattr("broker.log.topic_log.hole_at", examine_and_publish)
         consumer = await Subscriber.open(node)
-        await (await Publisher.open(node, "p")).publish(b"new")
         assert await consumer.receive(3) == [b"0", b"1", b"2"]
         most = 3 * MAX_MESSAGES_A_BATCH
         assert f"to skip their messages (at most {most})" in await held_up(consumer)
+        if unsent:
+            await publisher.publish(unsent.pop())
         await consumer.acknowledge(*map(position_of, consumer.deliveries))
         assert await skip(node, most) == most
         assert await consumer.receive(4) == [b"0", b"1", b"2", b"new"]
