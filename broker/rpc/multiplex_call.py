@@ -61,24 +61,30 @@ class MultiplexCall:
     async def run(self, frames: AsyncIterator[bytes]) -> None:
         """Serve until the client ends the call."""
         request_id.end()
-        reading = self._start(self._read(frames))
+        serving = self._start(self._serve_frames(frames))
         sending = self._start(self._multiplexer.send_forever(self._context.write))
         try:
-            await asyncio.wait([reading, sending], return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait([serving, sending], return_when=asyncio.FIRST_COMPLETED)
             if sending.done():
                 sending.exception()  # a write fails only if the client is gone
-                return
-            reading.result()
-        except InvalidFrame as error:
-            self._multiplexer.end()
-            self._multiplexer.next_frame().error.CopyFrom(error_of(error))
-            await self._clock.sleep(ERROR_GRACE_S)
+            else:
+                serving.result()
         finally:
             self._multiplexer.end()
             for task in self._tasks:
                 if not task.cancelling():  # a second cancellation would interrupt its cleanup
                     task.cancel()
             await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    async def _serve_frames(self, frames: AsyncIterator[bytes]) -> None:
+        try:
+            await self._read(frames)
+        except InvalidFrame as error:
+            self._multiplexer.end()
+            self._multiplexer.next_frame().error.CopyFrom(error_of(error))
+            await self._clock.sleep(ERROR_GRACE_S)
+        self._multiplexer.end()
+        await self._multiplexer.flushed()  # gRPC cannot end a call during a write
 
     async def _read(self, frames: AsyncIterator[bytes]) -> None:
         multiplexer, first = self._multiplexer, True

@@ -143,5 +143,6 @@ async def written():
     return texts | {name: value.hex() for name, value in binary_formats().items()}
 
 
-async def test_formats_are_written_as_their_fixtures_say():
+async def test_formats_are_written_as_their_fixtures_say(monkeypatch):
+    monkeypatch.setattr("ledger.handshake.FEATURES", 1)  # the features are negotiated
     assert await written() == json.loads((HERE / "golden/formats.v1.json").read_text())

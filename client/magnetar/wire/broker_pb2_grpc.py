@@ -124,6 +124,7 @@ class BrokerServicer:
 
     def Multiplex(self, request_iterator, context):
         """Carries many Produce and Consume streams in one call. Requires the feature "multiplex".
+        When the client stops sending, all the streams are cancelled.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

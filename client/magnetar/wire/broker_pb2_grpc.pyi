@@ -44,7 +44,9 @@ class BrokerStub:
     Consume: _grpc.StreamStreamMultiCallable[_broker_pb2.ConsumeRequest, _broker_pb2.ConsumeReply]
     """One stream per consumer or reader. The first frame opens it."""
     Multiplex: _grpc.StreamStreamMultiCallable[_broker_pb2.MultiplexFrame, _broker_pb2.MultiplexFrame]
-    """Carries many Produce and Consume streams in one call. Requires the feature "multiplex"."""
+    """Carries many Produce and Consume streams in one call. Requires the feature "multiplex".
+    When the client stops sending, all the streams are cancelled.
+    """
     Receive: _grpc.UnaryUnaryMultiCallable[_broker_pb2.ReceiveRequest, _broker_pb2.ReceiveReply]
     """Pulls messages, waiting for them if asked to. Each message is leased until it is settled."""
     Settle: _grpc.UnaryUnaryMultiCallable[_broker_pb2.SettleRequest, _broker_pb2.SettleReply]
@@ -70,7 +72,9 @@ class BrokerAsyncStub(BrokerStub):
     Consume: _aio.StreamStreamMultiCallable[_broker_pb2.ConsumeRequest, _broker_pb2.ConsumeReply]  # type: ignore[assignment]
     """One stream per consumer or reader. The first frame opens it."""
     Multiplex: _aio.StreamStreamMultiCallable[_broker_pb2.MultiplexFrame, _broker_pb2.MultiplexFrame]  # type: ignore[assignment]
-    """Carries many Produce and Consume streams in one call. Requires the feature "multiplex"."""
+    """Carries many Produce and Consume streams in one call. Requires the feature "multiplex".
+    When the client stops sending, all the streams are cancelled.
+    """
     Receive: _aio.UnaryUnaryMultiCallable[_broker_pb2.ReceiveRequest, _broker_pb2.ReceiveReply]  # type: ignore[assignment]
     """Pulls messages, waiting for them if asked to. Each message is leased until it is settled."""
     Settle: _aio.UnaryUnaryMultiCallable[_broker_pb2.SettleRequest, _broker_pb2.SettleReply]  # type: ignore[assignment]
@@ -123,7 +127,9 @@ class BrokerServicer(metaclass=_abc_1.ABCMeta):
         request_iterator: _MaybeAsyncIterator[_broker_pb2.MultiplexFrame],
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_broker_pb2.MultiplexFrame], _abc.AsyncIterator[_broker_pb2.MultiplexFrame]]:
-        """Carries many Produce and Consume streams in one call. Requires the feature "multiplex"."""
+        """Carries many Produce and Consume streams in one call. Requires the feature "multiplex".
+        When the client stops sending, all the streams are cancelled.
+        """
 
     @_abc_1.abstractmethod
     def Receive(

@@ -183,6 +183,8 @@ class Multiplexer:
         self._queue: deque[_QueuedFrame] = deque()
         self._queued_bytes = 0
         self._sender: asyncio.Future[None] | None = None
+        """The future on which `send_forever` waits, or None while it has frames to write."""
+        self._flushes = Waiters()
 
     def add(self, stream_id: int) -> Substream:
         """Add a stream. Raises InvalidFrame if the id is in use, or too many streams are open."""
@@ -226,10 +228,16 @@ class Multiplexer:
         if self.is_full:
             await self._queue[-1].writers.wait()
 
+    async def flushed(self) -> None:
+        """Wait until all queued frames are written."""
+        while self._sender is None:
+            await self._flushes.wait()
+
     async def send_forever(self, write: Callable[[bytes], Awaitable[None]]) -> NoReturn:
         while True:
             while not self._queue:
                 self._sender = sender = self.create_future()
+                self._flushes.wake()
                 await sender
             queued = self._queue.popleft()
             self._queued_bytes -= queued.size_bytes

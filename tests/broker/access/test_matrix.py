@@ -21,9 +21,12 @@ from broker.http.rest.routes import ROUTES
 from broker.node import BrokerNode
 from broker.rpc.operations import OPERATIONS
 from magnetar.errors import InvalidArgument
+from magnetar.links.connection import MULTIPLEX
 from magnetar.wire import admin_pb2, broker_pb2
+from magnetar.wire.frames import decode_multiplex
 from tests.broker.access.guarded import access, bearer, client, prepare
 from tests.broker.machine import Machine
+from tests.broker.rpc.test_multiplex import opening
 
 ROLES = ("", "stranger", "app", "reader", "boss", "root")
 ALLOWED = {
@@ -95,7 +98,7 @@ async def test_every_rpc(node: BrokerNode) -> None:
         for module in (broker_pb2, admin_pb2)
         for service in module.DESCRIPTOR.services_by_name.values()
         for method in service.methods
-        if method.name != "Hello"
+        if method.name not in ("Hello", "Multiplex")
     ]
     async with grpc.aio.insecure_channel(str(node.address)) as channel:
         for method, role, tenant in product(methods, ROLES, ("shop", "other")):
@@ -108,6 +111,24 @@ async def test_every_rpc(node: BrokerNode) -> None:
                 assert error.message == f"permitted {operation}", case
             else:
                 assert error.code == broker_pb2.UNAUTHORIZED, case
+
+
+async def test_every_multiplexed_stream(node: BrokerNode) -> None:
+    service = broker_pb2.DESCRIPTOR.services_by_name["Broker"]
+    async with grpc.aio.insecure_channel(str(node.address)) as channel:
+        for name, role, tenant in product(("Produce", "Consume"), ROLES, ("shop", "other")):
+            method, payloads = service.methods_by_name[name], []
+            call = channel.stream_stream(MULTIPLEX)(metadata=(*headers(role).items(),))
+            await call.write(opening(1, request_of(method, tenant), name))
+            while not payloads:
+                _, payloads = decode_multiplex(await call.read())
+            call.cancel()
+            error = GetMessageClass(method.output_type).FromString(payloads[0]).error
+
+            if expected(role, OPERATIONS[name], tenant == "shop"):
+                assert error.message == f"permitted {OPERATIONS[name]}", (name, role, tenant)
+            else:
+                assert error.code == broker_pb2.UNAUTHORIZED, (name, role, tenant)
 
 
 async def test_every_route_and_page(node: BrokerNode) -> None:

@@ -12,7 +12,7 @@ from broker.rpc.service import BrokerService
 from magnetar import Client
 from magnetar.errors import OperationTimeout
 from magnetar.links import multiplexing
-from magnetar.links.connection import Owner
+from magnetar.links.connection import MULTIPLEX, Owner
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.frames import decode_multiplex
 from magnetar.wire.multiplex import WINDOW_BYTES
@@ -197,4 +197,14 @@ async def test_a_malformed_frame_ends_the_call_with_an_error(frame, problem):
             while not (reply := decode_multiplex(await call.read())[0]).HasField("error"):
                 pass
         assert problem in reply.error.message
+        await until(lambda: broker.service.streams == 0)
+
+
+async def test_the_call_ends_normally_when_the_client_stops_sending():
+    async with world() as made, served(made) as broker, channel_to(broker) as channel:
+        call = channel.stream_stream(MULTIPLEX)(iter([opening(1, OPEN_PRODUCER)]), timeout=30)
+
+        assert [frame async for frame in call]
+
+        assert await call.code() is grpc.StatusCode.OK
         await until(lambda: broker.service.streams == 0)
