@@ -2,7 +2,7 @@
 SHELL := bash
 .SHELLFLAGS := -eu -o pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: bytecode zookeeper help setup demo playground test test-extended test-all lint format types sim sim-mutants lifecycle lifecycle-mutants chaos bench proto reference docs packages images clean
+.PHONY: bytecode zookeeper help setup demo playground test test-extended test-all lint format types sim sim-mutants lifecycle lifecycle-mutants chaos bench bench-peers proto reference docs packages images clean
 
 python := .venv/bin/python
 packages := client/magnetar serverlib metadata ledger bookie tenants broker server
@@ -76,6 +76,10 @@ chaos: bytecode zookeeper ## Break a real cluster under load (make chaos SEED=1 
 
 bench: bytecode zookeeper ## Measure Magnetar and a bare data path on the same disk
 	@$(python) -m bench
+
+bench-peers: bytecode zookeeper ## Compare with Kafka, Pulsar and RabbitMQ (needs `scripts/system-packages peers`; 40 minutes)
+	@$(python) -m pip install --quiet --disable-pip-version-check --constraint constraints.txt -e '.[peers]'
+	@$(python) -m bench.peers
 
 proto: $(installed) ## Generate the committed code from proto/
 	@PYTHON="$(CURDIR)/$(python)" proto/generate.sh

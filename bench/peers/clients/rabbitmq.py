@@ -1,0 +1,80 @@
+"""pika on asyncio: persistent messages, publisher confirms, and a channel for each producer."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from itertools import count, takewhile
+from typing import Any
+
+import pika
+from pika.adapters.asyncio_connection import AsyncioConnection
+
+from bench.peers.clients import RECEIVED_TOGETHER, Confirmed, Consumed, InEventLoop
+from bench.peers.workloads import Workload
+
+PERSISTENT = pika.BasicProperties(delivery_mode=2)
+
+
+async def _result_of(start: Callable[[Callable[[Any], None]], object]) -> Any:
+    future = asyncio.get_running_loop().create_future()
+    start(future.set_result)
+    return await asyncio.wait_for(future, 30)
+
+
+async def _connect(address: str) -> Any:
+    return await _result_of(partial(AsyncioConnection, pika.URLParameters(address)))
+
+
+async def _channel(connection: Any) -> Any:
+    return await _result_of(lambda done: connection.channel(on_open_callback=done))
+
+
+class RabbitProducers(InEventLoop):
+    def __init__(self, queue: str, confirmed: Confirmed) -> None:
+        super().__init__()
+        self._queue = queue
+        self._report = confirmed
+        self._channels: list[tuple[Any, count[int], dict[int, int]]] = []
+
+    async def add(self, channel: Any) -> None:
+        slot_by_tag: dict[int, int] = {}
+        self._channels.append((channel, count(1), slot_by_tag))
+        await _result_of(partial(channel.confirm_delivery, partial(self._on_confirm, slot_by_tag)))
+
+    def _on_confirm(self, slot_by_tag: dict[int, int], frame: Any) -> None:
+        confirm = frame.method
+        error = None if isinstance(confirm, pika.spec.Basic.Ack) else confirm
+        last = confirm.delivery_tag
+        for tag in [*takewhile(last.__ge__, slot_by_tag)] if confirm.multiple else [last]:
+            self._report(slot_by_tag.pop(tag), error)
+        self._confirmed.set()
+
+    def send(self, slot: int, payload: bytes, _key: str | None) -> None:
+        channel, tags, slot_by_tag = self._channels[slot % len(self._channels)]
+        slot_by_tag[next(tags)] = slot
+        channel.basic_publish("", self._queue, payload, PERSISTENT)
+
+
+async def open_producers(
+    address: str, topic: str, workload: Workload, confirmed: Confirmed
+) -> RabbitProducers:
+    connection, producers = await _connect(address), RabbitProducers(topic, confirmed)
+    for _ in range(workload.producers):
+        await producers.add(await _channel(connection))
+    return producers
+
+
+async def consume(address: str, topic: str, ready: Callable[[], None], consumed: Consumed) -> None:
+    channel = await _channel(await _connect(address))
+    await _result_of(lambda done: channel.basic_qos(prefetch_count=2_000, callback=done))
+
+    def deliver(_channel: object, delivery: Any, _properties: object, body: bytes) -> None:
+        consumed(1, len(body))
+        if delivery.delivery_tag % RECEIVED_TOGETHER == 0:
+            channel.basic_ack(delivery.delivery_tag, multiple=True)
+
+    channel.basic_consume(topic, deliver)
+    ready()
+    await asyncio.Event().wait()

@@ -1,0 +1,69 @@
+"""Magnetar with ZooKeeper, three bookies and a broker: this tree, and an earlier revision."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from bench.peers.clients import SUBSCRIPTION
+from bench.peers.servers import System, run_tool, start_zookeeper
+from demo.cluster import ROOT, ProcessCluster
+from magnetar import __version__, sync
+
+LAST_RELEASE: Final = ("0.2.0", "01a0faf")
+_PACKAGES: Final = ("client", "metadata", "ledger", "bookie", "tenants", "broker", "server")
+
+
+@contextmanager
+def running(folder: Path) -> Iterator[list[System]]:
+    with _cluster(folder, "Magnetar", __version__, {}) as system:
+        yield [system]
+
+
+@contextmanager
+def running_last_release(folder: Path) -> Iterator[list[System]]:
+    """Run the servers and the SDK of the last release, which git provides."""
+    (version, revision), tree, archive = LAST_RELEASE, folder / "tree", folder / "tree.tar"
+    tree.mkdir()
+    run_tool(["git", "-C", str(ROOT), "archive", "-o", str(archive), revision, *_PACKAGES])
+    run_tool(["tar", "-x", "-C", str(tree), "-f", str(archive)])
+    variables = {
+        "PYTHONPATH": os.pathsep.join(map(str, (tree, tree / "client", ROOT))),
+        "PYTHONSAFEPATH": "1",  # or the current folder would come first
+        "PYTHONDONTWRITEBYTECODE": "",
+    }
+    with _cluster(folder, f"Magnetar {version}", version, variables) as system:
+        yield [system]
+
+
+@contextmanager
+def _cluster(
+    folder: Path, name: str, version: str, variables: Mapping[str, str]
+) -> Iterator[System]:
+    with ExitStack() as stack:
+        zookeeper = start_zookeeper(stack, folder)
+        metadata_url = f"zk://{zookeeper.address}/bench"
+        cluster = stack.enter_context(
+            ProcessCluster(folder, brokers=1, metadata_url=metadata_url, environment=variables)
+        )
+        client = stack.enter_context(sync.Client(cluster.service_url))
+        pids = [zookeeper.pid, *(child.pid for child in cluster.children.values())]
+        topic = partial(_topic, client)
+        yield System(
+            name, version, "magnetar", cluster.service_url, pids, topic, environment=variables
+        )
+
+
+@contextmanager
+def _topic(client: sync.Client, name: str, partitions: int) -> Iterator[None]:
+    client.admin.topics.create(name, partitions=partitions if partitions > 1 else 0)
+    if partitions == 1:
+        client.admin.subscriptions.create(name, SUBSCRIPTION)
+    try:
+        yield
+    finally:
+        client.admin.topics.delete(name, force=True)
