@@ -1,0 +1,35 @@
+"""The template units give each server of a host its own id, ports and folder."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from string import Template
+
+from typer.main import get_command
+
+from magnetar.cli.app import app
+
+UNITS = Path(__file__).parents[2] / "deploy/systemd"
+ENVIRONMENT = {"MAGNETAR_BROKER_ID": "broker1", "MAGNETAR_BOOKIE_ID": "bookie1"}
+
+
+def options_of(kind, instance):
+    """Parse the unit's command line with the real command, without running it."""
+    unit = (UNITS / f"magnetar-{kind}@.service").read_text().replace("%i", instance)
+    line = Template(re.search(r"^ExecStart=(.*)", unit, re.MULTILINE)[1]).substitute(ENVIRONMENT)
+    _, name, *arguments = line.split()
+    root = get_command(app)
+    context = root.make_context("magnetar", [name])
+    command = root.get_command(context, name)
+    command.make_context(name, [*arguments, "--metadata", "zk://127.0.0.1"], parent=context)
+    return dict(zip(arguments[::2], arguments[1::2], strict=True))
+
+
+def test_instances_share_no_id_port_or_folder():
+    servers = [options_of(kind, one) for kind in ("broker", "bookie") for one in ("01", "80", "99")]
+
+    values = [value for options in servers for value in options.values()]
+
+    assert len({*values, "6650", "8080", "3181", "8000"}) == len(values) + 4
+    assert servers[0] == {"--id": "broker1-01", "--port": "6701", "--http-port": "8101"}
