@@ -139,6 +139,8 @@ class TopicLoader:
         if policy_changes != self.maintenance.policy_changes:
             # The change was applied only to the topics that were already loaded.
             self.maintenance.follow_policies()
-        if decision.former is not None and decision.hold_back:
-            self.takeovers.hold_back(topic, decision.former)
+        if decision.former is not None:
+            self.logs.ownership.takeovers_total += 1
+            if decision.hold_back:
+                self.takeovers.hold_back(topic, decision.former)
         return topic

@@ -217,7 +217,6 @@ class Ownership:
             return Decision(Verdict.ELSEWHERE, successor)
         if not self._limiter.allow(topic):
             return Decision(Verdict.ELSEWHERE, target)
-        self.takeovers_total += 1
         return Decision(Verdict.HERE, None, owner, hold_back=result is ProbeResult.SILENT)
 
     async def _probed(self, broker: BrokerRegistration) -> ProbeResult:

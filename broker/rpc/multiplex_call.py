@@ -21,6 +21,8 @@ from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.frames import decode_multiplex
 from magnetar.wire.multiplex import Multiplexer, Substream
 
+MAX_UNREAD_BYTES: Final = 128 << 20
+"""More than the open streams can queue. Only the replies of closed streams can exceed it."""
 ERROR_GRACE_S: Final = 1.0
 """How long the call stays open after an error, so that the client receives the error."""
 
@@ -95,10 +97,8 @@ class MultiplexCall:
                 interval_ms = keep_alive_interval_ms(frame.keep_alive_ms)
                 multiplexer.next_frame().keep_alive_ms = interval_ms
                 self._start(repeat(self._clock, interval_ms, multiplexer.next_frame))
-            if frame.open:
-                await multiplexer.wait_for_capacity()  # in case the client reads no replies
-                for opening in frame.open:
-                    self._open(opening)
+            for opening in frame.open:
+                self._open(opening)
             multiplexer.deliver(frame, payloads)
             del frame, payloads
 
@@ -107,6 +107,11 @@ class MultiplexCall:
             raise InvalidFrame(
                 f"the method {quoted(opening.method)} cannot be multiplexed; use one of:"
                 f" {', '.join(self._handlers)}"
+            )
+        if self._multiplexer.queued_bytes > MAX_UNREAD_BYTES:
+            raise InvalidFrame(
+                f"the client opens streams but has left over {MAX_UNREAD_BYTES >> 20} MiB of"
+                " replies unread; read the replies"
             )
         stream = self._multiplexer.add(opening.stream_id)
         request = request_id.given_or_new(opening.request_id, self._random)

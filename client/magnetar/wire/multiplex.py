@@ -25,6 +25,7 @@ PAYLOAD_OVERHEAD_BYTES: Final = 64
 WINDOW_UPDATE_BYTES: Final = WINDOW_BYTES // 8
 FRAME_BYTES: Final = 1 << 20
 """The max size of the payloads in one frame. A larger payload gets a frame of its own."""
+SMALL_PAYLOAD_BYTES: Final = 4 << 10
 FRAME_PAYLOADS: Final = 48
 """The max number of payloads in one frame.
 
@@ -39,6 +40,7 @@ class Substream:
         "_changes",
         "_done_callbacks",
         "_headers",
+        "_last_frame",
         "_multiplexer",
         "_read_bytes",
         "_reader",
@@ -56,6 +58,8 @@ class Substream:
         self._received: deque[bytes] = deque()
         self._reader: asyncio.Future[None] | None = None
         self._send_window = self._receive_window = WINDOW_BYTES
+        self._last_frame = 0
+        """The number of the frame that has this stream's latest payload."""
         self._read_bytes = 0
         """The bytes that were read since the last window update."""
         self._headers: Mapping[str, str] | None = None
@@ -68,20 +72,27 @@ class Substream:
         After the stream has ended, the payload is dropped. The reader learns of the end, but only
         after the last payloads, which may hold receipts.
         """
+        multiplexer = self._multiplexer
         while self._send_window <= 0 and not self.ended:
             await self._changes.wait()
-        if not self.ended and self.put(payload):
-            await self._multiplexer.wait_for_capacity()
+        if self.ended:
+            return
+        # Receipts, acknowledgements and openings must not wait for the turns of all busy streams.
+        passes = len(payload) <= SMALL_PAYLOAD_BYTES and self._last_frame <= multiplexer.sent_frames
+        if passes or not multiplexer.is_full:
+            self.put(payload)
+        else:
+            await multiplexer.put_in_turn(self, payload)
 
     @property
     def writable(self) -> bool:
         """Whether a payload may be queued with `put`, without waiting."""
         return self._send_window > 0 and not self.ended and not self._multiplexer.is_full
 
-    def put(self, payload: bytes) -> bool:
-        """Queue a payload without checking the window. Return whether the call's queue is full."""
+    def put(self, payload: bytes) -> None:
+        """Queue a payload without checking the window or the call's queue."""
         self._send_window -= len(payload) + PAYLOAD_OVERHEAD_BYTES
-        return self._multiplexer.put(self.stream_id, payload)
+        self._last_frame = self._multiplexer.put(self.stream_id, payload)
 
     def __aiter__(self) -> Substream:
         return self
@@ -146,7 +157,7 @@ class Substream:
     def end(self) -> None:
         """End the stream without notifying the peer. Unread payloads can still be read."""
         self.ended = True
-        del self._multiplexer.streams[self.stream_id]
+        self._multiplexer.remove(self)
         self._wake_reader()
         self._changes.wake()
         for callback in self._done_callbacks:
@@ -160,28 +171,30 @@ class Substream:
 
 
 class _QueuedFrame:
-    __slots__ = ("frame", "payloads", "size_bytes", "stream_ids", "writers")
+    __slots__ = ("frame", "payloads", "size_bytes", "stream_ids")
 
     def __init__(self) -> None:
         self.frame = pb.MultiplexFrame()
         self.stream_ids: list[int] = []
         self.payloads: list[bytes] = []
         self.size_bytes = 0
-        self.writers = Waiters()
 
 
 class Multiplexer:
     """The open streams and the unsent frames of one side of a Multiplex call.
 
-    While more than `FRAME_BYTES` are queued, each writer waits for its own payload to be sent. The
-    queue thus holds at most one further payload per stream, and busy streams take turns.
+    While more than `FRAME_BYTES` are queued, writers wait and take turns. Only one small payload
+    per stream may pass them.
     """
 
     def __init__(self) -> None:
         self.streams: dict[int, Substream] = {}
         self.create_future = asyncio.get_running_loop().create_future
         self._queue: deque[_QueuedFrame] = deque()
-        self._queued_bytes = 0
+        self.queued_bytes = 0
+        self.sent_frames = 0
+        """The number of frames that have left the queue."""
+        self._waiting: dict[Substream, tuple[bytes, asyncio.Future[None]]] = {}
         self._sender: asyncio.Future[None] | None = None
         """The future on which `send_forever` waits, or None while it has frames to write."""
         self._flushes = Waiters()
@@ -198,6 +211,11 @@ class Multiplexer:
         stream = self.streams[stream_id] = Substream(self, stream_id)
         return stream
 
+    def remove(self, stream: Substream) -> None:
+        del self.streams[stream.stream_id]
+        if (waiting := self._waiting.pop(stream, None)) and not waiting[1].done():
+            waiting[1].set_result(None)
+
     def next_frame(self) -> pb.MultiplexFrame:
         """Return the newest queued frame, for setting fields. If there is none, queue an empty one.
 
@@ -207,10 +225,10 @@ class Multiplexer:
 
     @property
     def is_full(self) -> bool:
-        return self._queued_bytes > FRAME_BYTES
+        return self.queued_bytes > FRAME_BYTES or bool(self._waiting)
 
-    def put(self, stream_id: int, payload: bytes) -> bool:
-        """Queue a payload, and return whether its writer must call `wait_for_capacity`."""
+    def put(self, stream_id: int, payload: bytes) -> int:
+        """Queue a payload, and return the number of its frame, counting from 1."""
         size_bytes = len(payload) + PAYLOAD_OVERHEAD_BYTES
         last = self._queue[-1] if self._queue else self._queue_frame()
         if (count := len(last.payloads)) and (
@@ -220,13 +238,25 @@ class Multiplexer:
         last.stream_ids.append(stream_id)
         last.payloads.append(payload)
         last.size_bytes += size_bytes
-        self._queued_bytes += size_bytes
-        return self._queued_bytes > FRAME_BYTES
+        self.queued_bytes += size_bytes
+        return self.sent_frames + len(self._queue)
 
-    async def wait_for_capacity(self) -> None:
-        """If the queue is full, wait until its newest frame is being sent."""
-        if self.is_full:
-            await self._queue[-1].writers.wait()
+    async def put_in_turn(self, stream: Substream, payload: bytes) -> None:
+        """Wait behind the other writers until the payload is queued, or the stream has ended."""
+        queued = self.create_future()
+        self._waiting[stream] = payload, queued
+        await queued
+
+    def _admit_waiting(self) -> None:
+        """Queue the payloads that fit, and at least one, so that small ones cannot starve them."""
+        while self._waiting:
+            stream = next(iter(self._waiting))
+            payload, queued = self._waiting.pop(stream)
+            if not queued.done():
+                stream.put(payload)
+                queued.set_result(None)
+                if self.queued_bytes > FRAME_BYTES:
+                    return
 
     async def flushed(self) -> None:
         """Wait until all queued frames are written."""
@@ -240,8 +270,9 @@ class Multiplexer:
                 self._flushes.wake()
                 await sender
             queued = self._queue.popleft()
-            self._queued_bytes -= queued.size_bytes
-            queued.writers.wake()
+            self.queued_bytes -= queued.size_bytes
+            self.sent_frames += 1
+            self._admit_waiting()
             queued.frame.stream_ids.extend(queued.stream_ids)
             encoded = encode_multiplex(queued.frame, queued.payloads)
             del queued
@@ -272,9 +303,8 @@ class Multiplexer:
         for stream in list(self.streams.values()):
             if not stream.ended:
                 stream.end()
-        self._queued_bytes = 0
-        while self._queue:
-            self._queue.popleft().writers.wake()
+        self.queued_bytes = 0
+        self._queue.clear()
 
     def _queue_frame(self) -> _QueuedFrame:
         self._queue.append(queued := _QueuedFrame())

@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
+from random import Random
+from unittest.mock import Mock
 
 import grpc
 import pytest
 
+from broker.rpc.multiplex_call import MultiplexCall
 from broker.rpc.service import BrokerService
 from magnetar import Client
 from magnetar.errors import OperationTimeout
 from magnetar.links import multiplexing
 from magnetar.links.connection import MULTIPLEX, Owner
+from magnetar.runtime.clock import SystemClock
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.frames import decode_multiplex
 from magnetar.wire.multiplex import WINDOW_BYTES
@@ -208,3 +212,37 @@ async def test_the_call_ends_normally_when_the_client_stops_sending():
 
         assert await call.code() is grpc.StatusCode.OK
         await until(lambda: broker.service.streams == 0)
+
+
+@pytest.mark.parametrize("within_limit", [True, False])
+async def test_a_full_queue_of_replies_does_not_stop_the_reading_of_requests(
+    monkeypatch, within_limit
+):
+    if not within_limit:
+        monkeypatch.setattr("broker.rpc.multiplex_call.MAX_UNREAD_BYTES", 1 << 20)
+    requests, received, never = asyncio.Queue(), [], asyncio.Event()
+
+    async def frames():
+        while True:
+            yield await requests.get()
+
+    async def handler(payloads, context):
+        received.append(await anext(payloads))
+        for _ in range(3):
+            await context.write(bytes(1_500_000))
+
+    context = Mock(write=lambda _frame: never.wait())
+    call = MultiplexCall({"Produce": handler}, context, SystemClock(), Random(1))
+    running = asyncio.create_task(call.run(frames()))
+    requests.put_nowait(opening(1, b"first"))
+    await until(lambda: call._multiplexer._waiting)
+
+    requests.put_nowait(opening(2, b"second"))
+
+    if within_limit:
+        await until(lambda: received == [b"first", b"second"])
+    else:
+        await until(lambda: not call._multiplexer.streams)
+        assert "replies unread" in call._multiplexer.next_frame().error.message
+    running.cancel()
+    await asyncio.wait([running])

@@ -141,7 +141,7 @@ async def test_writers_wait_while_nothing_is_sent_and_return_when_the_call_ends(
         for stream_id in range(4)
     ]
     await settle()
-    assert sum(len(queued.payloads) for queued in side._queue) == len(writers)
+    assert sum(len(queued.payloads) for queued in side._queue) == 1
 
     side.end()
 
@@ -157,3 +157,21 @@ async def test_a_peer_cannot_exceed_the_window_or_the_number_of_streams():
         side.add(MAX_STREAMS)
     with pytest.raises(InvalidFrame, match="exceeded its window"):
         side.deliver(pb.MultiplexFrame(stream_ids=[0, 0]), [bytes(WINDOW_BYTES), b""])
+
+
+async def test_busy_streams_take_turns_and_a_small_payload_passes_them():
+    async with connected(33) as (one, other, sent):
+        *busy, quiet = one.streams.values()
+        receivers = [*other.streams.values()]
+        writing = asyncio.gather(*(write_all(stream, [bytes(200_000)] * 3) for stream in busy))
+        await until(lambda: len(sent) >= 2)
+        before = len(sent)
+
+        await quiet.write(b"receipt")
+
+        assert await anext(receivers[-1]) == b"receipt"
+        assert len(sent) - before <= 3
+        await writing
+        await one.flushed()
+        order = [stream_id for frame in sent for stream_id in decode_multiplex(frame)[0].stream_ids]
+        assert order.index(31) < len(busy) + 8, "each stream has a turn before any has many"
