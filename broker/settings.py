@@ -636,7 +636,11 @@ class BrokerLimits:
         300.0, 1, 30 * 86_400, "How long a topic may be unused before it is unloaded."
     )
     maintenance_interval_s: float = setting(
-        10.0, 0.1, 3_600, "Pause between two checks of each loaded topic for retention and expiry."
+        10.0,
+        0.1,
+        3_600,
+        "Pause between two checks of each loaded topic for retention and expiry. While many topics"
+        " are loading, as in a takeover, a check waits for up to a minute more.",
     )
     maintained_unused_topics: int = setting(
         5_000,

@@ -213,7 +213,11 @@ class Ownership:
             return HERE
         if result is ProbeResult.ALIVE:
             return Decision(Verdict.RELAY, target)
-        if not delegated and (successor := await self._hand_to_successor(topic, target)):
+        # The successor probes the owner again, which must fit into the timeout.
+        fits = (
+            result is ProbeResult.REFUSED or self._limits.probe_timeout_s < DELEGATION_TIMEOUT_S / 2
+        )
+        if fits and not delegated and (successor := await self._hand_to_successor(topic, target)):
             return Decision(Verdict.ELSEWHERE, successor)
         if not self._limiter.allow(topic):
             return Decision(Verdict.ELSEWHERE, target)
@@ -245,10 +249,18 @@ class Ownership:
             return None
         except (MagnetarError, TimeoutError) as error:
             _log.info("%s did not take %s over: %r", successor.broker_id, topic, error)
-            until_s = self._clock.monotonic_s() + self._limits.takeover_pause_s
-            self._skipped_until_s[successor.broker_id] = until_s
+            self._skip(successor)
             return None
+        except (
+            asyncio.CancelledError
+        ):  # the client's timeout is shorter, so its retry must not wait
+            self._skip(successor)
+            raise
         return successor
+
+    def _skip(self, broker: BrokerRegistration) -> None:
+        until_s = self._clock.monotonic_s() + self._limits.takeover_pause_s
+        self._skipped_until_s[broker.broker_id] = until_s
 
     def _is_me(self, owner: Owner) -> bool:
         me = self._me()

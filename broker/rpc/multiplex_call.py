@@ -59,6 +59,8 @@ class MultiplexCall:
         self._random = random
         self._multiplexer = Multiplexer()
         self._tasks: set[asyncio.Task[Any]] = set()
+        self._stopping = False
+        self._unused: asyncio.Future[None] = self._multiplexer.create_future()
 
     async def run(self, frames: AsyncIterator[bytes]) -> None:
         """Serve until the client ends the call."""
@@ -78,9 +80,21 @@ class MultiplexCall:
                     task.cancel()
             await asyncio.gather(*self._tasks, return_exceptions=True)
 
+    def stop(self) -> None:
+        """End the call once it has no streams, even if the client does not respond."""
+        self._stopping = True
+        self._stop_if_unused()
+
+    def _stop_if_unused(self, _stream: object = None) -> None:
+        if self._stopping and not self._multiplexer.streams and not self._unused.done():
+            self._unused.set_result(None)
+
     async def _serve_frames(self, frames: AsyncIterator[bytes]) -> None:
+        reading = self._start(self._read(frames))
+        await asyncio.wait([reading, self._unused], return_when=asyncio.FIRST_COMPLETED)
         try:
-            await self._read(frames)
+            if not reading.cancel():
+                reading.result()
         except InvalidFrame as error:
             self._multiplexer.end()
             self._multiplexer.next_frame().error.CopyFrom(error_of(error))
@@ -118,6 +132,7 @@ class MultiplexCall:
         task = self._start(self._serve(opening.method, request, stream))
         task.add_done_callback(lambda _: stream.close())
         stream.add_done_callback(lambda _: task.cancel())
+        stream.add_done_callback(self._stop_if_unused)
 
     async def _serve(self, method: str, request: str, stream: Substream) -> None:
         context = SubstreamContext(self._context, self._multiplexer, stream)

@@ -93,6 +93,8 @@ class GrpcHandler:
         await self._server.start()
 
     async def close(self, grace_s: float | None) -> None:
+        if self._service is not None:
+            self._service.stop()
         if self._server is not None:
             await self._server.stop(grace_s)
 

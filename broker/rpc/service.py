@@ -86,6 +86,7 @@ class BrokerService:
         self._pulls = PullService(broker, self.relay)
         self._renewals = RenewalService(broker, open_channel)
         self._redrives = RedriveService(broker, self.relay, self._renewals)
+        self._multiplex_calls: set[MultiplexCall] = set()
         self.streams = 0
 
     def handlers(self) -> grpc.GenericRpcHandler:
@@ -170,7 +171,17 @@ class BrokerService:
 
     async def _multiplex(self, frames: AsyncIterator[bytes], context: Context) -> None:
         handlers = {"Produce": self._produce, "Consume": self._consume}
-        await MultiplexCall(handlers, context, self._broker.clock, self._broker.random).run(frames)
+        call = MultiplexCall(handlers, context, self._broker.clock, self._broker.random)
+        self._multiplex_calls.add(call)
+        try:
+            await call.run(frames)
+        finally:
+            self._multiplex_calls.remove(call)
+
+    def stop(self) -> None:
+        """Let each Multiplex call end with its last stream, because the server is stopping."""
+        for call in self._multiplex_calls:
+            call.stop()
 
     async def _replicate(self, frames: AsyncIterator[bytes], context: Context) -> None:
         await self._serve_stream(_REPLICATE, frames, context)

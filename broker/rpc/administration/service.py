@@ -49,11 +49,11 @@ CALL_GROUPS = (
 
 SHOWN_CHARACTERS = 500
 """Requests are truncated to this length in the log."""
-UNAUDITED = frozenset({"ShareSettings", "PrepareOperation", "ApplyOperation"})
+UNAUDITED = frozenset({"ShareSettings", "PrepareOperation", "ApplyOperation", "TakeOverTopic"})
 """The methods that change state but get no entry of their own in the audit log.
 
 ShareSettings logs its changes itself. PrepareOperation and ApplyOperation are steps of calls that
-are already audited.
+are already audited. TakeOverTopic is a step of a lookup.
 """
 SHOWN_ITEMS = 100
 """The maximum number of items of a request's list to format for the log.

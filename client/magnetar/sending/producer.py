@@ -577,8 +577,14 @@ class Producer(KeptLink, Closable):
                 )
                 self._report_settled(self._core.expire(self._busy))
             return await connecting
-        finally:
-            connecting.cancel()
+        except BaseException:
+            if (
+                not connecting.cancel()
+                and not connecting.cancelled()
+                and not connecting.exception()
+            ):
+                connecting.result().close()  # it was opened just before this task was cancelled
+            raise
 
     async def _write(self, stream: Stream) -> NoReturn:
         core = self._core

@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
 
+from broker.api import SYSTEM
 from broker.balance.balancer import Balancer
+from broker.ownership.ownership import ProbeResult, preferred
 from broker.ownership.topic_registry import TopicRegistry
+from broker.settings import BrokerLimits
 from magnetar.errors import NotSupported
 from magnetar.links.channels import Channels
-from tests.broker.world import TOPIC, world
+from tests.broker.world import TOPIC, until, world
 from tests.features.cluster import client_of
 from tests.features.embedded_cluster import EmbeddedCluster
 
@@ -124,3 +128,33 @@ async def test_maintenance_waits_while_many_topics_load_but_not_forever(monkeypa
             await maintenance._maintain_forever()
 
         assert pauses == [node.broker.settings.limits.maintenance_interval_s, 1, 1, 1]
+
+
+@pytest.mark.parametrize("probe_timeout_s", [0.3, 2])
+async def test_a_lookup_that_a_successor_delays_does_not_delay_the_next(probe_timeout_s):
+    asked = asyncio.Event()
+
+    async def hang(*_):
+        asked.set()
+        await asyncio.Event().wait()
+
+    async with world() as made:
+        limits = BrokerLimits(probe_timeout_s=probe_timeout_s, takeover_pause_s=3_600)
+        owner, node, other = [await made.broker(name, limits=limits) for name in ("b1", "b2", "b3")]
+        await until(lambda: len(node.broker.directory.all()) == 3)
+        survivors = tuple(one for one in node.broker.directory.all() if one.broker_id != "b1")
+        names = (f"{TOPIC}-{number}" for number in range(100))
+        topic = next(name for name in names if preferred(name, survivors).broker_id == "b3")
+        await owner.topic(topic)
+        node.probe.result, node.broker.parts.ownership._delegate = ProbeResult.SILENT, hang
+        look_up = partial(node.broker.lookup, SYSTEM, topic, str(owner.broker.address))
+        if probe_timeout_s < 1:
+            first = asyncio.create_task(look_up())
+            await asked.wait()
+            first.cancel()
+            await asyncio.wait([first])
+            asked.clear()
+
+        assert (await look_up()).here
+
+        assert not asked.is_set() and not other.broker.registry.all()

@@ -246,3 +246,39 @@ async def test_a_full_queue_of_replies_does_not_stop_the_reading_of_requests(
         assert "replies unread" in call._multiplexer.next_frame().error.message
     running.cancel()
     await asyncio.wait([running])
+
+
+async def test_a_stopping_broker_ends_the_call_with_its_last_stream():
+    async with world() as made, served(made) as broker, channel_to(broker) as channel:
+        call = channel.stream_stream(MULTIPLEX)(timeout=30)
+        await call.write(opening(1, OPEN_PRODUCER))
+        while not decode_multiplex(await call.read())[1]:
+            pass
+
+        broker.service.stop()
+        await broker.node.broker.unload(await broker.node.topic())
+
+        frames = []
+        while (frame := await call.read()) is not grpc.aio.EOF:
+            frames.append(decode_multiplex(frame))
+        assert pb.ProduceReply.FromString(
+            [one for _, all_ in frames for one in all_][-1]
+        ).error.code
+        assert await call.code() is grpc.StatusCode.OK
+
+
+async def test_a_producer_that_is_closed_just_as_it_reconnects_leaves_no_stream():
+    async with world() as made, served(made) as broker, Client(broker.url) as client:
+        producer = await client.create_producer(TOPIC)
+        connect, stopping = producer._connect, []
+
+        async def connect_and_stop(*arguments):
+            stream = await connect(*arguments)
+            stopping.append(asyncio.create_task(producer.close()))
+            return stream
+
+        producer._connect = connect_and_stop
+        producer._stream.close()
+
+        await until(lambda: stopping and stopping[0].done())
+        await until(lambda: broker.service.streams == 0)
