@@ -46,7 +46,9 @@ async def trace(world: World, subscription: Subscription) -> None:
                 states |= {
                     one.state for one in found.subscriptions if one.name == subscription.name
                 }
-        is_open = number not in subscription.owed or states - {"acknowledged", "filtered"}
+        # After a failover, a site keeps the filter that it last had until a consumer sets one.
+        closed = {"acknowledged"} if subscription.options is None else {"acknowledged", "filtered"}
+        is_open = number not in subscription.owed or states - closed
         require(is_open, MANUAL, f"{subscription} is owed {number}, but its trace says {states}")
 
     await eventually(check)
