@@ -251,9 +251,8 @@ class Ownership:
             _log.info("%s did not take %s over: %r", successor.broker_id, topic, error)
             self._skip(successor)
             return None
-        except (
-            asyncio.CancelledError
-        ):  # the client's timeout is shorter, so its retry must not wait
+        except asyncio.CancelledError:
+            # The client's timeout is shorter, so its retry must not wait too.
             self._skip(successor)
             raise
         return successor

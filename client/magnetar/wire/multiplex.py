@@ -299,12 +299,10 @@ class Multiplexer:
                 stream.end()
 
     def end(self) -> None:
-        """End all streams, because the call has ended."""
+        """End all streams, because the call is ending. Their queued payloads can still be sent."""
         for stream in list(self.streams.values()):
             if not stream.ended:
                 stream.end()
-        self.queued_bytes = 0
-        self._queue.clear()
 
     def _queue_frame(self) -> _QueuedFrame:
         self._queue.append(queued := _QueuedFrame())

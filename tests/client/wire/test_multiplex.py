@@ -175,3 +175,14 @@ async def test_busy_streams_take_turns_and_a_small_payload_passes_them():
         await one.flushed()
         order = [stream_id for frame in sent for stream_id in decode_multiplex(frame)[0].stream_ids]
         assert order.index(31) < len(busy) + 8, "each stream has a turn before any has many"
+
+
+async def test_queued_payloads_are_still_sent_after_all_streams_have_ended():
+    async with connected(1) as (one, other, _):
+        receiver = other.streams[0]
+        await one.streams[0].write(b"last receipt")
+
+        one.end()
+
+        await one.flushed()
+        assert [*receiver._received] == [b"last receipt"]
