@@ -25,6 +25,12 @@ EVICTING = TopicPolicies(
 PAYLOAD = b"x" * 1_000
 
 
+@pytest.fixture(autouse=True)
+def without_pauses_between_checks(monkeypatch):
+    """The pause grows with the time that a check took, which is arbitrary on a busy machine."""
+    monkeypatch.setattr("broker.topic.backlog_quota.CHECK_PAUSE_FACTOR", 0)
+
+
 async def offer(publisher: Publisher, *, first: int | None = None) -> BaseException | None:
     """One batch, and how it is answered."""
     before = len(publisher.receipts)
