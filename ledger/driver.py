@@ -23,7 +23,6 @@ from ledger.recovery_attempt import RecoveryAttempt, log_abort
 from ledger.wire import NEGATIVES, ReadLacRequest, ReadRequest, Status, StoredEntry
 from ledger.writer import LedgerWriter
 from ledger.writer_handle import LedgerWriterHandle
-from magnetar.concurrency.shared_calls import SharedCalls
 from magnetar.errors import (
     AlreadyExists,
     ConnectionLoss,
@@ -46,7 +45,7 @@ from metadata.ledgers import (
     LedgerRepository,
     LedgerState,
 )
-from metadata.restorations import Restorations, RestorationsRecord
+from metadata.restorations import Restorations
 from metadata.store import SessionState
 from metadata.unclaimed_ledgers import UnclaimedLedgers
 
@@ -144,7 +143,6 @@ class LedgerStore:
         self.range_reader = RangeReader(client, self._health)
         self._fresh_ids = FreshIds(ledgers, client, clock)
         self._restorations = Restorations(ledgers.store)
-        self._restoration_reads: SharedCalls[None, RestorationsRecord] = SharedCalls()
         self._unclaimed = UnclaimedLedgers(ledgers.store)
 
     async def create(
@@ -345,7 +343,7 @@ class LedgerStore:
         The result is normally empty. If the metadata was restored from a backup, it may lack the
         ledger's later ensembles. The result is then every bookie that may have the ledger.
         """
-        restorations = await self._restoration_reads.join_next(None, self._restorations.read)
+        restorations = await self._restorations.read_shared()
         if metadata.ledger_id >= restorations.end:
             return ()
         store = self._records.repository.store

@@ -14,12 +14,11 @@ from typing import Final, NamedTuple
 
 from ledger.bookie_client import BookieClient
 from ledger.wire import NEGATIVES, ReadLacRequest, Status
-from magnetar.concurrency.shared_calls import SharedCalls
 from magnetar.errors import ConnectionLoss, NotEnoughBookies
 from magnetar.ids import BookieId, LedgerId
 from magnetar.runtime.clock import Clock
 from metadata.ledgers import LedgerRepository
-from metadata.restorations import Restorations, RestorationsRecord
+from metadata.restorations import Restorations
 from metadata.store import SessionState
 
 _MAX_ATTEMPTS: Final = 10
@@ -42,7 +41,6 @@ class FreshIds:
     def __init__(self, ledgers: LedgerRepository, client: BookieClient, clock: Clock) -> None:
         self._ledgers = ledgers
         self._restorations = Restorations(ledgers.store)
-        self._restoration_reads: SharedCalls[None, RestorationsRecord] = SharedCalls()
         self._client = client
         self._clock = clock
         self._verified = False
@@ -66,7 +64,7 @@ class FreshIds:
                 await self._restorations.note(ledger_id, end, self._clock.wall_ms())
                 continue
             self._verified = True
-            restorations = await self._restoration_reads.join_next(None, self._restorations.read)
+            restorations = await self._restorations.read_shared()
             if not restorations.may_lack(ledger_id):
                 return ledger_id
         raise ConnectionLoss(

@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
+from magnetar.concurrency.shared_calls import SharedCalls
 from magnetar.errors import AlreadyExists, BadVersion, ConnectionLoss, InvalidFrame, NotFound
 from magnetar.ids import LedgerId
 from metadata import paths
@@ -96,6 +97,7 @@ class Restorations:
     def __init__(self, store: MetadataStore) -> None:
         self._store = store
         self._ledgers = LedgerRepository(store)
+        self._reads: SharedCalls[None, RestorationsRecord] = SharedCalls()
 
     async def read(self) -> RestorationsRecord:
         """Return all restorations that have been recorded."""
@@ -103,6 +105,10 @@ class Restorations:
             return decode_restorations((await self._store.get(paths.RESTORATIONS)).value)
         except NotFound:
             return RestorationsRecord()
+
+    async def read_shared(self) -> RestorationsRecord:
+        """Like `read`, but concurrent callers share a request that starts after their call."""
+        return await self._reads.join_next(None, self.read)
 
     async def note(self, first: LedgerId, seen: LedgerId, now_ms: int) -> RestorationsRecord:
         """Record that the metadata was restored from a backup, and return the updated record.
