@@ -342,7 +342,8 @@ class BookieLink:
             for add_id in range(request_id, request_id + reply.count):
                 add = adds.pop(add_id, None)
                 if add is not None:
-                    add[1](status)
+                    _, on_reply = add
+                    on_reply(status)
             return
         read = self._reads.pop(request_id, None)
         if kind == Kind.READ_REPLY:

@@ -75,7 +75,7 @@ class TopicInventory:
         broker_id: str,
         clock: Clock,
         reads_per_second: float,
-        is_busy: Callable[[], bool] = lambda: False,
+        is_busy: Callable[[], bool],
     ) -> None:
         self._tenants = TenantRepository(store)
         self._namespaces = NamespaceRepository(store)

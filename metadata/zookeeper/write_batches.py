@@ -59,7 +59,8 @@ class WriteBatches:
 
         def take() -> bool:
             batch.extend(self._take())
-            self._requests -= not batch
+            if not batch:
+                self._requests -= 1
             return bool(batch)
 
         def settle(outcomes: Any, error: BaseException | None) -> None:

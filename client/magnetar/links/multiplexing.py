@@ -41,10 +41,6 @@ class MultiplexedStream(Stream):
         self.substream = substream
         self._call_frames_at_opening = call.stream.frames_read
 
-    @property
-    def ended(self) -> bool:
-        return self.substream.ended
-
     async def write(self, frame: bytes) -> None:
         await self.substream.write(frame)
 

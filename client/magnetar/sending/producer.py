@@ -578,11 +578,9 @@ class Producer(KeptLink, Closable):
                 self._report_settled(self._core.expire(self._busy))
             return await connecting
         except BaseException:
-            if (
-                not connecting.cancel()
-                and not connecting.cancelled()
-                and not connecting.exception()
-            ):
+            if not connecting.done():
+                connecting.cancel()
+            elif not connecting.cancelled() and connecting.exception() is None:
                 connecting.result().close()  # it was opened just before this task was cancelled
             raise
 
