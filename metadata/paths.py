@@ -218,7 +218,7 @@ def is_leaf(path: str) -> bool:
     return any(path.startswith(top) and path.count("/") == depth for top, depth in _LEAVES)
 
 
-@lru_cache(1_024)  # loading a topic needs its path about twenty times
+@lru_cache(1_024)  # loading a topic needs its path repeatedly
 def _topic_part(name: str) -> str:
     tenant_name, namespace_name, local = split_topic(name)
     bucket = zlib.crc32(local.encode()) & 0xFF

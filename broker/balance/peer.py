@@ -37,7 +37,7 @@ Connect = Callable[[BrokerRegistration], Peer]
 async def delegate_takeover(
     connect: Connect, broker: BrokerRegistration, topic: str, owner_address: str
 ) -> None:
-    """Call `take_over` as the cluster, since the client whose lookup led to it may not."""
+    """Call `take_over` with the cluster's identity, because clients lack the permission."""
     with acting_as(SYSTEM):
         await connect(broker).take_over(topic, owner_address)
 

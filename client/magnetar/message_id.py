@@ -107,7 +107,7 @@ _set_partition, _set_ledger_id, _set_entry_id, _set_batch_index = (
 
 
 def new_message_id(partition: int, ledger_id: int, entry_id: int, batch_index: int) -> MessageId:
-    """Create a `MessageId` in half the time that the constructor of a frozen dataclass takes."""
+    """Create a `MessageId` without the slow constructor of a frozen dataclass."""
     made = object.__new__(MessageId)
     _set_partition(made, partition)
     _set_ledger_id(made, ledger_id)

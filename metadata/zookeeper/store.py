@@ -442,7 +442,7 @@ class ZooKeeperStore:
         if key in self._reading:
             async with self._timeout():
                 return await self._reads.join_next(key, partial(self._call, begin, path))
-        self._reading.add(key)  # most reads have no rival, and sharing costs a task
+        self._reading.add(key)  # a lone read is not shared, because that costs a task
         try:
             return await self._call(begin, path)
         finally:

@@ -15,7 +15,7 @@ from typing import Any, Final
 from metadata.zookeeper.kazoo_window import KazooWindow, Settle
 
 MAX_REQUESTS_IN_FLIGHT: Final = 4
-"""Writes are batched only while this many requests are in flight, so a few wait for nothing."""
+"""A write is sent at once unless this many requests are in flight. Then it waits for a batch."""
 MAX_BATCH_WRITES: Final = 64
 MAX_BATCH_BYTES: Final = 128 << 10
 """Well below ZooKeeper's max request size of 1 MB. A larger write is sent alone."""

@@ -1,4 +1,4 @@
-"""One adapter for each system's usual Python client, used in the way that its docs advise.
+"""One adapter for each system's usual Python client.
 
 Each module has a coroutine function `open_producers`, which returns `Producers`, and a `Consume`
 function named `consume`.

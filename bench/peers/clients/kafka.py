@@ -1,6 +1,6 @@
 """confluent-kafka: an idempotent producer with acks=all, and a consumer that commits as it goes.
 
-Kafka's docs advise sharing one producer, so that one serves any number of the workload's producers.
+One Kafka producer serves all of the workload's producers.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class KafkaProducers:
 
         self._callbacks = [partial(done, slot) for slot in range(workload.window)]
         self._producer.list_topics(topic, timeout=30)
-        time.sleep(0.6)  # the client asks for its producer id only after half a second
+        time.sleep(0.6)  # gives the client time to get its producer id
         if workload.rate:
             threading.Thread(target=self._poll_forever, daemon=True).start()
 

@@ -19,7 +19,7 @@ from demo.processes import ProcessFailed
 PROGRAMS: Final = Path("/usr/lib/rabbitmq/bin")
 ON_LOOPBACK: Final = "-kernel inet_dist_use_interface {127,0,0,1}"
 NO_BUSY_WAITING: Final = "+sbwt none +sbwtdcpu none +sbwtdio none"
-"""RabbitMQ's runtime guide advises this where other processes share the cores."""
+"""Busy waiting would take CPU time from the other systems."""
 
 
 @contextmanager

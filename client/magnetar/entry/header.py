@@ -30,7 +30,7 @@ from magnetar.errors import InvalidFrame
 Buffer = bytes | bytearray | memoryview
 
 
-@dataclass(slots=True, unsafe_hash=True)  # a frozen one takes five times as long to create
+@dataclass(slots=True, unsafe_hash=True)  # not frozen, which would slow down every batch
 class EntryHeader:
     """The header of a batch. `flags` is a combination of `Flag` bits."""
 

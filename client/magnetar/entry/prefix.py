@@ -48,7 +48,7 @@ class ScheduleMark(NamedTuple):
     sequence: int
 
 
-@dataclass(slots=True, unsafe_hash=True)  # a frozen one takes five times as long to create
+@dataclass(slots=True, unsafe_hash=True)  # not frozen, which would slow down every batch
 class Prefix:
     """The broker's metadata for one entry.
 

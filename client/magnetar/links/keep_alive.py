@@ -1,7 +1,7 @@
-"""Keeps a stream active in both directions, and detects a hung broker.
+"""Keeps a gRPC call active in both directions, and detects a hung broker.
 
 The client and the broker each send an empty frame at a fixed interval, regardless of other traffic.
-The frames keep proxies and load balancers from closing the stream as idle. Missing frames also
+The frames keep proxies and load balancers from closing the call as idle. Missing frames also
 reveal a hung broker, which may still respond to transport-level pings.
 """
 

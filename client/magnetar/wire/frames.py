@@ -1,9 +1,9 @@
 """Hand-written protobuf codecs for the fields that carry messages: batches in `ProduceRequest`,
 deliveries in `ConsumeReply`, and data in `MultiplexFrame`.
 
-They are faster than the generated protobuf code, which would copy every entry twice per hop. They
-handle only frames that contain nothing but batches or deliveries. For any other frame, the decoders
-return None, and the caller uses the generated code.
+They are faster than the generated protobuf code, which would copy every entry twice per hop. The
+decoders of batches and deliveries return None for a frame that contains anything else, and the
+caller then uses the generated code.
 """
 
 from __future__ import annotations
