@@ -12,7 +12,7 @@ from bookie.node import BookieNode
 from bookie.rocks_index import RocksIndex
 from bookie.settings import BookieSettings
 from broker.node import BrokerNode
-from broker.settings import BrokerLimits, BrokerSettings
+from broker.settings import AccessSettings, BrokerLimits, BrokerSettings
 from demo.owner import owner_address
 from demo.ports import LOOPBACK, free_port
 from magnetar.ids import BookieId, BrokerId
@@ -40,13 +40,14 @@ class MovedClock(SystemClock):
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """The policies, broker limits and bookie settings of an embedded cluster."""
+    """The policies, access control, broker limits and bookie settings of an embedded cluster."""
 
     policies: TopicPolicies = field(default_factory=TopicPolicies)
     limits: BrokerLimits = field(default_factory=lambda: BrokerLimits(maintenance_interval_s=0.5))
     bookie: BookieSettings = field(
         default_factory=lambda: BookieSettings(BookieId("any"), gc_interval_s=1.0, absent_for_s=1.0)
     )
+    access: AccessSettings = field(default_factory=AccessSettings)
 
 
 class EmbeddedCluster:
@@ -167,6 +168,7 @@ class EmbeddedCluster:
                 BrokerId(name),
                 listen=Address(LOOPBACK, self._ports[name]),
                 limits=self._options.limits,
+                access=self._options.access,
             ),
             session,
             self._network,

@@ -14,11 +14,13 @@ from broker.balance.balancer import Balancer
 from broker.ownership.ownership import ProbeResult, preferred
 from broker.ownership.topic_registry import TopicRegistry
 from broker.settings import BrokerLimits
+from magnetar import AuthenticationToken, Client
 from magnetar.errors import NotSupported
 from magnetar.links.channels import Channels
+from tests.broker.access import guarded
 from tests.broker.world import TOPIC, until, world
 from tests.features.cluster import client_of
-from tests.features.embedded_cluster import EmbeddedCluster
+from tests.features.embedded_cluster import EmbeddedCluster, Options
 
 TOPICS = 60
 
@@ -102,6 +104,33 @@ async def test_the_survivors_share_the_topics_of_an_owner_that_is_still_register
                 found = [(await reader.read_next(30_000)).data for _ in range(2)]
                 assert found == [b"first", b"again"]
                 assert not await reader.has_message_available()
+
+
+async def test_the_lookup_of_a_mere_producer_spreads_topics_under_access_control(
+    tmp_path, monkeypatch
+):
+    owner, *survivors = names = ("broker-1", "broker-2", "broker-3")
+    monkeypatch.setattr("tests.features.embedded_cluster.BROKERS", names)
+    monkeypatch.setattr("broker.ownership.ownership.DELEGATION_TIMEOUT_S", 60)
+    monkeypatch.setenv("CLUSTER_KEY", guarded.SECRET)
+    token = AuthenticationToken(guarded.KEY.sign({"sub": "app"}))
+    async with EmbeddedCluster(tmp_path, Options(access=guarded.access())) as cluster:
+        for name in survivors:
+            await cluster.kill(name)
+        await guarded.prepare(cluster.brokers[owner])
+        url = f"magnetar://{cluster.address_of(owner)},{cluster.address_of(survivors[0])}"
+        async with Client(url, authentication=token, operation_timeout_seconds=60) as client:
+            topics = [f"{guarded.ORDERS}-{number}" for number in range(TOPICS // 2)]
+            producers = await asyncio.gather(*map(client.create_producer, topics))
+            await asyncio.gather(*(one.send(b"first") for one in producers))
+            for name in survivors:
+                await cluster.restart(name)
+
+            await cluster.brokers[owner].abort()
+            await asyncio.gather(*(one.send(b"again") for one in producers))
+
+            shares = [len(cluster.brokers[name].broker.registry) for name in survivors]
+            assert min(shares) >= len(topics) // 6
 
 
 async def test_maintenance_waits_while_many_topics_load_but_not_forever(monkeypatch):
