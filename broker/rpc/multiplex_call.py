@@ -105,6 +105,8 @@ class MultiplexCall:
     async def _read(self, frames: AsyncIterator[bytes]) -> None:
         multiplexer, first = self._multiplexer, True
         async for encoded in frames:
+            if not first and multiplexer.deliver_single(encoded):
+                continue
             frame, payloads = decode_multiplex(encoded)
             if first:
                 first = False

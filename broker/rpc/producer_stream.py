@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
+from functools import partial
 
 from broker.api import Principal, Receipt
 from broker.broker import Broker
@@ -16,6 +17,7 @@ from magnetar.errors import InvalidFrame, MagnetarError, TopicMoved
 from magnetar.runtime.network import Buffer
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.frames import decode_batches
+from magnetar.wire.multiplex import Substream
 
 MAX_RECEIPTS_WAITING = 10_000
 """Above this many unsent receipts, the broker stops reading from the client."""
@@ -71,6 +73,8 @@ class ProducerStream:
                 first_partitions=session.source.partitions,
             )
             self._send_pace(session, opened)
+            if isinstance(frames, Substream):
+                frames.set_handler(partial(self._publish_at_once, session))
             async for frame in frames:
                 batches, closing = _batches_and_close(frame)
                 if batches and not closing and session.congested:
@@ -88,6 +92,15 @@ class ProducerStream:
             self._end(error)
             return
         self._writer.finish()
+
+    def _publish_at_once(self, session: ProducerSession, frame: bytes) -> bool:
+        """Publish the frame's batches and return True, unless the stream's task must wait first."""
+        batches = decode_batches(frame)
+        if not batches or len(self._receipts) > MAX_RECEIPTS_WAITING or session.congested:
+            return False
+        for batch in batches:
+            session.publish(batch)
+        return True
 
     def _waiting(self) -> None:
         self._waits = True

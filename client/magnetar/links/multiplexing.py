@@ -52,6 +52,15 @@ class MultiplexedStream(Stream):
         self.frames_read += 1
         return frame
 
+    async def read_forever(self, handle: Callable[[bytes], None]) -> NoReturn:
+        def handler(frame: bytes) -> bool:
+            self.frames_read += 1
+            handle(frame)
+            return True
+
+        self.substream.set_handler(handler)
+        await super().read_forever(handle)
+
     def close(self) -> None:
         if self._call.stream.frames_read == self._call_frames_at_opening:
             self._call.responsive = False
@@ -146,16 +155,21 @@ class _Call:
 
     async def _read(self) -> NoReturn:
         while True:
-            frame, payloads = decode_multiplex(await self.stream.read())
-            if frame.HasField("error"):
-                raise to_exception(frame.error)
-            if self.stream.frames_read == 1:
-                for watchdog in watching(
-                    self.stream, self._calls.clock, frame.keep_alive_ms, self._send_keep_alive
-                ):
-                    self._start(watchdog)
-            self._multiplexer.deliver(frame, payloads)
-            del frame, payloads  # an idle call must not keep its last frame
+            self._receive(await self.stream.read())
+
+    def _receive(self, encoded: bytes) -> None:
+        first = self.stream.frames_read == 1
+        if not first and self._multiplexer.deliver_single(encoded):
+            return
+        frame, payloads = decode_multiplex(encoded)
+        if frame.HasField("error"):
+            raise to_exception(frame.error)
+        if first:
+            for watchdog in watching(
+                self.stream, self._calls.clock, frame.keep_alive_ms, self._send_keep_alive
+            ):
+                self._start(watchdog)
+        self._multiplexer.deliver(frame, payloads)
 
     def _send_keep_alive(self) -> None:
         self._multiplexer.next_frame()

@@ -6,7 +6,8 @@ gRPC's errors are translated here, so that no other module of the SDK needs to k
 from __future__ import annotations
 
 import asyncio
-from typing import Any
+from collections.abc import Callable
+from typing import Any, NoReturn
 
 from magnetar import __version__
 from magnetar.concurrency.after_fork import grpc
@@ -138,6 +139,11 @@ class Stream:
             raise LinkLost(f"{self.address}: the broker closed the stream")
         self.frames_read += 1
         return frame
+
+    async def read_forever(self, handle: Callable[[bytes], None]) -> NoReturn:
+        """Pass each frame to `handle`, until that raises an error or the stream ends."""
+        while True:
+            handle(await self.read())
 
     def close(self) -> None:
         """Cancel the stream."""

@@ -613,8 +613,7 @@ class Producer(KeptLink, Closable):
             )
 
     async def _read(self, stream: Stream) -> NoReturn:
-        while True:
-            self._receipts(_parsed(await stream.read()))
+        await stream.read_forever(lambda frame: self._receipts(_parsed(frame)))
 
     async def _watch_expiry(self) -> NoReturn:
         while True:

@@ -91,6 +91,26 @@ def decode_batches(frame: bytes) -> list[memoryview] | None:
     return _fields_2(frame) if frame else None
 
 
+def encode_single(stream_id: int, payload: bytes) -> bytes:
+    """Encode a `MultiplexFrame` that has one payload and no other field."""
+    length = _varint(len(payload))
+    return b"".join((b"\x10", _varint(stream_id), b"\x18", length, _FIELD_1, length, payload))
+
+
+def decode_single(encoded: bytes) -> tuple[int, bytes] | None:
+    """Return the stream id and payload of a frame from `encode_single`, or None for any other."""
+    if not encoded.startswith(b"\x10"):
+        return None
+    stream_id, tag_at = _read_varint(encoded, 1, end := len(encoded))
+    if not encoded.startswith(b"\x18", tag_at):
+        return None
+    length, at = _read_varint(encoded, tag_at + 1, end)
+    data_at = 2 * at - tag_at
+    if data_at + length != end or encoded[at:data_at] != _FIELD_1 + encoded[tag_at + 1 : at]:
+        return None
+    return stream_id, encoded[data_at:]
+
+
 def encode_multiplex(frame: pb.MultiplexFrame, payloads: Sequence[bytes]) -> bytes:
     """Encode a `MultiplexFrame` with these payloads. This sets `frame.lengths`."""
     if not payloads:

@@ -10,12 +10,13 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextvars import copy_context
 from typing import Final, NoReturn
 
 from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import InvalidFrame
 from magnetar.wire import broker_pb2 as pb
-from magnetar.wire.frames import encode_multiplex
+from magnetar.wire.frames import decode_single, encode_multiplex, encode_single
 
 MULTIPLEX_FEATURE: Final = "multiplex"
 MAX_STREAMS: Final = 16_384
@@ -39,6 +40,7 @@ class Substream:
     __slots__ = (
         "_changes",
         "_done_callbacks",
+        "_handler",
         "_headers",
         "_last_frame",
         "_multiplexer",
@@ -57,6 +59,7 @@ class Substream:
         self.ended = False
         self._received: deque[bytes] = deque()
         self._reader: asyncio.Future[None] | None = None
+        self._handler: Callable[[bytes], bool] | None = None
         self._send_window = self._receive_window = WINDOW_BYTES
         self._last_frame = 0
         """The number of the frame that has this stream's latest payload."""
@@ -104,13 +107,24 @@ class Substream:
             self._reader = reader = self._multiplexer.create_future()
             await reader
         payload = self._received.popleft()
+        self._count_as_read(payload)
+        return payload
+
+    def set_handler(self, handler: Callable[[bytes], bool]) -> None:
+        """Offer payloads to `handler` whenever the reading task is waiting, instead of waking it.
+
+        The task gets a payload for which the handler returns False, and any error that it raises.
+        """
+        run = copy_context().run
+        self._handler = lambda payload: run(handler, payload)
+
+    def _count_as_read(self, payload: bytes) -> None:
         self._read_bytes += len(payload) + PAYLOAD_OVERHEAD_BYTES
         if self._read_bytes >= WINDOW_UPDATE_BYTES and not self.ended:
             updates = self._multiplexer.next_frame().window_updates
             updates[self.stream_id] += self._read_bytes
             self._receive_window += self._read_bytes
             self._read_bytes = 0
-        return payload
 
     def close(self) -> None:
         """End the stream after the queued payloads, and discard the unread ones."""
@@ -141,6 +155,15 @@ class Substream:
                 " sending more"
             )
         self._receive_window -= len(payload) + PAYLOAD_OVERHEAD_BYTES
+        if self._handler and (reader := self._reader) and not reader.done():
+            try:
+                if self._handler(payload):
+                    self._count_as_read(payload)
+                    return
+            except Exception as error:
+                if not reader.done():
+                    reader.set_exception(error)
+                return
         self._received.append(payload)
         if self._headers is None:
             self.receive_headers({})
@@ -156,7 +179,7 @@ class Substream:
 
     def end(self) -> None:
         """End the stream without notifying the peer. Unread payloads can still be read."""
-        self.ended = True
+        self.ended, self._handler = True, None
         self._multiplexer.remove(self)
         self._wake_reader()
         self._changes.wake()
@@ -174,10 +197,17 @@ class _QueuedFrame:
     __slots__ = ("frame", "payloads", "size_bytes", "stream_ids")
 
     def __init__(self) -> None:
-        self.frame = pb.MultiplexFrame()
+        self.frame: pb.MultiplexFrame | None = None
         self.stream_ids: list[int] = []
         self.payloads: list[bytes] = []
         self.size_bytes = 0
+
+    def encode(self) -> bytes:
+        if self.frame is None and len(self.payloads) == 1:
+            return encode_single(self.stream_ids[0], self.payloads[0])
+        frame = self.frame or pb.MultiplexFrame()
+        frame.stream_ids.extend(self.stream_ids)
+        return encode_multiplex(frame, self.payloads)
 
 
 class Multiplexer:
@@ -221,7 +251,10 @@ class Multiplexer:
 
         Calling this and setting nothing sends a keep-alive.
         """
-        return (self._queue[-1] if self._queue else self._queue_frame()).frame
+        last = self._queue[-1] if self._queue else self._queue_frame()
+        if last.frame is None:
+            last.frame = pb.MultiplexFrame()
+        return last.frame
 
     @property
     def is_full(self) -> bool:
@@ -273,11 +306,18 @@ class Multiplexer:
             self.queued_bytes -= queued.size_bytes
             self.sent_frames += 1
             self._admit_waiting()
-            queued.frame.stream_ids.extend(queued.stream_ids)
-            encoded = encode_multiplex(queued.frame, queued.payloads)
+            encoded = queued.encode()
             del queued
             await write(encoded)
             del encoded  # an idle call must not keep its last frame
+
+    def deliver_single(self, encoded: bytes) -> bool:
+        """Deliver a frame and return True if it has only one payload, as in a lightly used call."""
+        if (single := decode_single(encoded)) is None:
+            return False
+        if stream := self.streams.get(single[0]):
+            stream.receive(single[1])
+        return True
 
     def deliver(self, frame: pb.MultiplexFrame, payloads: Sequence[bytes]) -> None:
         """Pass a received frame to the streams, except for its field `open`.

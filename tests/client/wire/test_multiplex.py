@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from magnetar.errors import InvalidFrame
 from magnetar.wire import broker_pb2 as pb
-from magnetar.wire.frames import decode_multiplex, encode_multiplex
+from magnetar.wire.frames import decode_multiplex, decode_single, encode_multiplex, encode_single
 from magnetar.wire.multiplex import FRAME_BYTES, MAX_STREAMS, WINDOW_BYTES, Multiplexer
 from tests.ledger.cluster import until
 
@@ -48,6 +48,20 @@ def test_malformed_frames_are_refused(frame):
         decode_multiplex(frame)
 
 
+@given(st.integers(0, 2**32 - 1), st.sampled_from([0, 1, 127, 128, 20_000]), st.binary(max_size=3))
+def test_a_frame_with_a_single_payload_agrees_with_protobuf(stream_id, size, suffix):
+    payload = Random(size).randbytes(size)
+    expected = pb.MultiplexFrame(data=payload, stream_ids=[stream_id], lengths=[size])
+
+    encoded = encode_single(stream_id, payload)
+
+    assert pb.MultiplexFrame.FromString(encoded) == expected
+    assert decode_multiplex(encoded)[1] == [payload]
+    assert decode_single(encoded + suffix) == (None if suffix else (stream_id, payload))
+    assert decode_single(expected.SerializeToString()) is None
+    assert decode_single(b"\x10\x01\x18\x02\x0a\x00\x38\x01") is None
+
+
 async def settle():
     for _ in range(200):
         await asyncio.sleep(0)
@@ -63,7 +77,8 @@ async def connected(streams):
     async def forth(frame):
         sent.append(frame)
         await asyncio.sleep(0)
-        other.deliver(*decode_multiplex(frame))
+        if not other.deliver_single(frame):
+            other.deliver(*decode_multiplex(frame))
 
     async def back(frame):
         one.deliver(*decode_multiplex(frame))
@@ -91,6 +106,54 @@ async def test_the_writes_of_many_streams_share_frames():
             b"%d" % stream_id for stream_id in range(100)
         ]
         assert len(sent) == 3
+
+
+async def test_a_handler_keeps_the_order_and_the_window_and_its_error_goes_to_the_reader():
+    seen = []
+    payloads = [b"%d" % number + bytes(100_000) for number in range(3 * WINDOW_BYTES // 100_000)]
+
+    def handler(payload):
+        if payload == b"bad":
+            raise InvalidFrame("bad")
+        if payload.startswith(b"7"):
+            return False
+        seen.append(payload)
+        return True
+
+    async def read(stream):
+        stream.set_handler(handler)
+        async for payload in stream:
+            await settle()
+            if not handler(payload):
+                seen.append(payload)
+
+    async with connected(2) as (one, other, _):
+        reading = asyncio.create_task(read(other.streams[0]))
+        await settle()
+        for payload in payloads:
+            await one.streams[0].write(payload)
+        await until(lambda: len(seen) == len(payloads))
+        await settle()
+        for stream_id, payload in [(0, b"bad"), (0, b"later"), (1, b"other")]:
+            await one.streams[stream_id].write(payload)
+
+        with pytest.raises(InvalidFrame, match="bad"):
+            await reading
+        assert seen == payloads
+        assert await anext(other.streams[1]) == b"other"
+
+
+async def test_a_handler_runs_without_waking_the_reader():
+    async with connected(1) as (one, other, _):
+        seen, stream = [], other.streams[0]
+        stream.set_handler(lambda payload: seen.append(payload) or True)
+        reading = asyncio.create_task(anext(stream, None))
+        await settle()
+
+        await write_all(one.streams[0], [b"a", b"b"])
+
+        assert await reading is None
+        assert seen == [b"a", b"b"]
 
 
 @pytest.mark.parametrize("size", [0, 100_000])
