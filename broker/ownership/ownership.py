@@ -154,6 +154,8 @@ class Ownership:
         self._clock = clock
         self._skipped_until_s: dict[str, float] = {}
         """The brokers that have recently failed a request to take a topic over."""
+        self._ended_incarnation: str | None = None
+        """The registration that was last found to be gone. It can never return."""
         self._brokers = brokers
         self._directory = directory
         self._placement = placement
@@ -172,9 +174,12 @@ class Ownership:
         cached = self._directory.get(owner.broker_id)
         if cached is not None and cached.incarnation == owner.incarnation:
             return cached
+        if owner.incarnation == self._ended_incarnation:
+            return None
         try:
             current = await self._brokers.get(owner.broker_id)
         except NotFound:
+            self._ended_incarnation = owner.incarnation
             return None
         return current if current.incarnation == owner.incarnation else None
 

@@ -25,7 +25,7 @@ from metadata.brokers import BrokerRegistration
 
 CONCURRENT_LOADS: Final = 128
 """With more, all loads of a mass takeover would finish late, and their requests would time out."""
-MANY_LOADS: Final = 32
+MANY_LOADS: Final = 24
 MANY_LOADS_LINGER_S: Final = 3.0
 """Loads come in waves, and the producers of a loaded topic still have to open its next ledger."""
 SLOW_LOAD_S: Final = 2.0

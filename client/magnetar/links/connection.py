@@ -62,7 +62,8 @@ from magnetar.wire.multiplex import MULTIPLEX_FEATURE
 from magnetar.wire.options import MAX_FRAME_BYTES
 from magnetar.wire.renewal import RENEW_CREDENTIALS
 
-CONCURRENT_LOOKUPS = 128
+CONCURRENT_LOOKUPS = 48
+"""With more, lookups that load a topic on a busy broker would time out, and be repeated."""
 SLOW_LOOKUP_S = 2.0
 """The time after which a lookup stops counting, so that it cannot hold up other topics."""
 REFUSED_S = 1.0

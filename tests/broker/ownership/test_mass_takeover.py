@@ -17,6 +17,7 @@ from broker.settings import BrokerLimits
 from magnetar import AuthenticationToken, Client
 from magnetar.errors import NotSupported
 from magnetar.links.channels import Channels
+from metadata.topics import Owner
 from tests.broker.access import guarded
 from tests.broker.world import TOPIC, until, world
 from tests.features.cluster import client_of
@@ -131,6 +132,18 @@ async def test_the_lookup_of_a_mere_producer_spreads_topics_under_access_control
 
             shares = [len(cluster.brokers[name].broker.registry) for name in survivors]
             assert min(shares) >= len(topics) // 6
+
+
+async def test_an_ended_registration_is_read_only_once():
+    async with world() as made:
+        ownership = (await made.broker()).broker.parts.ownership
+        reads, get = [], ownership._brokers.get
+        ownership._brokers = SimpleNamespace(get=lambda name: reads.append(name) or get(name))
+
+        for incarnation in ("first", "first", "second"):
+            assert await ownership.owner_alive(Owner("dead", incarnation, 1)) is None
+
+        assert reads == ["dead", "dead"]
 
 
 async def test_maintenance_waits_while_many_topics_load_but_not_forever(monkeypatch):
