@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from bench.children import read_figures
 from bench.magnetar_rows import next_number, resident_mb
-from bench.peers.load import READY, Counter, Phase, open_counters
+from bench.peers.load import KEYS, READY, Counter, Phase, open_counters
 from bench.peers.servers import System
 from bench.peers.workloads import Workload
 from bench.percentiles import Figures
@@ -61,7 +61,9 @@ def measure(system: System, workload: Workload, folder: Path, seconds: float) ->
             start_client("consumer")
         producer = start_client("producer")
         counted = Counter.CONSUMED if workload.consumed else Counter.CONFIRMED
-        _wait_for(lambda: counters[counted] >= workload.window or workload.rate > 0, clients)
+        # A system may still be creating partitions, so each of them must confirm messages first.
+        ready = 2 * len(KEYS) if workload.partitions > 1 else workload.window
+        _wait_for(lambda: counters[counted] >= ready or workload.rate > 0, clients)
         time.sleep(WARM_UP_S)
         counters[Counter.PHASE], first = Phase.MEASURING, sample(counted)
         time.sleep(seconds)
