@@ -24,8 +24,11 @@ WINDOW_BYTES: Final = 4 << 20
 PAYLOAD_OVERHEAD_BYTES: Final = 64
 """The bytes added to each payload's length, so that empty payloads use up the window too."""
 WINDOW_UPDATE_BYTES: Final = WINDOW_BYTES // 8
-FRAME_BYTES: Final = 1 << 20
-"""The max size of the payloads in one frame. A larger payload gets a frame of its own."""
+FRAME_BYTES: Final = 256 << 10
+"""The max size of the payloads in one frame. A larger payload gets a frame of its own.
+
+With 1 MiB, a broker needed more CPU to send a backlog than with a call per stream.
+"""
 SMALL_PAYLOAD_BYTES: Final = 4 << 10
 FRAME_PAYLOADS: Final = 48
 """The max number of payloads in one frame.
