@@ -163,7 +163,7 @@ class Substream:
                 if self._handler(payload):
                     self._count_as_read(payload)
                     return
-            except Exception as error:
+            except BaseException as error:  # even SystemExit must end only this stream
                 if not reader.done():
                     reader.set_exception(error)
                 return

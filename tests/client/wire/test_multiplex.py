@@ -108,13 +108,14 @@ async def test_the_writes_of_many_streams_share_frames():
         assert len(sent) == 3
 
 
-async def test_a_handler_keeps_the_order_and_the_window_and_its_error_goes_to_the_reader():
+@pytest.mark.parametrize("kind", [InvalidFrame, BaseException])
+async def test_a_handler_keeps_the_order_and_the_window_and_its_error_goes_to_the_reader(kind):
     seen = []
     payloads = [b"%d" % number + bytes(100_000) for number in range(3 * WINDOW_BYTES // 100_000)]
 
     def handler(payload):
         if payload == b"bad":
-            raise InvalidFrame("bad")
+            raise kind("bad")
         if payload.startswith(b"7"):
             return False
         seen.append(payload)
@@ -137,7 +138,7 @@ async def test_a_handler_keeps_the_order_and_the_window_and_its_error_goes_to_th
         for stream_id, payload in [(0, b"bad"), (0, b"later"), (1, b"other")]:
             await one.streams[stream_id].write(payload)
 
-        with pytest.raises(InvalidFrame, match="bad"):
+        with pytest.raises(kind, match="bad"):
             await reading
         assert seen == payloads
         assert await anext(other.streams[1]) == b"other"
