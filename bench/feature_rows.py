@@ -13,6 +13,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
+from bench.blocking import blocking
 from bench.children import collect_figures
 from bench.elastic import hand_offs, rolling_restart, scale_bookies, scale_brokers
 from bench.inspection_rows import console, search
@@ -296,6 +297,7 @@ def slow_consumers(cluster: ProcessCluster, _quick: bool) -> Figures:
 
 MEASURES: Final[dict[str, Callable[[ProcessCluster, bool], Figures]]] = {
     "takeover": takeover,
+    "blocking": blocking,
     "search": search,
     "console": console,
     "secured": secured,

@@ -107,6 +107,10 @@ ROWS: Final = (
         Load("paced", 20_000, 10),
     ),
     Row(
+        "blocking", "1 KB with the blocking SDK, compared with the asynchronous one", Kind.FEATURE,
+        (Target("receive_ratio", minimum=0.7), Target("send_ratio", minimum=0.4)), runs=1,
+    ),
+    Row(
         "secured", "1 KB with authentication and TLS on every link, compared with neither",
         Kind.FEATURE, (Target("secured_ratio", minimum=0.8),), runs=1,
     ),

@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
+from itertools import islice
 from typing import Final, Generic, TypeVar
 
 from magnetar.concurrency.waiters import Waiters
@@ -76,6 +77,7 @@ class MergedReceive(Generic[Link]):
 
     def remove(self, link: Link) -> None:
         """Stop receiving from a single-topic consumer or reader, even if it has queued messages."""
+        link._offer.withdraw()
         self._links.pop(link, None)
         link.on_ready = None
         self._at_end.discard(link)
@@ -189,6 +191,21 @@ class MergedReceive(Generic[Link]):
         if not found:
             self._raise_pending()
         return found
+
+    def next_turns(self, max_messages: int) -> tuple[list[Link], int]:
+        """Return the topics whose turn is next, and the number of messages for each."""
+        links = list(islice(self._ready, max(max_messages // TURN_MESSAGES, 1)))
+        return links, max_messages // max(len(links), 1)
+
+    def take_turn(self, link: Link, count: int) -> None:
+        """Dequeue a topic's next messages, which the application already has, and end its turn."""
+        link.take(count)
+        self._at_end.discard(link)
+        if link in self._listed:
+            self._ready.remove(link)
+            self._ready.append(link)
+            self._left = TURN_MESSAGES
+        self.on_taken()
 
     async def _wait(
         self, timeout_millis: int | None, max_messages: int, max_bytes: int | None

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from itertools import chain, groupby
 from typing import Final
 
@@ -26,6 +27,7 @@ from magnetar.receiving.consumer import TopicConsumer
 from magnetar.receiving.consumer_options import ConsumerOptions
 from magnetar.receiving.consuming import Consumer
 from magnetar.receiving.intercepted_consumer import topic_consumer
+from magnetar.receiving.offer import Offer
 from magnetar.receiving.poison_guard import PoisonGuard
 from magnetar.redelivery_backoff import Delay
 from magnetar.topic import TopicName
@@ -65,6 +67,7 @@ class MultiTopicConsumer(Consumer):
         )
         self._merged = self._members.merged
         self.poison_guard = self._merged.poison_guard = PoisonGuard(connections.clock)
+        self._offer = Offer()
         if options.is_shared and options.window is not None:
             limiter = PrefetchLimiter(options.window, self._members.links)
             self._merged.on_arrival, self._merged.on_taken = limiter.arrived, limiter.taken
@@ -86,6 +89,7 @@ class MultiTopicConsumer(Consumer):
             options = replace(options, whole_topic=True)
         one = topic_consumer(self._connections, name, options)
         one.share_poison_guard(self.poison_guard)
+        one._offer = self._offer
         return one
 
     def _joined(self, one: TopicConsumer) -> None:
@@ -199,6 +203,17 @@ class MultiTopicConsumer(Consumer):
     def _start_handling(self, message: Message) -> Message | None:
         owner = self._members.links.get(message.topic_name)
         return None if owner is None else owner._start_handling(message)
+
+    def _make_offer(self) -> None:
+        links, count = self._merged.next_turns(self._offer.max_messages)
+        parts = [(one.peek(count), partial(self._merged.take_turn, one)) for one in links]
+        for messages, _ in parts:
+            self._remember_all(messages)
+        self._offer.make(parts)
+
+    def _can_acknowledge(self, message: Message) -> bool:
+        owner = self._members.links.get(message.entry.topic_name)
+        return owner is not None and self._merged.end is None and owner._can_acknowledge(message)
 
     @property
     def _skipped_messages(self) -> int:

@@ -5,6 +5,7 @@
 - `consumer_options`: the options of a subscription.
 - `consumer_link`: the base class of consumers and readers, which talks to the broker.
 - `receive_queue`, `keyed_queue`: queue prefetched messages.
+- `offer`: lets the blocking SDK take prefetched messages from its own threads.
 - `picked_view`: reads a batch from which the broker's filter has removed some messages.
 - `acknowledgements`: groups acknowledgements into requests.
 - `collecting`: delays acknowledgements so that more fit into one request.

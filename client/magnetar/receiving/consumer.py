@@ -180,6 +180,18 @@ class TopicConsumer(ConsumerLink, Consumer):
             self._timeouts.received((message,))
         return message
 
+    def _make_offer(self) -> None:
+        self._offer.make([(self.peek(self._offer.max_messages), self.take)])
+
+    def peek(self, max_messages: int) -> list[Message]:
+        """Return the next messages that other threads may take; see `Offer`."""
+        if self.poison_guard.needed or self._timeouts is not None or self._options.interceptors:
+            return []
+        return self._queue.peek(max_messages)
+
+    def _can_acknowledge(self, message: Message) -> bool:
+        return self._end is None and message.entry.topic_name == self._queue.topic_name
+
     @property
     def _skipped_messages(self) -> int:
         return self._skipped
@@ -496,6 +508,7 @@ class TopicConsumer(ConsumerLink, Consumer):
         self._wake()
 
     def _give_back_queued(self) -> None:
+        self._offer.withdraw()
         self._returns.add_queued()
         self._wake()
 

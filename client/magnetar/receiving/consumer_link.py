@@ -26,6 +26,7 @@ from magnetar.links.kept_link import KeptLink
 from magnetar.links.stream import Stream
 from magnetar.message import Message, cluster_of
 from magnetar.message_id import MessageId
+from magnetar.receiving.offer import Offer
 from magnetar.receiving.receive_queue import Position, ReceiveQueue
 from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
@@ -62,6 +63,7 @@ class ConsumerLink(KeptLink):
         super().__init__(connections)
         self._topic = topic
         self._queue = queue
+        self._offer = Offer()
         self._receivers = Waiters()
         self._requests: dict[int, tuple[Fill, asyncio.Future[pb.ConsumeReply]]] = {}
         self._unsent: list[Fill] = []
@@ -457,6 +459,7 @@ class ConsumerLink(KeptLink):
     def _drop_link(self) -> None:
         if self._stream is None:
             return
+        self._offer.withdraw()
         self._stream.close()
         self._stream = None
         self._at_end_of_topic = False
@@ -483,6 +486,7 @@ class ConsumerLink(KeptLink):
     async def _read(self, stream: Stream) -> NoReturn:
         while True:
             frame = await stream.read()
+            self._offer.withdraw()
             deliveries = decode_deliveries(frame)
             if deliveries is None:
                 reply = _parsed(frame)
@@ -605,6 +609,7 @@ class ConsumerLink(KeptLink):
         return self._closed_by_broker
 
     def _finish(self, error: MagnetarError) -> None:
+        self._offer.withdraw()
         super()._finish(error)
         self._fail_requests(error)
         self._ended(error)

@@ -12,6 +12,7 @@ from magnetar.enums import InitialPosition
 from magnetar.errors import EndOfTopic
 from magnetar.message import Message
 from magnetar.message_id import MessageId
+from magnetar.receiving.offer import Offer
 from magnetar.receiving.poison_guard import PoisonGuard
 from magnetar.redelivery_backoff import Delay
 
@@ -42,6 +43,8 @@ class Consumer(Closable):
 
     :meta private:
     """
+
+    _offer: Offer
 
     # Properties.
 
@@ -167,6 +170,17 @@ class Consumer(Closable):
 
         Returns the message to handle, or None if its topic is no longer consumed.
         """
+
+    @abstractmethod
+    def _make_offer(self) -> None:
+        """Offer the next messages to other threads, if receiving them needs no further work.
+
+        Until the offer is withdrawn, the caller may use no other method than `acknowledge`.
+        """
+
+    @abstractmethod
+    def _can_acknowledge(self, message: Message) -> bool:
+        """Return True only if `acknowledge` would not raise an error. Any thread may call this."""
 
     @property
     @abstractmethod

@@ -258,6 +258,20 @@ class ReceiveQueue:
                 self._hand_out_rest(self._entries.popleft())
         return found
 
+    def peek(self, max_messages: int) -> list[Message]:
+        """Return the next messages without removing them, but at most half a prefetch window.
+
+        Permits are sent only for removed messages, so more would let the queue run empty.
+        """
+        found: list[Message] = []
+        max_messages = min(max_messages, self._window // 2)
+        for entry in self._entries:
+            if (left := max_messages - len(found)) <= 0:
+                break
+            at = entry.next_index
+            found += [Message(entry, index) for index in entry.indexes[at : at + left]]
+        return found
+
     def _first(self) -> ReceivedEntry:
         """Return the entry with the next message. The queue must not be empty."""
         entry = self._entries[0]

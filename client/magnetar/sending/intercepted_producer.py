@@ -101,6 +101,9 @@ class Intercepting(Sending):
                     await self.ready()
         return PartitionedTickets(tickets)
 
+    def _postable_bytes(self) -> int:
+        return 0  # an interceptor may change the message's size, and needs the caller's context
+
     def _intercept(self, message: OutgoingMessage) -> OutgoingMessage:
         return self.interceptors.before_send(self.topic, message)
 

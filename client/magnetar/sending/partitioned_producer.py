@@ -199,6 +199,14 @@ class PartitionedProducer(Closable):
     def _has_unreported_failure(self) -> bool:
         return any(one._has_unreported_failure for one in self._producers)
 
+    def _postable_bytes(self) -> int:
+        if self._end or self._router or any(one.closed for one in self._producers):
+            return 0
+        return self._max_pending_bytes - self.pending_bytes
+
+    def _add_failure(self, error: MagnetarError) -> None:
+        self._producers[0]._add_failure(error)
+
     # Sending.
 
     def send(

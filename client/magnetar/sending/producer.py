@@ -153,6 +153,16 @@ class Producer(KeptLink, Closable):
     def _has_unreported_failure(self) -> bool:
         return self._failures.first is not None
 
+    def _postable_bytes(self) -> int:
+        """Return the free queue space, or 0 if `send` could fail for a valid message."""
+        if self._end is not None:
+            return 0
+        return self._core.limits.queue_bytes - self._core.pending_bytes
+
+    def _add_failure(self, error: MagnetarError) -> None:
+        """Let `flush` and `close` raise the error of a message that was never queued."""
+        self._failures.add(error, 1)
+
     # Sending.
 
     def send(

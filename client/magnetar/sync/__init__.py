@@ -3,7 +3,7 @@
 It has the same methods and arguments as the asynchronous SDK, and may be used from any thread. One
 background thread runs the event loop of all clients, and each call blocks until it has its result.
 `Producer.send` waits until the message is durable; `send_many` and `send_async` wait only for queue
-space.
+space. Likewise, `Consumer.acknowledge` waits and `acknowledge_async` does not.
 
 Example::
 
@@ -15,6 +15,7 @@ Modules:
 - `loop_thread`: the background thread, and how callers wait for it.
 - `client`: the blocking client.
 - `producer`, `ticket`: the blocking producer and its results.
+- `reservation`: lets `send_async` return without waiting for the background thread.
 - `consumer`, `reader`, `pull`: the blocking consumer, reader and pull consumer.
 - `handlers`: runs message handlers in threads.
 - `closable`: support for `with`.

@@ -62,7 +62,7 @@ class Client(Closable):
         with magnetar.sync.Client("magnetar://127.0.0.1:6650") as client:
             consumer = client.subscribe("orders", "billing")
             for message in consumer:
-                consumer.acknowledge(message)
+                consumer.acknowledge_async(message)
     """
 
     def __init__(

@@ -12,6 +12,7 @@ from magnetar.message_id import MessageId
 from magnetar.receiving.consuming import Consumer as AsyncConsumer
 from magnetar.redelivery_backoff import Delay
 from magnetar.sync.closable import Closable
+from magnetar.sync.loop_thread import THREAD, Result
 
 
 class Consumer(Closable):
@@ -24,6 +25,9 @@ class Consumer(Closable):
     def __init__(self, consumer: AsyncConsumer) -> None:
         super().__init__()
         self._consumer = consumer
+        self._offered = consumer._offer.messages
+        self._running_calls = 0
+        """The calls that may change the receive queue. No message is offered while any runs."""
 
     @property
     def topic(self) -> str:
@@ -76,7 +80,19 @@ class Consumer(Closable):
 
         Raises `OperationTimeout` after `timeout_millis`. None means no limit.
         """
-        return self._run(self._consumer.receive(timeout_millis))
+        if self._process == THREAD.process:
+            try:
+                return self._offered.popleft()
+            except IndexError:
+                pass
+
+        async def work() -> Message:
+            message = await self._without_offer(lambda: self._consumer.receive(timeout_millis))
+            if not self._running_calls:
+                self._consumer._make_offer()
+            return message
+
+        return self._run(work())
 
     def receive_many(
         self,
@@ -88,14 +104,16 @@ class Consumer(Closable):
 
         See `magnetar.Consumer.receive_many` for the arguments and exceptions.
         """
-        return self._run(self._consumer.receive_many(max_messages, timeout_millis, max_bytes))
+        return self._use(
+            lambda: self._consumer.receive_many(max_messages, timeout_millis, max_bytes)
+        )
 
     def batch_receive(self, policy: BatchReceivePolicy | None = None) -> list[Message]:
         """Wait until a batch is full or its timeout has passed, and return its messages, if any.
 
         See `magnetar.Consumer.batch_receive` for the arguments and exceptions.
         """
-        return self._run(self._consumer.batch_receive(policy))
+        return self._use(lambda: self._consumer.batch_receive(policy))
 
     def pause(self) -> None:
         """Stop requesting messages. Messages that have arrived can still be received."""
@@ -108,9 +126,34 @@ class Consumer(Closable):
     def acknowledge(self, message: Message | MessageId) -> None:
         """Acknowledge a message, and wait until the acknowledgement is durable.
 
-        See `magnetar.Consumer.acknowledge` for the arguments and exceptions.
+        In a loop over many messages, `acknowledge_async` is much faster. See
+        `magnetar.Consumer.acknowledge` for the arguments and exceptions.
         """
         self._wait(lambda: self._consumer.acknowledge(message))
+
+    def acknowledge_async(self, message: Message | MessageId) -> None:
+        """Acknowledge a message without waiting until the acknowledgement is durable.
+
+        The acknowledgement is sent within `ack_grouping_time_ms`, and `close` waits until it is
+        durable. If the process crashes before that, the message is delivered again. A callback of
+        `Producer.send_async` may call this method. See `magnetar.Consumer.acknowledge` for the
+        arguments and exceptions.
+        """
+        if (
+            isinstance(message, Message)
+            and self._process == THREAD.process
+            and self._consumer._can_acknowledge(message)
+            and THREAD.post(self._acknowledge_posted, message)
+        ):
+            return
+        if THREAD.is_current and not self._created_before_fork:
+            self._consumer.acknowledge(message)
+        else:
+            self._call(lambda: self._consumer.acknowledge(message))
+
+    def _acknowledge_posted(self, message: Message) -> None:
+        if self._consumer._can_acknowledge(message):  # otherwise `receive` reports the error
+            self._consumer.acknowledge(message)
 
     def acknowledge_many(self, messages: Iterable[Message | MessageId]) -> None:
         """Acknowledge several messages, and wait until the acknowledgements are durable.
@@ -158,7 +201,11 @@ class Consumer(Closable):
 
         See `magnetar.Consumer.seek` for the arguments and exceptions.
         """
-        self._run(self._consumer.seek(where, start_message_id_inclusive=start_message_id_inclusive))
+        self._use(
+            lambda: self._consumer.seek(
+                where, start_message_id_inclusive=start_message_id_inclusive
+            )
+        )
 
     def last_message_id(self) -> MessageId | None:
         """Return the id of the topic's last message, or None if the topic is empty.
@@ -176,13 +223,13 @@ class Consumer(Closable):
 
     def unsubscribe(self) -> None:
         """Delete the subscription and close the consumer; see `magnetar.Consumer.unsubscribe`."""
-        self._run(self._consumer.unsubscribe())
+        self._use(self._consumer.unsubscribe)
 
     def close(self) -> None:
         """Return prefetched messages to the broker and disconnect; see
         `magnetar.Consumer.close`.
         """
-        self._run_close(self._consumer.close())
+        self._run_close(self._without_offer(self._consumer.close))
 
     def __iter__(self) -> Iterator[Message]:
         while True:
@@ -191,8 +238,20 @@ class Consumer(Closable):
             except EndOfTopic:
                 return
 
-    def _call(self, action: Callable[[], None]) -> None:
+    async def _without_offer(self, action: Callable[[], Awaitable[Result]]) -> Result:
+        self._consumer._offer.withdraw()
+        self._running_calls += 1
+        try:
+            return await action()
+        finally:
+            self._running_calls -= 1
+
+    def _use(self, action: Callable[[], Awaitable[Result]]) -> Result:
+        return self._run(self._without_offer(action))
+
+    def _call(self, action: Callable[[], object]) -> None:
         async def work() -> None:
+            self._consumer._offer.withdraw()
             action()
 
         self._run(work())

@@ -9,10 +9,12 @@ import os
 import sys
 import threading
 from asyncio import _get_running_loop
-from collections.abc import Coroutine
+from collections import deque
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
+from contextvars import Context
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 from magnetar.concurrency import after_fork
 from magnetar.concurrency.real_threads import thread, under_gevent, wait_in_greenlet
@@ -26,6 +28,8 @@ from magnetar.errors import (
 )
 
 Result = TypeVar("Result")
+
+MAX_POSTED: Final = 10_000
 
 _log = logging.getLogger(__name__)
 
@@ -45,6 +49,8 @@ class LoopThread:
         if self._loop is not None:
             after_fork.keep(self._loop, self._thread)
         self._lock = threading.Lock()
+        self._posted: deque[tuple[Callable[[Any], object], object]] = deque()
+        self._is_woken = False
         self._loop = self._thread = None
         self.process = os.getpid()
 
@@ -66,18 +72,50 @@ class LoopThread:
         """
         if self._loop is None:
             return
+        self._wake()
         if under_gevent():
             wait_in_greenlet(self._loop, _cancel_all())
             return
         with suppress(TimeoutError):
             asyncio.run_coroutine_threadsafe(_cancel_all(), self._loop).result(LAST_CHANCE_S + 1.0)
 
+    @property
+    def is_current(self) -> bool:
+        """Whether the caller runs in the SDK's thread."""
+        return self._loop is not None and _get_running_loop() is self._loop
+
+    def post(self, action: Callable[[Any], object], argument: object) -> bool:
+        """Call a function in the event loop without waiting, before all work submitted later.
+
+        Returns False, and does nothing, if the caller must use `run` instead.
+        """
+        if len(self._posted) >= MAX_POSTED or sys.is_finalizing() or self.is_current:
+            return False
+        self._posted.append((action, argument))
+        if not self._is_woken:
+            self._is_woken = True
+            self._wake()
+        return True
+
+    def _wake(self) -> None:
+        # An empty context, so that one caller's variables do not apply to the work of others.
+        self.loop().call_soon_threadsafe(self._run_posted, context=Context())
+
+    def _run_posted(self) -> None:
+        self._is_woken = False
+        for _ in range(len(self._posted)):
+            action, argument = self._posted.popleft()
+            try:
+                action(argument)
+            except Exception:
+                _log.exception("a call in the SDK's thread failed")
+
     def run(self, work: Coroutine[Any, Any, Result]) -> Result:
         """Run a coroutine in the event loop, and wait for its result.
 
         If the wait is interrupted, for example by Ctrl-C, the coroutine is cancelled.
         """
-        if self._loop is not None and _get_running_loop() is self._loop:
+        if self.is_current:
             work.close()
             raise InvalidArgument(
                 "a callback must not call a blocking method: callbacks run in the SDK's own"
@@ -86,6 +124,8 @@ class LoopThread:
         if sys.is_finalizing():
             work.close()
             raise AlreadyClosed("the SDK's thread has stopped, because the program is exiting")
+        if self._posted:
+            self._wake()  # the thread that set `_is_woken` may not have woken the loop yet
         if under_gevent():
             return wait_in_greenlet(self.loop(), work)
         future = asyncio.run_coroutine_threadsafe(work, self.loop())

@@ -2,25 +2,36 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Callable, Mapping, Sequence
+import logging
+import sys
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from contextvars import Context, copy_context
 from datetime import timedelta
-from typing import TypeVar
+from functools import partial
+from typing import Any, TypeVar
 
 from magnetar.admin.schedule_values import ScheduleOutcome
 from magnetar.cluster_names import with_clusters
-from magnetar.errors import MagnetarError, ProducerQueueFull
+from magnetar.errors import AlreadyClosed, MagnetarError, ProducerQueueFull
 from magnetar.message_id import MessageId
 from magnetar.scheduled_id import ScheduledId
+from magnetar.sending.batch import OVERHEAD_BYTES
 from magnetar.sending.partitioned_producer import AnyProducer
+from magnetar.sending.send_options import options_of
 from magnetar.sending.ticket import Ticket as AsyncTicket
 from magnetar.sending.ticket import Tickets as AsyncTickets
 from magnetar.sync.closable import Closable
+from magnetar.sync.loop_thread import THREAD, Result
+from magnetar.sync.reservation import Reservation
 from magnetar.sync.ticket import Tickets
 
 AnyTicket = TypeVar("AnyTicket", AsyncTicket, AsyncTickets)
+SendCallback = Callable[[Exception | None, MessageId | ScheduledId | None], object]
+_Send = tuple[tuple[Any, ...], int, SendCallback | None, Context | None]
+"""The arguments of `send`, the message's size, and the callback with its context."""
 
-_CALLBACKS: set[asyncio.Task[None]] = set()
+_log = logging.getLogger(__name__)
 
 
 class Producer(Closable):
@@ -34,6 +45,8 @@ class Producer(Closable):
     def __init__(self, producer: AnyProducer) -> None:
         super().__init__()
         self._producer = producer
+        self._reservation = Reservation()
+        self._max_message_bytes = self._queued_posted_bytes = 0
 
     @property
     def topic(self) -> str:
@@ -63,7 +76,8 @@ class Producer(Closable):
     @property
     def pending_bytes(self) -> int:
         """The size of all messages that are not acknowledged yet, in bytes."""
-        return self._producer.pending_bytes
+        posted_bytes = self._reservation.posted_bytes - self._queued_posted_bytes
+        return max(posted_bytes, 0) + self._producer.pending_bytes
 
     @property
     def max_message_size_bytes(self) -> int:
@@ -137,12 +151,12 @@ class Producer(Closable):
                 )
             )
 
-        return self._run(work())
+        return self._run_queuing(work())
 
     def send_async(
         self,
         content: bytes,
-        callback: Callable[[Exception | None, MessageId | ScheduledId | None], object],
+        callback: SendCallback | None = None,
         properties: Mapping[str, str] | None = None,
         partition_key: str | None = None,
         ordering_key: str | None = None,
@@ -154,46 +168,68 @@ class Producer(Closable):
         time_to_live: timedelta | float | None = None,
         replication_clusters: Sequence[str] | None = None,
     ) -> None:
-        """Queue a message, and call `callback(error, message_id)` when its outcome is known.
+        """Queue a message, waiting only for queue space.
 
-        The callback gets `(None, message_id)` if the message is durable, and `(error, None)` if it
-        failed. It runs in the SDK's thread, and must not call blocking methods. See
+        If given, the callback gets `(None, message_id)` once the message is durable, or
+        `(error, None)` if it failed. It runs in the SDK's thread, and must not call blocking
+        methods. Without a callback, the next `flush` or `close` raises the error. See
         `magnetar.Producer.send` for the other arguments.
 
         Raises:
             InvalidArgument: An argument is invalid, or the message is too large.
             MagnetarError: The producer is closed, or has ended with this error.
         """
-        properties = with_clusters(properties, replication_clusters)
-
-        async def finish(ticket: AsyncTicket) -> None:
-            try:
-                message_id = await ticket
-            except MagnetarError as error:
-                callback(error, None)
-            else:
-                callback(None, message_id)
-
-        async def work() -> None:
-            ticket = await self._queued(
-                lambda: self._producer.send(
-                    content,
-                    properties,
-                    partition_key,
-                    ordering_key,
-                    sequence_id,
-                    event_timestamp,
-                    deliver_at,
-                    deliver_after,
-                    tag,
-                    time_to_live,
-                )
+        if replication_clusters is not None:
+            properties = with_clusters(properties, replication_clusters)
+        context = None if callback is None else copy_context()
+        others = event_timestamp, deliver_at, deliver_after, tag, time_to_live
+        options_bytes = 0
+        if properties or (partition_key, ordering_key, *others).count(None) < 7:
+            options = options_of(
+                self._producer._connections.clock, properties, partition_key, ordering_key, *others
             )
-            task = asyncio.get_running_loop().create_task(finish(ticket))
-            _CALLBACKS.add(task)
-            task.add_done_callback(_CALLBACKS.discard)
+            properties, options_bytes = options.properties, options.size_bytes
+        arguments = content, properties, partition_key, ordering_key, sequence_id, *others
+        if (
+            type(content) is bytes
+            and sequence_id is None
+            and (size := len(content) + options_bytes) <= self._max_message_bytes
+            and self._process == THREAD.process
+            and self._producer._end is None
+        ):
+            size += OVERHEAD_BYTES
+            if self._reservation.post(
+                size, self._send_posted, (arguments, size, callback, context)
+            ):
+                return
 
-        self._run(work())
+        async def work() -> int:
+            ticket = await self._queued(lambda: self._producer.send(*arguments))
+            self._max_message_bytes = self._producer.max_message_size_bytes
+            if callback is not None and context is not None:
+                ticket.add_done_callback(partial(_report_ticket, callback, context))
+            return self._producer._postable_bytes()
+
+        if self._created_before_fork or THREAD.is_current:
+            self._run(work())  # raises the error, without the lock of another thread
+        with self._reservation.released() as reserve:
+            reserve(self._run(work()))
+
+    def _send_posted(self, send: _Send) -> None:
+        arguments, size, callback, context = send
+        try:
+            ticket = self._producer.send(*arguments)
+        except MagnetarError as error:  # the producer has ended since, or its limits have changed
+            if callback is not None and context is not None:
+                _report(callback, context, error, None)
+            else:
+                self._producer._add_failure(error)
+                if isinstance(error, AlreadyClosed):  # no call may follow that could raise it
+                    _log.error("%s: a message was not sent: %s", self.topic, error)
+        else:
+            if callback is not None and context is not None:
+                ticket.add_done_callback(partial(_report_ticket, callback, context))
+        self._queued_posted_bytes += size
 
     def send_many(
         self,
@@ -219,7 +255,7 @@ class Producer(Closable):
         """
         properties = with_clusters(properties, replication_clusters)
         return Tickets(
-            self._run(
+            self._run_queuing(
                 self._producer.send_many(
                     contents,
                     properties,
@@ -239,7 +275,7 @@ class Producer(Closable):
 
         See `magnetar.Producer.send_batch` for the arguments and exceptions.
         """
-        return Tickets(self._run(self._queued(lambda: self._producer.send_batch(batch))))
+        return Tickets(self._run_queuing(self._queued(lambda: self._producer.send_batch(batch))))
 
     def cancel(self, scheduled_id: ScheduledId) -> ScheduleOutcome:
         """Cancel a delayed message, and return the `ScheduleOutcome`.
@@ -274,7 +310,18 @@ class Producer(Closable):
 
     def close(self) -> None:
         """Flush pending messages and close the producer; see `magnetar.Producer.close`."""
-        self._run_close(self._producer.close())
+        with self._releasing():
+            self._run_close(self._producer.close())
+
+    def _releasing(self) -> AbstractContextManager[object]:
+        # In a forked child or the SDK's thread, the call fails anyway, and the lock may be held.
+        if self._created_before_fork or THREAD.is_current or sys.is_finalizing():
+            return nullcontext()
+        return self._reservation.released()
+
+    def _run_queuing(self, work: Coroutine[Any, Any, Result]) -> Result:
+        with self._releasing():
+            return self._run(work)
 
     async def _queued(self, queue: Callable[[], AnyTicket]) -> AnyTicket:
         while True:
@@ -282,3 +329,26 @@ class Producer(Closable):
                 return queue()
             except ProducerQueueFull:
                 await self._producer.ready()
+
+
+def _report_ticket(callback: SendCallback, context: Context, ticket: AsyncTicket) -> None:
+    try:
+        message_id = ticket.result()
+    except MagnetarError as error:
+        _report(callback, context, error, None)
+    else:
+        _report(callback, context, None, message_id)
+
+
+def _report(
+    callback: SendCallback,
+    context: Context,
+    error: MagnetarError | None,
+    message_id: MessageId | ScheduledId | None,
+) -> None:
+    try:
+        context.run(callback, error, message_id)
+    except (SystemExit, KeyboardInterrupt):
+        _log.exception("a callback cannot end the program from the SDK's thread")
+    except Exception:
+        _log.exception("a callback of send_async failed")

@@ -29,6 +29,7 @@ ASYNCHRONOUS_ALONE = {
     "collecting": "whether a batch has left is for those who share its loop",
 }
 BLOCKING_ALONE = {
+    "acknowledge_async": "`acknowledge` blocks here; there it need not be awaited",
     "send_async": "`send` blocks here; there it never does",
     "result": "there tickets are awaited; their `result` does not wait",
 }
