@@ -15,6 +15,7 @@ The SDK, in reading order:
 - `message`, `outgoing_message`: received messages, and messages about to be sent.
 - `message_id`, `scheduled_id`, `topic`: message ids and topic names.
 - `enums`, `batch_receive_policy`, `dead_letter_policy`, `redelivery_backoff`: option types.
+- `schema`: converts between values and payloads.
 - `errors`: all exceptions.
 - `sending`: producers.
 - `receiving`: consumers, readers and pull consumers of one topic.

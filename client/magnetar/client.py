@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from contextvars import Context
 from random import Random
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from magnetar.argument_range import check_range
 from magnetar.authentication import (
@@ -64,10 +64,11 @@ from magnetar.receiving.receive_queue import ReceiveQueue, check_size
 from magnetar.redelivery_backoff import Delay, RedeliveryBackoff
 from magnetar.redrive import RedriveOptions, RedriveReport, ignore_progress, redrive
 from magnetar.runtime.clock import Clock, SystemClock
+from magnetar.schema import Content, Schema, Value, check_schema
 from magnetar.sending.intercepted_producer import (
     InterceptedPartitionedProducer,
     InterceptedProducer,
-    with_interceptors,
+    configured,
 )
 from magnetar.sending.partitioned_producer import AnyProducer, PartitionedProducer, Routing
 from magnetar.sending.producer import Producer
@@ -83,8 +84,8 @@ _log = logging.getLogger(__name__)
 
 Resource = TypeVar(
     "Resource",
-    Producer,
-    PartitionedProducer,
+    Producer[Any],
+    PartitionedProducer[Any],
     TopicConsumer,
     MultiTopicConsumer,
     Reader,
@@ -229,7 +230,8 @@ class Client(Handling, Closable):
         hashing_scheme: HashingScheme = HashingScheme.Murmur3_32Hash,
         message_router: MessageRouter | None = None,
         interceptors: Sequence[Interceptor] = (),
-    ) -> AnyProducer:
+        schema: Schema[Content] | None = None,
+    ) -> Producer[Content] | PartitionedProducer[Content]:
         """Create a producer. Await the result, or use it in `async with`.
 
         A missing topic is created if the namespace's policy allows it. The producer sends a message
@@ -263,6 +265,8 @@ class Client(Handling, Closable):
                 takes an `OutgoingMessage` and the number of partitions, and returns the partition's
                 index.
             interceptors: Interceptors for this producer. They run after those of the client.
+            schema: Encodes the values that are sent; see `magnetar.schema`. By default, messages
+                are bytes.
 
         Returns:
             A `Producer`, or a `PartitionedProducer` if the topic is partitioned.
@@ -279,6 +283,7 @@ class Client(Handling, Closable):
         check_choice("access_mode", access_mode, ProducerAccessMode)
         check_choice("message_routing_mode", message_routing_mode, PartitionsRoutingMode)
         check_choice("hashing_scheme", hashing_scheme, HashingScheme)
+        check_schema(schema)
         limits = _producer_limits(
             batching_enabled,
             batching_max_messages,
@@ -300,9 +305,8 @@ class Client(Handling, Closable):
         chain = select_interceptors(ProducerInterceptor, self._interceptors, interceptors)
         partitions = await self._partitions(name)
         if not partitions:
-            return await self._open(
-                with_interceptors(make(name, InterceptedProducer if chain else Producer), chain)
-            )
+            single: Producer[Any] = make(name, InterceptedProducer if chain else Producer)
+            return await self._open(configured(single, chain, schema))
         routing = Routing(
             message_routing_mode,
             hashing_scheme,
@@ -314,21 +318,17 @@ class Client(Handling, Closable):
         producer_class: type[PartitionedProducer] = (
             InterceptedPartitionedProducer if chain else PartitionedProducer
         )
-        return await self._open(
-            with_interceptors(
-                producer_class(
-                    self._connections,
-                    name,
-                    partitions,
-                    make,
-                    self._watches,
-                    routing,
-                    producer_name=producer_name,
-                    max_pending_bytes=max_pending_bytes,
-                ),
-                chain,
-            )
+        partitioned: PartitionedProducer[Any] = producer_class(
+            self._connections,
+            name,
+            partitions,
+            make,
+            self._watches,
+            routing,
+            producer_name=producer_name,
+            max_pending_bytes=max_pending_bytes,
         )
+        return await self._open(configured(partitioned, chain, schema))
 
     @opening
     async def subscribe(
@@ -353,7 +353,8 @@ class Client(Handling, Closable):
         tags: str = "*",
         interceptors: Sequence[Interceptor] = (),
         replicate_subscription_state_enabled: bool = False,
-    ) -> Consumer:
+        schema: Schema[Value] | None = None,
+    ) -> Consumer[Value]:
         """Create a consumer of a durable subscription. Await the result, or use it in `async with`.
 
         A missing subscription is created. If several topics are given, each topic has its own
@@ -396,6 +397,7 @@ class Client(Handling, Closable):
             interceptors: Interceptors for this consumer. They run after those of the client.
             replicate_subscription_state_enabled: Whether the subscription's position is replicated
                 to the other clusters.
+            schema: Decodes the payloads for `Message.value`; see `magnetar.schema`.
 
         Returns:
             A connected `Consumer`.
@@ -432,6 +434,7 @@ class Client(Handling, Closable):
                 ack_grouping_time_ms,
                 replicate_subscription_state_enabled,
                 paused=paused,
+                schema=schema,
             ),
         )
 
@@ -464,7 +467,8 @@ class Client(Handling, Closable):
         receiver_queue_size: int | None = None,
         filter: str = "",
         tags: str = "*",
-    ) -> AnyReader:
+        schema: Schema[Value] | None = None,
+    ) -> Reader[Value] | MultiTopicReader[Value]:
         """Create a reader, which reads a topic without a subscription.
 
         Await the result, or use it in `async with`. The reader of a partitioned topic reads all
@@ -481,6 +485,7 @@ class Client(Handling, Closable):
                 as fit into about 8 MiB.
             filter: An SQL condition on message properties, as for `subscribe`.
             tags: The tags to select, as for `subscribe`.
+            schema: Decodes the payloads for `Message.value`; see `magnetar.schema`.
 
         Returns:
             A `Reader`, or for a partitioned topic an object with the same reading methods.
@@ -493,12 +498,13 @@ class Client(Handling, Closable):
                 this topic.
         """
         name = self._topic(topic)
+        check_schema(schema)
 
         def make(topic: TopicName, start: MessageId | InitialPosition) -> Reader:
             return Reader(
                 self._connections,
                 topic,
-                self._queue(topic, receiver_queue_size),
+                self._queue(topic, receiver_queue_size, schema),
                 start,
                 start_inclusive=start_message_id_inclusive,
                 reader_name=reader_name,
@@ -528,7 +534,8 @@ class Client(Handling, Closable):
         dead_letter_policy: DeadLetterPolicy | None = None,
         filter: str = "",
         tags: str = "*",
-    ) -> PullConsumer:
+        schema: Schema[Value] | None = None,
+    ) -> PullConsumer[Value]:
         """Create a consumer that receives messages only when it calls `PullConsumer.pull`.
 
         Await the result, or use it in `async with`. A missing subscription is created now, so it
@@ -553,6 +560,7 @@ class Client(Handling, Closable):
                 deliveries.
             filter: An SQL condition on message properties, as for `subscribe`.
             tags: The tags to select, as for `subscribe`.
+            schema: Decodes the payloads for `Message.value`; see `magnetar.schema`.
 
         Returns:
             A `PullConsumer`.
@@ -577,6 +585,7 @@ class Client(Handling, Closable):
             dead_letter_policy=dead_letter_policy,
             filter=filter,
             tags=tags,
+            schema=schema,
         )
         return await self._open(
             PullConsumer(
@@ -719,9 +728,11 @@ class Client(Handling, Closable):
         deadline_s = self._clock.monotonic_s() + self._settings.operation_timeout_s
         return await self._connections.partitions_of(name.full, deadline_s, must_exist=must_exist)
 
-    def _queue(self, name: TopicName, size: int | None) -> ReceiveQueue:
+    def _queue(self, name: TopicName, size: int | None, schema: Schema | None) -> ReceiveQueue:
         check_size(size)
-        return ReceiveQueue(name.full, name.partition, fixed_window=size, holds=False)
+        return ReceiveQueue(
+            name.full, name.partition, fixed_window=size, holds=False, schema=schema
+        )
 
     async def _open(self, resource: Resource) -> Resource:
         try:

@@ -7,6 +7,7 @@ The hierarchy is::
     │   ├── InvalidTopicName
     │   ├── MessageTooLarge
     │   └── InvalidFrame           data violates the protocol or the stored format
+    ├── InvalidPayload             a message does not match the consumer's schema
     ├── NotSupported               not available in this version or configuration
     ├── RequestFailed              the handler of a request failed
     ├── OperationTimeout           no response in time; the outcome is unknown
@@ -84,6 +85,10 @@ class InvalidFrame(InvalidArgument):
 
 class NotSupported(MagnetarError):
     """The operation is not available in this version or configuration."""
+
+
+class InvalidPayload(MagnetarError):
+    """The consumer's schema cannot decode this message. Other messages are not affected."""
 
 
 class RequestFailed(MagnetarError):

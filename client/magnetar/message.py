@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+from typing import Generic
+
 from magnetar.entry import EntryView
 from magnetar.errors import InvalidArgument
 from magnetar.message_id import MessageId, stored_id
 from magnetar.scheduled_id import ScheduledId
+from magnetar.schema import BytesSchema, Schema, Value, decoded
+
+_NO_SCHEMA: Schema = BytesSchema()
 
 
 class ReceivedEntry:
@@ -23,6 +28,7 @@ class ReceivedEntry:
         "partition",
         "received_ms",
         "redelivery_count",
+        "schema",
         "suspects",
         "topic_name",
         "view",
@@ -41,7 +47,9 @@ class ReceivedEntry:
         suspects: int = 0,
         last_chance: bool = False,
         cluster: int = 0,
+        schema: Schema | None = None,
     ) -> None:
+        self.schema = schema or _NO_SCHEMA
         self.cluster = cluster
         """The number of times that the client had switched clusters when this entry arrived.
 
@@ -73,7 +81,7 @@ class ReceivedEntry:
         return self.ledger_id, self.entry_id
 
 
-class Message:
+class Message(Generic[Value]):
     """A message that a consumer or reader has received.
 
     Attributes:
@@ -82,7 +90,8 @@ class Message:
         index: The message's index in that batch.
     """
 
-    __slots__ = ("entry", "index")
+    __slots__ = ("_value", "entry", "index")
+    _value: Value
 
     def __init__(self, entry: ReceivedEntry, index: int) -> None:
         self.entry = entry
@@ -92,6 +101,17 @@ class Message:
     def data(self) -> bytes:
         """The payload."""
         return self.entry.view.payload(self.index)
+
+    @property
+    def value(self) -> Value:
+        """The payload as decoded by the consumer's `schema`, or its bytes if there is none.
+
+        Raises:
+            InvalidPayload: The payload does not match the schema. Its bytes are still in `data`.
+        """
+        if not hasattr(self, "_value"):
+            self._value = decoded(self.entry.schema, self.data)
+        return self._value
 
     @property
     def properties(self) -> dict[str, str]:

@@ -15,6 +15,7 @@ MODULES = (
     "magnetar.sync",
     "magnetar.errors",
     "magnetar.identity",
+    "magnetar.schema",
     "magnetar.tracing",
     "magnetar.authentication",
     "magnetar.admin.access",

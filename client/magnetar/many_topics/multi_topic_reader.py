@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from typing import Generic
 
 from magnetar.concurrency.closable import Closable, in_own_loop
 from magnetar.enums import InitialPosition
@@ -13,6 +14,7 @@ from magnetar.many_topics.topic_members import TopicMembers
 from magnetar.message import Message
 from magnetar.message_id import MessageId
 from magnetar.receiving.reader import Reader
+from magnetar.schema import Value
 from magnetar.topic import TopicName
 
 Place = MessageId | InitialPosition
@@ -22,7 +24,7 @@ MakeReader = Callable[[TopicName, Place], Reader]
 ENDS = (MessageId.earliest, MessageId.latest)
 
 
-class MultiTopicReader(Closable):
+class MultiTopicReader(Closable, Generic[Value]):
     """Reads all partitions of a topic, each in order. Create it with `Client.create_reader`.
 
     Its methods take the same arguments as those of `Reader`. The reader notices a new partition
@@ -69,7 +71,7 @@ class MultiTopicReader(Closable):
         """Whether the reader is connected to every partition."""
         return all(one.is_connected for one in list(self._members.links.values()))
 
-    async def read_next(self, timeout_millis: int | None = None) -> Message:
+    async def read_next(self, timeout_millis: int | None = None) -> Message[Value]:
         """Wait for the next message of any partition; see `Reader.read_next`."""
         return await self._merged.receive(timeout_millis)
 
@@ -78,7 +80,7 @@ class MultiTopicReader(Closable):
         max_messages: int = 1000,
         timeout_millis: int | None = None,
         max_bytes: int | None = None,
-    ) -> list[Message]:
+    ) -> list[Message[Value]]:
         """Wait for at least one message, and return all available; see `Reader.read_many`."""
         return await self._merged.receive_many(max_messages, timeout_millis, max_bytes)
 
@@ -146,7 +148,7 @@ class MultiTopicReader(Closable):
     def __aiter__(self) -> MultiTopicReader:
         return self
 
-    async def __anext__(self) -> Message:
+    async def __anext__(self) -> Message[Value]:
         try:
             return await self.read_next()
         except EndOfTopic:

@@ -59,7 +59,9 @@ class TopicConsumer(ConsumerLink, Consumer):
         self, connections: Connections, topic: TopicName, options: ConsumerOptions
     ) -> None:
         kind = KeyedQueue if options.holds_keys else ReceiveQueue
-        queue = kind(topic.full, topic.partition, fixed_window=options.window)
+        queue = kind(
+            topic.full, topic.partition, fixed_window=options.window, schema=options.schema
+        )
         super().__init__(connections, topic, queue)
         queue.wall_ms = connections.clock.wall_ms
         queue.paused = options.paused

@@ -15,6 +15,7 @@ from magnetar.interceptors import ConsumerInterceptor
 from magnetar.receiving.consuming import OnActiveChanged
 from magnetar.receiving.receive_queue import check_size
 from magnetar.redelivery_backoff import Backoffs, Delay, RedeliveryBackoff, backoff_of
+from magnetar.schema import Schema, check_schema
 from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
 
@@ -70,6 +71,7 @@ class ConsumerOptions:
     """
     paused: bool = False
     """Whether the consumer starts paused."""
+    schema: Schema | None = None
 
     def __post_init__(self) -> None:
         if not self.subscription_name:
@@ -81,6 +83,7 @@ class ConsumerOptions:
                 "a broadcast consumer needs a consumer_name; the broker stores the consumer's"
                 " position under that name"
             )
+        check_schema(self.schema)
         check_size(self.receiver_queue_size)
         if self.ack_grouping_time_ms is not None:
             check_range("ack_grouping_time_ms", self.ack_grouping_time_ms, 0, MAX_ACK_GROUPING_MS)

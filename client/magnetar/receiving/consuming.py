@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Self
+from typing import Generic, Self
 
 from magnetar.batch_receive_policy import BatchReceivePolicy
 from magnetar.concurrency.closable import Closable
@@ -15,9 +15,10 @@ from magnetar.message_id import MessageId
 from magnetar.receiving.offer import Offer
 from magnetar.receiving.poison_guard import PoisonGuard
 from magnetar.redelivery_backoff import Delay
+from magnetar.schema import Value
 
 
-class Consumer(Closable):
+class Consumer(Closable, Generic[Value]):
     """Receives the messages of a subscription. Create it with `Client.subscribe`.
 
     Each message is delivered at least once. After a lost connection the consumer reconnects, and
@@ -98,7 +99,7 @@ class Consumer(Closable):
     # Receiving.
 
     @abstractmethod
-    async def receive(self, timeout_millis: int | None = None) -> Message:
+    async def receive(self, timeout_millis: int | None = None) -> Message[Value]:
         """Wait for the next message. No message is lost if the call is cancelled.
 
         Args:
@@ -119,7 +120,7 @@ class Consumer(Closable):
         max_messages: int = 1000,
         timeout_millis: int | None = None,
         max_bytes: int | None = None,
-    ) -> list[Message]:
+    ) -> list[Message[Value]]:
         """Wait for at least one message, and return all that are available.
 
         Args:
@@ -140,7 +141,7 @@ class Consumer(Closable):
         """
 
     @abstractmethod
-    async def batch_receive(self, policy: BatchReceivePolicy | None = None) -> list[Message]:
+    async def batch_receive(self, policy: BatchReceivePolicy | None = None) -> list[Message[Value]]:
         """Wait until a batch of messages is full or its timeout has passed.
 
         Args:
@@ -361,7 +362,7 @@ class Consumer(Closable):
     def __aiter__(self) -> Self:
         return self
 
-    async def __anext__(self) -> Message:
+    async def __anext__(self) -> Message[Value]:
         try:
             return await self.receive()
         except EndOfTopic:

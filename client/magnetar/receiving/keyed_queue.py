@@ -9,6 +9,7 @@ from magnetar.entry import EntryView
 from magnetar.errors import InvalidFrame
 from magnetar.message import Message, ReceivedEntry
 from magnetar.receiving.receive_queue import Position, ReceiveQueue
+from magnetar.schema import Schema
 
 
 def key_of(view: EntryView, index: int) -> str | None:
@@ -25,8 +26,15 @@ def key_of(view: EntryView, index: int) -> str | None:
 class KeyedQueue(ReceiveQueue):
     """A ReceiveQueue that can remove the queued messages of one key."""
 
-    def __init__(self, topic_name: str, partition: int, *, fixed_window: int | None = None) -> None:
-        super().__init__(topic_name, partition, fixed_window=fixed_window)
+    def __init__(
+        self,
+        topic_name: str,
+        partition: int,
+        *,
+        fixed_window: int | None = None,
+        schema: Schema | None = None,
+    ) -> None:
+        super().__init__(topic_name, partition, fixed_window=fixed_window, schema=schema)
         self._of_key: dict[str, deque[tuple[ReceivedEntry, int]]] = {}
 
     def withdraw_after(self, message: Message) -> dict[Position, int]:

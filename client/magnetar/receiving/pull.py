@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
+from typing import Generic
 
 from magnetar.concurrency.closable import Closable, in_own_loop
 from magnetar.concurrency.together import all_done
@@ -20,6 +21,7 @@ from magnetar.message_id import MessageId
 from magnetar.receiving.consumer_options import ConsumerOptions
 from magnetar.receiving.pull_log import PullLog, Settlement, Subscribed
 from magnetar.redelivery_backoff import Delay, delay_ms_of
+from magnetar.schema import Value
 from magnetar.topic import TopicName
 
 MAX_MESSAGES = 10_000
@@ -32,7 +34,7 @@ Messages = Message | MessageId | Sequence[Message | MessageId]
 AddMessage = Callable[[Settlement, Message | MessageId], None]
 
 
-class PullConsumer(Closable):
+class PullConsumer(Closable, Generic[Value]):
     """Pulls messages from a subscription on demand. Create it with `Client.create_puller`.
 
     Each pulled message is leased for a limited time. If the lease expires before the message is
@@ -118,7 +120,7 @@ class PullConsumer(Closable):
 
     async def pull(
         self, max_messages: int = 100, wait_millis: int = 0, max_bytes: int = 0
-    ) -> list[Message]:
+    ) -> list[Message[Value]]:
         """Lease and return the available messages.
 
         For a partitioned topic, each call returns messages of one partition, and the partitions
@@ -164,7 +166,9 @@ class PullConsumer(Closable):
         finally:
             self._pulling.discard(pulling)
 
-    async def _pull(self, max_messages: int, wait_millis: int, max_bytes: int) -> list[Message]:
+    async def _pull(
+        self, max_messages: int, wait_millis: int, max_bytes: int
+    ) -> list[Message[Value]]:
         await self._refresh_partitions()
         logs = self._in_turn()
         if len(logs) == 1:
@@ -304,7 +308,7 @@ class PullConsumer(Closable):
 
     async def _first(
         self, logs: list[PullLog], max_messages: int, max_bytes: int, wait_ms: int
-    ) -> list[Message]:
+    ) -> list[Message[Value]]:
         """Pull from the partitions in turn. If all are empty, wait for any of them."""
         deadline_s = self._connections.clock.monotonic_s() + wait_ms / 1000
         candidates = logs

@@ -194,6 +194,7 @@ class PullLog:
             delivery.redelivery_count,
             delivery.epoch,
             cluster=cluster,
+            schema=self._options.schema,
         )
         return [Message(entry, index) for index in indexes]
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Generic
+
 from magnetar.concurrency.closable import Closable, in_own_loop
 from magnetar.enums import InitialPosition
 from magnetar.errors import EndOfTopic, MagnetarError, MessageNotFound, NotSupported
@@ -11,11 +13,12 @@ from magnetar.message_id import MessageId, stored_id
 from magnetar.receiving.consumer_link import ConsumerLink
 from magnetar.receiving.receive_queue import ReceiveQueue
 from magnetar.receiving.seeking import initial_position_of, message_id_of, put_seek, seek_request
+from magnetar.schema import Value
 from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
 
 
-class Reader(ConsumerLink, Closable):
+class Reader(ConsumerLink, Closable, Generic[Value]):
     """Reads a topic's messages once and in order. Create it with `Client.create_reader`.
 
     After a lost connection the reader reconnects and continues after the last message. A reader
@@ -63,7 +66,7 @@ class Reader(ConsumerLink, Closable):
             # The end of the topic moves, so a reconnect must start where this stream did.
             self._begin_after(await self.last_message_id())
 
-    async def read_next(self, timeout_millis: int | None = None) -> Message:
+    async def read_next(self, timeout_millis: int | None = None) -> Message[Value]:
         """Wait for the next message. No message is lost if the call is cancelled.
 
         Args:
@@ -84,7 +87,7 @@ class Reader(ConsumerLink, Closable):
         max_messages: int = 1000,
         timeout_millis: int | None = None,
         max_bytes: int | None = None,
-    ) -> list[Message]:
+    ) -> list[Message[Value]]:
         """Wait for at least one message, and return all that are available.
 
         Args:
@@ -223,7 +226,7 @@ class Reader(ConsumerLink, Closable):
     def __aiter__(self) -> Reader:
         return self
 
-    async def __anext__(self) -> Message:
+    async def __anext__(self) -> Message[Value]:
         try:
             return await self.read_next()
         except EndOfTopic:

@@ -18,6 +18,7 @@ from magnetar.entry import EntryView, parse_header, parse_prefix
 from magnetar.errors import InvalidArgument, InvalidFrame
 from magnetar.message import Message, ReceivedEntry
 from magnetar.receiving.picked_view import PickedView
+from magnetar.schema import Schema
 from magnetar.wire.frames import Delivered
 
 Position = tuple[int, int]
@@ -112,7 +113,9 @@ class ReceiveQueue:
         *,
         fixed_window: int | None = None,
         holds: bool = True,
+        schema: Schema | None = None,
     ) -> None:
+        self._schema = schema
         self.topic_name = topic_name
         self._partition = partition
         self._fixed_window = fixed_window
@@ -188,6 +191,7 @@ class ReceiveQueue:
             int.from_bytes(delivered.suspects, "little"),
             delivered.last_chance,
             self.cluster,
+            self._schema,
         )
         entry.appended_ms, entry.received_ms = prefix.append_time_ms, self.wall_ms()
         self._append(entry)

@@ -5,14 +5,16 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from magnetar.cluster_names import with_clusters
 from magnetar.errors import ProducerQueueFull
 from magnetar.interceptors import ProducerInterceptor, ProducerInterceptors
 from magnetar.outgoing_message import OutgoingMessage
+from magnetar.schema import Schema
 from magnetar.sending.partitioned_producer import PartitionedProducer
 from magnetar.sending.partitioned_tickets import PartitionedTickets
+from magnetar.sending.payloads import payload_of, payloads_of
 from magnetar.sending.producer import Producer
 from magnetar.sending.ticket import Ticket, Tickets
 
@@ -31,6 +33,8 @@ class Intercepting(Sending):
     """
 
     interceptors: ProducerInterceptors
+    _outer_schema: Schema | None = None
+    """Replaces `_schema`, because interceptors get the payload that it has encoded."""
 
     def send(
         self,
@@ -47,6 +51,8 @@ class Intercepting(Sending):
         replication_clusters: Sequence[str] | None = None,
     ) -> Ticket:
         properties = with_clusters(properties, replication_clusters)
+        if self._outer_schema is not None:
+            content = payload_of(content, self._outer_schema)
         message = self._intercept(
             OutgoingMessage(
                 content,
@@ -78,6 +84,8 @@ class Intercepting(Sending):
         replication_clusters: Sequence[str] | None = None,
     ) -> Tickets:
         properties = with_clusters(properties, replication_clusters)
+        if self._outer_schema is not None:
+            contents = payloads_of(contents, self._outer_schema)
         tickets = []
         for content in contents:
             message = self._intercept(
@@ -136,13 +144,15 @@ class InterceptedPartitionedProducer(Intercepting, PartitionedProducer):
     """A `PartitionedProducer` that calls interceptors."""
 
 
-Sender = TypeVar("Sender", Producer, PartitionedProducer)
+Sender = TypeVar("Sender", Producer[Any], PartitionedProducer[Any])
 
 
-def with_interceptors(producer: Sender, chain: Sequence[ProducerInterceptor]) -> Sender:
-    """Attach interceptors to a producer, if its class supports them. Call this before opening
-    it.
-    """
+def configured(
+    producer: Sender, chain: Sequence[ProducerInterceptor], schema: Schema | None
+) -> Sender:
+    """Attach the interceptors and the schema to a producer, before it is opened."""
     if isinstance(producer, Intercepting):
-        producer.interceptors = ProducerInterceptors(chain)
+        producer.interceptors, producer._outer_schema = ProducerInterceptors(chain), schema
+    else:
+        producer._schema = schema
     return producer

@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
 from itertools import accumulate
-from typing import Any, Final
+from typing import Any, Final, Generic
 
 from magnetar.admin.schedule_values import ScheduleOutcome
 from magnetar.cluster_names import with_clusters
@@ -26,9 +26,11 @@ from magnetar.links.topic_watch import TopicWatches
 from magnetar.murmur3 import murmur3_32
 from magnetar.outgoing_message import OutgoingMessage
 from magnetar.scheduled_id import ScheduledId
+from magnetar.schema import Content, Schema
 from magnetar.sending.batch import OVERHEAD_BYTES
 from magnetar.sending.partitioned_tickets import PartitionedTickets
-from magnetar.sending.producer import Producer, as_bytes
+from magnetar.sending.payloads import payload_of, payloads_of
+from magnetar.sending.producer import Producer
 from magnetar.sending.producer_core import READY_FRACTION
 from magnetar.sending.routing import MessageRouter, RoundRobin, first_partitions, hash_of, route
 from magnetar.sending.ticket import Ticket, Tickets
@@ -65,7 +67,7 @@ class Routing:
     """
 
 
-class PartitionedProducer(Closable):
+class PartitionedProducer(Closable, Generic[Content]):
     """Publishes to all partitions of a topic. Create it with `Client.create_producer`.
 
     Its methods take the same arguments as those of `Producer`. Order and sequence ids apply within
@@ -78,6 +80,8 @@ class PartitionedProducer(Closable):
     to the partitions that existed when its name was first used. Duplicates are detected per
     partition, so a resent message must reach the same partition as before.
     """
+
+    _schema: Schema | None = None
 
     def __init__(
         self,
@@ -211,7 +215,7 @@ class PartitionedProducer(Closable):
 
     def send(
         self,
-        content: bytes,
+        content: Content,
         properties: Mapping[str, str] | None = None,
         partition_key: str | None = None,
         ordering_key: str | None = None,
@@ -239,6 +243,7 @@ class PartitionedProducer(Closable):
             raise self._end
         if self._free_bytes <= 0:
             self._check_space()
+        payload: Any = content if self._schema is None else payload_of(content, self._schema)
         round_robin = None
         count = len(self._producers)
         if self._kept_partitions:
@@ -246,7 +251,7 @@ class PartitionedProducer(Closable):
         if self._router is not None:
             number = route(
                 self._router,
-                OutgoingMessage(content, properties, partition_key, ordering_key, sequence_id, tag),
+                OutgoingMessage(payload, properties, partition_key, ordering_key, sequence_id, tag),
                 count,
             )
         elif partition_key is not None:
@@ -263,7 +268,7 @@ class PartitionedProducer(Closable):
         core = producer._core
         before = core.pending_bytes
         ticket = producer.send(
-            content,
+            payload,
             properties,
             partition_key,
             ordering_key,
@@ -326,7 +331,7 @@ class PartitionedProducer(Closable):
 
     async def send_many(
         self,
-        contents: Sequence[bytes],
+        contents: Sequence[Content],
         properties: Mapping[str, str] | None = None,
         tag: str | None = None,
         time_to_live: timedelta | float | None = None,
@@ -346,8 +351,7 @@ class PartitionedProducer(Closable):
         properties = with_clusters(properties, replication_clusters)
         if self._end is not None:
             raise self._end
-        if set(map(type, contents)) - {bytes}:
-            contents = [as_bytes(content) for content in contents]
+        payloads = payloads_of(contents, self._schema)
         options: dict[str, Any] = {
             "properties": properties,
             "partition_key": partition_key,
@@ -366,7 +370,7 @@ class PartitionedProducer(Closable):
         round_robin, single = self._round_robin, self._single_of(count)
         if partition_key is not None:
             round_robin, single = None, self._hash(partition_key) % count
-        ends = list(accumulate([len(content) + OVERHEAD_BYTES for content in contents]))
+        ends = list(accumulate([len(payload) + OVERHEAD_BYTES for payload in payloads]))
         run_messages = 0 if round_robin is None else round_robin.begin_many(len(contents), count)
         pieces: list[Tickets] = []
         at = before = 0
@@ -379,7 +383,7 @@ class PartitionedProducer(Closable):
             await self._wait_for_space(ends[stop - 1] - before)
             if round_robin is not None:
                 round_robin.sent_many(stop - at)
-            pieces.append(await self._producers[number].send_many(contents[at:stop], **options))
+            pieces.append(await self._producers[number].send_many(payloads[at:stop], **options))
             at, before = stop, ends[stop - 1]
         return PartitionedTickets(pieces)
 
@@ -539,7 +543,7 @@ class PartitionedProducer(Closable):
                 return
             await self._space_waiters.wait()
 
-    async def _send_waiting(self, content: bytes, options: Mapping[str, Any]) -> Ticket:
+    async def _send_waiting(self, content: Content, options: Mapping[str, Any]) -> Ticket:
         while True:
             try:
                 return self.send(content, **options)

@@ -7,7 +7,7 @@ import logging
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import timedelta
-from typing import Any, NoReturn
+from typing import Any, Generic, NoReturn
 
 from magnetar import request_id
 from magnetar.admin.schedule_values import ScheduleOutcome
@@ -18,7 +18,6 @@ from magnetar.enums import ProducerAccessMode
 from magnetar.errors import (
     AlreadyClosed,
     ConnectionFailed,
-    InvalidArgument,
     InvalidFrame,
     MagnetarError,
     NotEnoughBookies,
@@ -31,8 +30,10 @@ from magnetar.links.connection import PRODUCE, Connections
 from magnetar.links.kept_link import KeptLink
 from magnetar.links.stream import Stream
 from magnetar.scheduled_id import ScheduledId
+from magnetar.schema import Content, Schema
 from magnetar.sending.batch import Batch, Options, StoredPart
 from magnetar.sending.failures import Failures
+from magnetar.sending.payloads import payload_of, payloads_of
 from magnetar.sending.producer_core import ProducerCore, reason_suffix
 from magnetar.sending.send_options import options_of
 from magnetar.sending.ticket import Ticket, Tickets, notify_waiters, settled
@@ -45,7 +46,7 @@ from magnetar.wire.frames import encode_batches
 _log = logging.getLogger(__name__)
 
 
-class Producer(KeptLink, Closable):
+class Producer(KeptLink, Closable, Generic[Content]):
     """Publishes messages to a topic. Create it with `Client.create_producer`.
 
     Messages are stored in the order of the calls. After a lost connection the producer reconnects
@@ -58,6 +59,7 @@ class Producer(KeptLink, Closable):
     """
 
     _kind = "producer"
+    _schema: Schema | None = None
     _retryable_errors = (*RETRYABLE, SequenceOverlap)
     _cancellation_note = "; what was not acknowledged by then may or may not be stored"
 
@@ -167,7 +169,7 @@ class Producer(KeptLink, Closable):
 
     def send(
         self,
-        content: bytes,
+        content: Content,
         properties: Mapping[str, str] | None = None,
         partition_key: str | None = None,
         ordering_key: str | None = None,
@@ -182,7 +184,7 @@ class Producer(KeptLink, Closable):
         """Queue a message and return immediately. Await the ticket to wait until it is durable.
 
         Args:
-            content: The payload.
+            content: The payload, or a value of the producer's schema.
             properties: String keys and values, on which consumers can filter.
             partition_key: Selects the partition. Messages with the same key stay in order.
             ordering_key: Replaces `partition_key` as the key that a subscription keeps in order.
@@ -217,8 +219,10 @@ class Producer(KeptLink, Closable):
             properties = with_clusters(properties, replication_clusters)
         if self._end is not None:
             raise self._end
-        if type(content) is not bytes:
-            content = as_bytes(content)
+        if type(content) is bytes and self._schema is None:
+            payload: bytes = content
+        else:
+            payload = payload_of(content, self._schema)
         options = None
         if (
             properties
@@ -243,7 +247,7 @@ class Producer(KeptLink, Closable):
             )
         if self._waker is not None:
             self._connections.enter()
-        batch = self._core.add(content, options, sequence_id)
+        batch = self._core.add(payload, options, sequence_id)
         if self._waker is not None and not self._core.joined:
             self._wake()
         return Ticket(batch, len(batch.payloads) - 1, self._partition)
@@ -261,7 +265,7 @@ class Producer(KeptLink, Closable):
 
     async def send_many(
         self,
-        contents: Sequence[bytes],
+        contents: Sequence[Content],
         properties: Mapping[str, str] | None = None,
         tag: str | None = None,
         time_to_live: timedelta | float | None = None,
@@ -284,7 +288,7 @@ class Producer(KeptLink, Closable):
             message_ids = await tickets
 
         Args:
-            contents: The payloads.
+            contents: The payloads, or values of the producer's schema.
             properties: String keys and values, on which consumers can filter.
             tag: A label by which consumers can select the messages.
             time_to_live: The time until the messages expire, in seconds or as a timedelta.
@@ -306,8 +310,7 @@ class Producer(KeptLink, Closable):
         """
         properties = with_clusters(properties, replication_clusters)
         self._connections.enter()
-        if set(map(type, contents)) - {bytes}:
-            contents = [as_bytes(content) for content in contents]
+        payloads = payloads_of(contents, self._schema)
         parts: list[tuple[Batch, int, int]] = []
         if (
             properties
@@ -330,15 +333,15 @@ class Producer(KeptLink, Closable):
                 tag,
                 time_to_live,
             )
-            for content in contents:
-                batch = await self._add_waiting(content, options)
+            for payload in payloads:
+                batch = await self._add_waiting(payload, options)
                 parts.append((batch, len(batch.payloads) - 1, 1))
             return Tickets(parts, self._partition)
-        at, count = 0, len(contents)
+        at, count = 0, len(payloads)
         while at < count:
             if self._end is not None:
                 raise self._end
-            placed = self._core.add_many(contents[at:] if at else contents)
+            placed = self._core.add_many(payloads[at:] if at else payloads)
             parts += placed
             at += sum(number for _, _, number in placed)
             if self._waker is not None:
@@ -712,13 +715,6 @@ _ACCESS_MODES = {
     ProducerAccessMode.WaitForExclusive: pb.PRODUCER_WAIT_FOR_EXCLUSIVE,
     ProducerAccessMode.ExclusiveWithFencing: pb.PRODUCER_EXCLUSIVE_WITH_FENCING,
 }
-
-
-def as_bytes(content: object) -> bytes:
-    """Convert a bytes-like payload to bytes. Raises InvalidArgument for other types."""
-    if isinstance(content, bytes | bytearray | memoryview):
-        return bytes(content)
-    raise InvalidArgument(f"a message must be bytes, not {type(content).__name__}; encode it first")
 
 
 def _stored_parts(receipt: pb.Receipt) -> list[StoredPart]:

@@ -35,6 +35,7 @@ from magnetar.receiving.consuming import OnActiveChanged
 from magnetar.redelivery_backoff import Delay, RedeliveryBackoff
 from magnetar.redrive import RedriveReport, ignore_progress
 from magnetar.runtime.clock import Clock
+from magnetar.schema import Content, Schema, Value, check_schema
 from magnetar.sending.routing import MessageRouter
 from magnetar.sync.closable import Closable
 from magnetar.sync.consumer import Consumer
@@ -167,11 +168,13 @@ class Client(Closable):
         hashing_scheme: HashingScheme = HashingScheme.Murmur3_32Hash,
         message_router: MessageRouter | None = None,
         interceptors: Sequence[Interceptor] = (),
-    ) -> Producer:
+        schema: Schema[Content] | None = None,
+    ) -> Producer[Content]:
         """Create a blocking `Producer` for a topic, which may be partitioned.
 
         See `magnetar.Client.create_producer` for the arguments and exceptions.
         """
+        check_schema(schema)
         return Producer(
             self._run(
                 self._client.create_producer(
@@ -191,7 +194,8 @@ class Client(Closable):
                     message_router=message_router,
                     interceptors=interceptors,
                 )
-            )
+            ),
+            schema,
         )
 
     def subscribe(
@@ -216,7 +220,8 @@ class Client(Closable):
         tags: str = "*",
         interceptors: Sequence[Interceptor] = (),
         replicate_subscription_state_enabled: bool = False,
-    ) -> Consumer:
+        schema: Schema[Value] | None = None,
+    ) -> Consumer[Value]:
         """Create a blocking `Consumer` of a durable subscription on one or more topics.
 
         See `magnetar.Client.subscribe` for the arguments and exceptions. `on_active_changed` runs
@@ -250,6 +255,7 @@ class Client(Closable):
                     filter=filter,
                     tags=tags,
                     interceptors=interceptors,
+                    schema=schema,
                 )
             )
         )
@@ -264,7 +270,8 @@ class Client(Closable):
         receiver_queue_size: int | None = None,
         filter: str = "",
         tags: str = "*",
-    ) -> Reader:
+        schema: Schema[Value] | None = None,
+    ) -> Reader[Value]:
         """Create a blocking `Reader`, which reads a topic without a subscription.
 
         See `magnetar.Client.create_reader` for the arguments and exceptions.
@@ -279,6 +286,7 @@ class Client(Closable):
                     receiver_queue_size=receiver_queue_size,
                     filter=filter,
                     tags=tags,
+                    schema=schema,
                 )
             )
         )
@@ -298,7 +306,8 @@ class Client(Closable):
         dead_letter_policy: DeadLetterPolicy | None = None,
         filter: str = "",
         tags: str = "*",
-    ) -> PullConsumer:
+        schema: Schema[Value] | None = None,
+    ) -> PullConsumer[Value]:
         """Create a blocking `PullConsumer`, which receives messages only when it calls `pull`.
 
         See `magnetar.Client.create_puller` for the arguments and exceptions.
@@ -318,6 +327,7 @@ class Client(Closable):
                     dead_letter_policy=dead_letter_policy,
                     filter=filter,
                     tags=tags,
+                    schema=schema,
                 )
             )
         )

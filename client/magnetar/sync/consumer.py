@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator
+from typing import Generic
 
 from magnetar.batch_receive_policy import BatchReceivePolicy
 from magnetar.enums import InitialPosition
@@ -11,11 +12,12 @@ from magnetar.message import Message
 from magnetar.message_id import MessageId
 from magnetar.receiving.consuming import Consumer as AsyncConsumer
 from magnetar.redelivery_backoff import Delay
+from magnetar.schema import Value
 from magnetar.sync.closable import Closable
 from magnetar.sync.loop_thread import THREAD, Result
 
 
-class Consumer(Closable):
+class Consumer(Closable, Generic[Value]):
     """Receives the messages of a subscription. Create it with `Client.subscribe`.
 
     This is the blocking form of `magnetar.Consumer`, whose methods document the arguments and
@@ -75,7 +77,7 @@ class Consumer(Closable):
         """Whether `pause` has stopped the prefetching of messages."""
         return self._consumer.paused
 
-    def receive(self, timeout_millis: int | None = None) -> Message:
+    def receive(self, timeout_millis: int | None = None) -> Message[Value]:
         """Wait for the next message and return it; see `magnetar.Consumer.receive`.
 
         Raises `OperationTimeout` after `timeout_millis`. None means no limit.
@@ -86,7 +88,7 @@ class Consumer(Closable):
             except IndexError:
                 pass
 
-        async def work() -> Message:
+        async def work() -> Message[Value]:
             message = await self._without_offer(lambda: self._consumer.receive(timeout_millis))
             if not self._running_calls:
                 self._consumer._make_offer()
@@ -99,7 +101,7 @@ class Consumer(Closable):
         max_messages: int = 1000,
         timeout_millis: int | None = None,
         max_bytes: int | None = None,
-    ) -> list[Message]:
+    ) -> list[Message[Value]]:
         """Wait for at least one message, and return all that are available within the limits.
 
         See `magnetar.Consumer.receive_many` for the arguments and exceptions.
@@ -108,7 +110,7 @@ class Consumer(Closable):
             lambda: self._consumer.receive_many(max_messages, timeout_millis, max_bytes)
         )
 
-    def batch_receive(self, policy: BatchReceivePolicy | None = None) -> list[Message]:
+    def batch_receive(self, policy: BatchReceivePolicy | None = None) -> list[Message[Value]]:
         """Wait until a batch is full or its timeout has passed, and return its messages, if any.
 
         See `magnetar.Consumer.batch_receive` for the arguments and exceptions.
@@ -231,7 +233,7 @@ class Consumer(Closable):
         """
         self._run_close(self._without_offer(self._consumer.close))
 
-    def __iter__(self) -> Iterator[Message]:
+    def __iter__(self) -> Iterator[Message[Value]]:
         while True:
             try:
                 yield self.receive()

@@ -9,15 +9,17 @@ from contextlib import AbstractContextManager, nullcontext
 from contextvars import Context, copy_context
 from datetime import timedelta
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, Generic, TypeVar
 
 from magnetar.admin.schedule_values import ScheduleOutcome
 from magnetar.cluster_names import with_clusters
 from magnetar.errors import AlreadyClosed, MagnetarError, ProducerQueueFull
 from magnetar.message_id import MessageId
 from magnetar.scheduled_id import ScheduledId
+from magnetar.schema import Content, Schema
 from magnetar.sending.batch import OVERHEAD_BYTES
 from magnetar.sending.partitioned_producer import AnyProducer
+from magnetar.sending.payloads import payload_of, payloads_of
 from magnetar.sending.send_options import options_of
 from magnetar.sending.ticket import Ticket as AsyncTicket
 from magnetar.sending.ticket import Tickets as AsyncTickets
@@ -34,7 +36,7 @@ _Send = tuple[tuple[Any, ...], int, SendCallback | None, Context | None]
 _log = logging.getLogger(__name__)
 
 
-class Producer(Closable):
+class Producer(Closable, Generic[Content]):
     """Publishes messages to a topic. Create it with `Client.create_producer`.
 
     This is the blocking form of `magnetar.Producer`, whose methods document the arguments and
@@ -42,8 +44,10 @@ class Producer(Closable):
     wait instead of raising `ProducerQueueFull`.
     """
 
-    def __init__(self, producer: AnyProducer) -> None:
+    def __init__(self, producer: AnyProducer, schema: Schema[Content] | None = None) -> None:
         super().__init__()
+        self._schema = schema
+        """Applied in the caller's thread, which may change the value after the call."""
         self._producer = producer
         self._reservation = Reservation()
         self._max_message_bytes = self._queued_posted_bytes = 0
@@ -106,7 +110,7 @@ class Producer(Closable):
 
     def send(
         self,
-        content: bytes,
+        content: Content,
         properties: Mapping[str, str] | None = None,
         partition_key: str | None = None,
         ordering_key: str | None = None,
@@ -132,12 +136,13 @@ class Producer(Closable):
             MagnetarError: The broker refused the message, or the producer has ended.
         """
         properties = with_clusters(properties, replication_clusters)
+        payload = self._payload(content)
 
         async def work() -> MessageId | ScheduledId:
             return await (
                 await self._queued(
                     lambda: self._producer.send(
-                        content,
+                        payload,
                         properties,
                         partition_key,
                         ordering_key,
@@ -155,7 +160,7 @@ class Producer(Closable):
 
     def send_async(
         self,
-        content: bytes,
+        content: Content,
         callback: SendCallback | None = None,
         properties: Mapping[str, str] | None = None,
         partition_key: str | None = None,
@@ -189,11 +194,12 @@ class Producer(Closable):
                 self._producer._connections.clock, properties, partition_key, ordering_key, *others
             )
             properties, options_bytes = options.properties, options.size_bytes
-        arguments = content, properties, partition_key, ordering_key, sequence_id, *others
+        payload = self._payload(content)
+        arguments = payload, properties, partition_key, ordering_key, sequence_id, *others
         if (
-            type(content) is bytes
+            type(payload) is bytes
             and sequence_id is None
-            and (size := len(content) + options_bytes) <= self._max_message_bytes
+            and (size := len(payload) + options_bytes) <= self._max_message_bytes
             and self._process == THREAD.process
             and self._producer._end is None
         ):
@@ -233,7 +239,7 @@ class Producer(Closable):
 
     def send_many(
         self,
-        contents: Sequence[bytes],
+        contents: Sequence[Content],
         properties: Mapping[str, str] | None = None,
         tag: str | None = None,
         time_to_live: timedelta | float | None = None,
@@ -254,10 +260,11 @@ class Producer(Closable):
             the producer's `flush`.
         """
         properties = with_clusters(properties, replication_clusters)
+        payloads: Any = contents if self._schema is None else payloads_of(contents, self._schema)
         return Tickets(
             self._run_queuing(
                 self._producer.send_many(
-                    contents,
+                    payloads,
                     properties,
                     tag,
                     time_to_live,
@@ -312,6 +319,9 @@ class Producer(Closable):
         """Flush pending messages and close the producer; see `magnetar.Producer.close`."""
         with self._releasing():
             self._run_close(self._producer.close())
+
+    def _payload(self, content: Content) -> Any:
+        return content if self._schema is None else payload_of(content, self._schema)
 
     def _releasing(self) -> AbstractContextManager[object]:
         # In a forked child or the SDK's thread, the call fails anyway, and the lock may be held.

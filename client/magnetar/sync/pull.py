@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+from typing import Generic
+
 from magnetar.message import Message
 from magnetar.message_id import MessageId
 from magnetar.receiving.pull import Messages
 from magnetar.receiving.pull import PullConsumer as AsyncPullConsumer
 from magnetar.redelivery_backoff import Delay
+from magnetar.schema import Value
 from magnetar.sync.closable import Closable
 
 
-class PullConsumer(Closable):
+class PullConsumer(Closable, Generic[Value]):
     """Pulls messages from a subscription on demand. Create it with `Client.create_puller`.
 
     This is the blocking form of `magnetar.PullConsumer`, whose methods document the arguments and
@@ -47,7 +50,7 @@ class PullConsumer(Closable):
 
     def pull(
         self, max_messages: int = 100, wait_millis: int = 0, max_bytes: int = 0
-    ) -> list[Message]:
+    ) -> list[Message[Value]]:
         """Return the available messages, which the broker reserves for this consumer for a limited
         time.
 

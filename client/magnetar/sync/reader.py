@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Generic
 
 from magnetar.enums import InitialPosition
 from magnetar.errors import EndOfTopic
 from magnetar.many_topics.multi_topic_reader import AnyReader
 from magnetar.message import Message
 from magnetar.message_id import MessageId
+from magnetar.schema import Value
 from magnetar.sync.closable import Closable
 
 
-class Reader(Closable):
+class Reader(Closable, Generic[Value]):
     """Reads a topic without a subscription. Create it with `Client.create_reader`.
 
     This is the blocking form of `magnetar.Reader`, whose methods document the arguments and
@@ -38,7 +40,7 @@ class Reader(Closable):
         """Whether the reader is connected to the topic, or to all its partitions."""
         return self._reader.is_connected
 
-    def read_next(self, timeout_millis: int | None = None) -> Message:
+    def read_next(self, timeout_millis: int | None = None) -> Message[Value]:
         """Wait for the next message and return it; see `magnetar.Reader.read_next`.
 
         Raises `OperationTimeout` after `timeout_millis`. None means no limit.
@@ -50,7 +52,7 @@ class Reader(Closable):
         max_messages: int = 1000,
         timeout_millis: int | None = None,
         max_bytes: int | None = None,
-    ) -> list[Message]:
+    ) -> list[Message[Value]]:
         """Wait for at least one message, and return all that are available within the limits.
 
         See `magnetar.Reader.read_many` for the arguments and exceptions.
@@ -91,7 +93,7 @@ class Reader(Closable):
         """Close the reader. It is safe to call this twice."""
         self._run_close(self._reader.close())
 
-    def __iter__(self) -> Iterator[Message]:
+    def __iter__(self) -> Iterator[Message[Value]]:
         while True:
             try:
                 yield self.read_next()

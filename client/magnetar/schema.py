@@ -1,0 +1,247 @@
+"""Schemas, which convert between values and payloads. They have pulsar-client's names.
+
+A payload holds only the encoded value, without a header, so programs without a schema and in other
+languages can read it. Brokers do not check payloads.
+
+Example::
+
+    producer = await client.create_producer("orders", schema=JsonSchema(Order))
+    await producer.send(Order(id=17))
+"""
+
+from __future__ import annotations
+
+import json
+from abc import ABC, abstractmethod
+from collections.abc import Mapping
+from importlib import import_module
+from io import BytesIO
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+
+from magnetar.abridge import quoted
+from magnetar.errors import InvalidArgument, InvalidPayload, NotSupported
+
+if TYPE_CHECKING:  # Python 3.11 has no defaults for type variables
+    import typing_extensions
+
+    Value = typing_extensions.TypeVar("Value", default=Any)
+    Content = typing_extensions.TypeVar("Content", default=bytes)
+else:
+    Value, Content = TypeVar("Value"), TypeVar("Content")
+
+__all__ = [
+    "AvroSchema",
+    "BytesSchema",
+    "JsonSchema",
+    "ProtobufNativeSchema",
+    "Schema",
+    "StringSchema",
+]
+
+
+class Schema(ABC, Generic[Value]):
+    """The base class of all schemas. Subclass it for another format.
+
+    Several threads may use a schema at once. The methods may raise any exception. The SDK raises it
+    as `InvalidArgument` from `send`, and as `InvalidPayload` from `Message.value`.
+    """
+
+    @abstractmethod
+    def encode(self, obj: Value) -> bytes:
+        """Return the payload for a value."""
+
+    @abstractmethod
+    def decode(self, data: bytes) -> Value:
+        """Return the value in a payload."""
+
+
+class BytesSchema(Schema[bytes]):
+    """Bytes, which are sent as they are. This is the same as giving no schema."""
+
+    def encode(self, obj: bytes) -> bytes:
+        return bytes(_checked(obj, bytes, bytearray, memoryview))
+
+    def decode(self, data: bytes) -> bytes:
+        return data
+
+
+class StringSchema(Schema[str]):
+    """Text in UTF-8."""
+
+    def encode(self, obj: str) -> bytes:
+        return _checked(obj, str).encode()
+
+    def decode(self, data: bytes) -> str:
+        return data.decode()
+
+
+class JsonSchema(Schema[Value]):
+    """JSON in UTF-8.
+
+    Args:
+        record_cls: The type of the values, such as a dataclass, a Pydantic model or `list[Order]`.
+            Pydantic validates each received value, so `magnetar[json]` must be installed. Without a
+            type, or with `dict` or `list`, the module `json` is used instead.
+
+    Raises:
+        InvalidArgument: The type has no JSON form.
+        NotSupported: Pydantic is not installed.
+    """
+
+    def __init__(self, record_cls: type[Value] | None = None) -> None:
+        self._type: type = record_cls or object
+        self._adapter = None if self._type in (object, dict, list) else _type_adapter(self._type)
+
+    def encode(self, obj: Value) -> bytes:
+        if self._adapter is not None:
+            return cast("bytes", self._adapter.dump_json(obj, by_alias=True, warnings="error"))
+        _checked(obj, self._type)
+        return json.dumps(obj, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
+
+    def decode(self, data: bytes) -> Value:
+        data = data.removeprefix(b"\xef\xbb\xbf")  # a file that was saved on Windows
+        if self._adapter is not None:
+            return cast("Value", self._adapter.validate_json(data))
+        return cast("Value", _checked(json.loads(data), self._type))
+
+
+class ProtobufNativeSchema(Schema[Value]):
+    """Protocol Buffers.
+
+    Args:
+        record_cls: A message class that `protoc` has generated.
+
+    Raises:
+        InvalidArgument: The class is not a protobuf message.
+    """
+
+    def __init__(self, record_cls: type[Value]) -> None:
+        if not is_protobuf(record_cls):
+            raise InvalidArgument(
+                f"{quoted(record_cls)} is not a protobuf message; give a class from protoc"
+            )
+        self._type: Any = record_cls
+
+    def encode(self, obj: Value) -> bytes:
+        _checked(obj, self._type)
+        return cast("bytes", self._type.SerializeToString(obj))
+
+    def decode(self, data: bytes) -> Value:
+        return cast("Value", self._type.FromString(data))
+
+
+class AvroSchema(Schema[Value]):
+    """Avro's binary encoding. It needs `magnetar[avro]`.
+
+    Payloads do not name their definition, so producers and consumers must use the same one.
+
+    Args:
+        record_cls: The type of the values, such as a dataclass or a Pydantic model. With None, a
+            record is a dict.
+        schema_definition: The Avro schema, as parsed JSON.
+
+    Raises:
+        InvalidArgument: The definition or the type is invalid.
+        NotSupported: A library is not installed.
+    """
+
+    def __init__(
+        self, record_cls: type[Value] | None, schema_definition: Mapping[str, Any]
+    ) -> None:
+        self._avro = _library("fastavro", "avro")
+        self._adapter = None if record_cls is None else _type_adapter(record_cls)
+        try:
+            self._definition = self._avro.parse_schema(dict(schema_definition))
+        except Exception as error:
+            raise InvalidArgument(f"invalid Avro schema_definition: {error!r}") from error
+
+    def encode(self, obj: Value) -> bytes:
+        record: object = obj
+        if self._adapter is not None:
+            record = self._adapter.dump_python(obj, by_alias=True, warnings="error")
+        # The writer alone would coerce some values, and drop unknown fields.
+        self._avro.validate(record, self._definition)
+        self._avro.schemaless_writer(
+            buffer := BytesIO(), self._definition, record, strict_allow_default=True
+        )
+        return buffer.getvalue()
+
+    def decode(self, data: bytes) -> Value:
+        record = self._avro.schemaless_reader(buffer := BytesIO(data), self._definition, None)
+        if extra := len(data) - buffer.tell():
+            raise ValueError(
+                f"{extra} bytes follow the record; was it written with another schema?"
+            )
+        return cast("Value", self._adapter.validate_python(record) if self._adapter else record)
+
+
+def is_protobuf(kind: object) -> bool:
+    from google.protobuf.message import Message
+
+    return isinstance(kind, type) and issubclass(kind, Message)
+
+
+def schema_for(kind: Any) -> Schema:
+    """Return the usual schema of a type: bytes, text, protobuf, or else JSON."""
+    if kind in (bytes, bytearray, memoryview):
+        return BytesSchema()
+    if kind is str:
+        return StringSchema()
+    return ProtobufNativeSchema(kind) if is_protobuf(kind) else JsonSchema(kind)
+
+
+def check_schema(schema: object) -> None:
+    if schema is not None and not isinstance(schema, Schema):
+        raise InvalidArgument(
+            f"invalid schema {quoted(schema)}; give an instance, such as StringSchema() or"
+            " JsonSchema(Order) from magnetar.schema"
+        )
+
+
+def encoded(schema: Schema, value: object) -> bytes:
+    """Return the payload for a value. Raises InvalidArgument."""
+    try:
+        return _checked(schema.encode(value), bytes)
+    except Exception as error:
+        raise InvalidArgument(
+            f"{type(schema).__name__} cannot encode this {type(value).__name__}: {error}"
+        ) from error
+
+
+def decoded(schema: Schema[Value], payload: bytes) -> Value:
+    """Return the value in a payload. Raises InvalidPayload."""
+    try:
+        return schema.decode(payload)
+    except Exception as error:
+        reason = str(error) or type(error).__name__
+        raise InvalidPayload(
+            f"{type(schema).__name__} cannot decode the payload: {reason}"
+        ) from error
+
+
+def _checked(value: Value, *kinds: type) -> Value:
+    if not isinstance(value, kinds):
+        raise TypeError(f"expected {kinds[0].__name__}, not {type(value).__name__}")
+    return value
+
+
+def _type_adapter(kind: object) -> Any:
+    pydantic = _library("pydantic", "json")
+    try:
+        adapter = pydantic.TypeAdapter(kind)
+        adapter.rebuild(raise_errors=True)
+    except (pydantic.PydanticUserError, NameError) as error:
+        raise InvalidArgument(
+            f"{quoted(kind)} cannot be validated: {str(error).partition('. ')[0]}; use a dataclass"
+            " or a Pydantic model, or write a subclass of Schema"
+        ) from error
+    return adapter
+
+
+def _library(name: str, extra: str) -> Any:
+    try:
+        return import_module(name)
+    except ImportError as error:
+        raise NotSupported(
+            f"this schema needs {name}, which is not installed; pip install 'magnetar[{extra}]'"
+        ) from error
