@@ -21,6 +21,8 @@ The SDK, in reading order:
 - `receiving`: consumers, readers and pull consumers of one topic.
 - `many_topics`: consumers and readers of several topics or partitions.
 - `handlers`: message handlers, and request and reply.
+- `worker`: apps, whose typed handlers and functions `magnetar worker` runs.
+- `testing`: fixtures and helpers for the tests of applications.
 - `interceptors`, `tracing`: hooks for each message, and OpenTelemetry spans.
 - `dead_letter`: the message properties that record why a message was dead-lettered.
 - `redrive`: moves dead letters back to their original topics.
@@ -83,11 +85,14 @@ if TYPE_CHECKING:
     from magnetar.sending.producer import Producer
     from magnetar.sending.ticket import Ticket, Tickets
     from magnetar.topic import TopicName
+    from magnetar.worker.app import App
+    from magnetar.worker.outputs import Output
 
 __version__ = "0.3.0.dev0"
 
 __all__ = [
     "Acknowledgement",
+    "App",
     "AuthenticationBasic",
     "AuthenticationOauth2",
     "AuthenticationTLS",
@@ -105,6 +110,7 @@ __all__ = [
     "Message",
     "MessageId",
     "OutgoingMessage",
+    "Output",
     "PartitionedProducer",
     "PartitionsRoutingMode",
     "Producer",
@@ -125,6 +131,7 @@ __all__ = [
 
 _MODULES = {
     "Acknowledgement": "receiving.acknowledgements",
+    "App": "worker.app",
     "AuthenticationBasic": "authentication",
     "AuthenticationOauth2": "authentication.oauth2",
     "AuthenticationTLS": "authentication",
@@ -142,6 +149,7 @@ _MODULES = {
     "Message": "message",
     "MessageId": "message_id",
     "OutgoingMessage": "outgoing_message",
+    "Output": "worker.outputs",
     "PartitionedProducer": "sending.partitioned_producer",
     "PartitionsRoutingMode": "enums",
     "Producer": "sending.producer",

@@ -14,6 +14,7 @@ from __future__ import annotations
 import json
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
+from dataclasses import is_dataclass
 from importlib import import_module
 from io import BytesIO
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
@@ -94,6 +95,7 @@ class JsonSchema(Schema[Value]):
 
     def encode(self, obj: Value) -> bytes:
         if self._adapter is not None:
+            _check_record(obj, self._type)
             return cast("bytes", self._adapter.dump_json(obj, by_alias=True, warnings="error"))
         _checked(obj, self._type)
         return json.dumps(obj, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
@@ -223,6 +225,12 @@ def _checked(value: Value, *kinds: type) -> Value:
     if not isinstance(value, kinds):
         raise TypeError(f"expected {kinds[0].__name__}, not {type(value).__name__}")
     return value
+
+
+def _check_record(value: object, kind: type) -> None:
+    """Refuse an instance of another class, which Pydantic would dump without an error."""
+    if isinstance(kind, type) and (is_dataclass(kind) or hasattr(kind, "model_fields")):
+        _checked(value, kind)
 
 
 def _type_adapter(kind: object) -> Any:

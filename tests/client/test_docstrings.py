@@ -16,6 +16,7 @@ MODULES = (
     "magnetar.errors",
     "magnetar.identity",
     "magnetar.schema",
+    "magnetar.testing",
     "magnetar.tracing",
     "magnetar.authentication",
     "magnetar.admin.access",

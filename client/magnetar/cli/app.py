@@ -16,7 +16,18 @@ from magnetar import __version__, errors
 from magnetar.abridge import abridged
 from magnetar.cli import completion, contexts, credentials
 from magnetar.cli.admin import group as admin
-from magnetar.cli.messaging import consume, dlq, perf, produce, pull, read, request, search, trace
+from magnetar.cli.messaging import (
+    consume,
+    dlq,
+    perf,
+    produce,
+    pull,
+    read,
+    request,
+    search,
+    trace,
+    worker,
+)
 from magnetar.cli.operating import config, doctor, ledger_tools, token, users
 from magnetar.cli.operating.cluster_tools import add_cluster_tools
 from magnetar.cli.operating.offline_tools import add_offline_tools
@@ -154,6 +165,7 @@ app.command("search")(search.search)
 app.command("trace")(trace.trace)
 app.command("pull")(pull.pull)
 app.command("request")(request.request)
+app.command("worker")(worker.worker)
 app.add_typer(dlq.app, name="dlq")
 app.add_typer(perf.app, name="perf")
 app.command("doctor")(doctor.doctor)

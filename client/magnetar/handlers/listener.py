@@ -152,6 +152,21 @@ class Listener:
             if not fetching.cancelled():
                 fetching.result()
 
+    @property
+    def is_receiving(self) -> bool:
+        """Whether the listener is running and connected to all its topics."""
+        fetching, consumer = self._fetching, self._consumer
+        return bool(fetching and not fetching.done() and consumer and consumer.is_connected)
+
+    @property
+    def running_calls(self) -> int:
+        return len(self._running)
+
+    def raise_if_failed(self) -> None:
+        """Raise the error that has ended the listener, if any."""
+        if (fetching := self._fetching) and fetching.done() and not fetching.cancelled():
+            fetching.result()
+
     async def stop(self) -> None:
         """Stop the listener and close its consumer. It is safe to call this twice.
 

@@ -12,5 +12,5 @@
 - `routing`: chooses a message's partition.
 - `partitioned_tickets`: the result of a `send_many` that used several partitions.
 - `intercepted_producer`: producers that call interceptors.
-- `producer_cache`: keeps producers open for reuse by `Client.request` and `Client.reply`.
+- `producer_cache`: keeps producers open for reuse by requests, replies and functions.
 """

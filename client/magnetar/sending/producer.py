@@ -219,9 +219,8 @@ class Producer(KeptLink, Closable, Generic[Content]):
             properties = with_clusters(properties, replication_clusters)
         if self._end is not None:
             raise self._end
-        if type(content) is bytes and self._schema is None:
-            payload: bytes = content
-        else:
+        payload: Any = content
+        if type(content) is not bytes or self._schema is not None:
             payload = payload_of(content, self._schema)
         options = None
         if (

@@ -35,12 +35,22 @@ class ProducerCache:
         properties: Mapping[str, str],
         partition_key: str | None = None,
         time_to_live: Delay | None = None,
+        *,
+        ordering_key: str | None = None,
+        tag: str | None = None,
     ) -> Ticket:
         """Queue a message, opening a producer and waiting for queue space if necessary."""
         while True:
             producer = await self._producer(topic)
             try:
-                return producer.send(content, properties, partition_key, time_to_live=time_to_live)
+                return producer.send(
+                    content,
+                    properties,
+                    partition_key,
+                    ordering_key,
+                    tag=tag,
+                    time_to_live=time_to_live,
+                )
             except ProducerQueueFull:
                 await producer.ready()
 

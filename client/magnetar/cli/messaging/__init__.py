@@ -5,7 +5,7 @@ Messages and results go to stdout, and everything else goes to stderr.
 - `produce`: `magnetar produce`.
 - `lines`: reads files and pipes as messages.
 - `line_checks`: warns if a file should probably not be sent as one message per line.
-- `consume`, `pull`, `read`, `request`, `search`, `trace`: the commands with those names.
+- `consume`, `pull`, `read`, `request`, `search`, `trace`, `worker`: the commands so named.
 - `subscribing`: the subscription options of `consume` and `pull`.
 - `filters`: warns about likely mistakes in filters.
 - `received`: formats received messages.

@@ -1,0 +1,114 @@
+"""`magnetar worker`, which runs the handlers of an `App`."""
+
+from __future__ import annotations
+
+import logging
+import os
+import sys
+from contextlib import ExitStack, suppress
+from importlib import import_module
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from magnetar.cli.options import DEFAULT_URL, LogLevel, ServiceUrl
+from magnetar.cli.saved_contexts import URL_VARIABLE
+from magnetar.errors import InvalidArgument, MagnetarError
+
+if TYPE_CHECKING:
+    from magnetar.worker.app import App
+
+_log = logging.getLogger("magnetar.worker")
+
+
+def worker(
+    target: Annotated[
+        str,
+        typer.Argument(
+            metavar="MODULE:APP", help="Module and name of a magnetar.App, as in orders.worker:app."
+        ),
+    ],
+    concurrency: Annotated[
+        int,
+        typer.Option(
+            min=1, max=100_000, help="Concurrent calls of each handler that sets no concurrency."
+        ),
+    ] = 1,
+    processes: Annotated[
+        int, typer.Option(min=1, max=1_000, help="Processes to run, each with all handlers.")
+    ] = 1,
+    http_port: Annotated[
+        int | None,
+        typer.Option(
+            min=0,
+            max=65535,
+            help="Port for /healthz, /readyz and /metrics; further processes use the next ports.",
+        ),
+    ] = None,
+    host: Annotated[str, typer.Option(help="Interface for --http-port.")] = "127.0.0.1",
+    log_level: Annotated[
+        LogLevel, typer.Option(help="Log level, unless the app configures logging itself.")
+    ] = LogLevel.INFO,
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """Run the handlers of an app. SIGTERM or Ctrl-C lets running handlers finish."""
+    import asyncio
+
+    from magnetar.runtime.clock import SystemClock
+    from magnetar.worker.monitoring import serving
+    from magnetar.worker.processes import own_index, supervise
+
+    index = own_index()
+    if index is None and processes > 1:
+        _set_up_logging(log_level)
+        raise typer.Exit(asyncio.run(supervise(processes, SystemClock())))
+    os.environ[URL_VARIABLE] = url  # also for the clients that the app creates itself
+    app = _load(target)
+    _set_up_logging(log_level)
+
+    async def run() -> None:
+        with ExitStack() as stack:
+            if http_port is not None:
+                port = stack.enter_context(
+                    serving(app, host, http_port and http_port + (index or 0))
+                )
+                _log.info("health and metrics are at %s:%d", host, port)
+            _log.info("running %s at %s", target, url)
+            await app.run(url, concurrency=concurrency)
+
+    with suppress(KeyboardInterrupt):
+        asyncio.run(run())
+    _log.info("stopped")
+
+
+def _set_up_logging(level: LogLevel) -> None:
+    logging.basicConfig(
+        level=level.name, format="%(asctime)s %(levelname)s [%(process)d] %(name)s: %(message)s"
+    )
+
+
+def _load(target: str) -> App:
+    from magnetar.worker.app import App
+
+    path, _, name = target.partition(":")
+    if not all(part.isidentifier() for part in (*path.split("."), name)) or path.endswith(".py"):
+        raise InvalidArgument(
+            f"invalid app {target!r}; write MODULE:NAME, as in orders.worker:app for the variable"
+            " `app` in orders/worker.py"
+        )
+    sys.path.insert(0, os.getcwd())
+    try:
+        module = import_module(path)
+    except ModuleNotFoundError as error:
+        if not f"{path}.".startswith(f"{error.name}."):
+            raise  # the app's own import has failed
+        raise InvalidArgument(
+            f"there is no module {path!r} in {os.getcwd()} or on the import path; run the command"
+            " in the app's folder"
+        ) from error
+    except MagnetarError as error:  # the traceback shows which declaration is wrong
+        raise ImportError(f"cannot load {target}: {error}") from error
+    app = getattr(module, name, None)
+    if not isinstance(app, App):
+        raise InvalidArgument(f"{target} is not a magnetar.App; define `{name} = magnetar.App()`")
+    return app

@@ -1,0 +1,10 @@
+"""Applications: typed handlers and functions that are declared apart from any client.
+
+- `app`: `App`, which collects handlers and runs them as listeners of a client.
+- `options`: the options of a handler, and their checks.
+- `bindings`: turns a declared handler into a listener.
+- `signatures`: derives a handler's schema and arguments from its annotations.
+- `outputs`: publishes the results of a function.
+- `monitoring`: the health and metrics pages of a worker.
+- `processes`: runs several worker processes.
+"""

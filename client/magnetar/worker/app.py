@@ -1,0 +1,270 @@
+"""`App`, which collects handlers and functions, and runs them as listeners of a client."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack, asynccontextmanager
+from typing import Final, TypeVar, Unpack
+
+from magnetar.argument_range import check_range
+from magnetar.client import Client
+from magnetar.enums import ConsumerType, InitialPosition
+from magnetar.errors import InvalidArgument
+from magnetar.handlers.listener import Listener
+from magnetar.handlers.sigterm import sigterm_event
+from magnetar.many_topics.topic_choice import Topics, chosen_topics
+from magnetar.schema import Schema, check_schema
+from magnetar.sending.producer_cache import ProducerCache
+from magnetar.topic import TopicName
+from magnetar.worker.bindings import Binding, listen
+from magnetar.worker.options import (
+    MAX_CONCURRENCY,
+    HandlerOptions,
+    check_no_loop,
+    check_options,
+    overlap,
+)
+from magnetar.worker.outputs import Outputs
+from magnetar.worker.signatures import name_of, signature_of
+
+MAX_OUTPUT_TOPICS: Final = 256
+"""The max number of output topics whose producers stay open."""
+
+Function = TypeVar("Function", bound=Callable[..., object])
+Hook = TypeVar("Hook", bound=Callable[[], object])
+
+
+class App:
+    """A set of message handlers, which belongs to no client or event loop until it runs.
+
+    `magnetar worker MODULE:NAME` runs an app. It can run again after it has stopped.
+
+    Example::
+
+        app = magnetar.App()
+
+        @app.on("orders", "billing", concurrency=8)
+        def bill(order: Order) -> None:
+            print(order.total)
+
+    Args:
+        client_factory: Creates the client for each run. It receives the service URL, or None for
+            the default. Use it for options of `Client` that have no environment variable.
+    """
+
+    def __init__(self, *, client_factory: Callable[[str | None], Client] = Client) -> None:
+        self._client_factory = client_factory
+        self._bindings: list[Binding] = []
+        self._start_hooks: list[Callable[[], object]] = []
+        self._stop_hooks: list[Callable[[], object]] = []
+        self._client: Client | None = None
+        self._listeners: list[tuple[Binding, Listener]] = []
+
+    @property
+    def client(self) -> Client:
+        """The client of the current run, for use in asynchronous handlers and hooks.
+
+        Raises:
+            InvalidArgument: The app is not running.
+        """
+        if self._client is None:
+            raise InvalidArgument("the app is not running; use its client in a handler or a hook")
+        return self._client
+
+    def on(
+        self, topics: Topics, subscription: str, **options: Unpack[HandlerOptions]
+    ) -> Callable[[Function], Function]:
+        """Return a decorator that makes a function the handler of a subscription.
+
+        The handler takes a value, a `Message`, or both in this order. The value's annotation
+        selects the schema: none for `bytes`, UTF-8 for `str`, protobuf for a generated class, and
+        otherwise JSON. A plain function runs in a thread, and an `async def` in the event loop.
+
+        A message is acknowledged when the handler returns, and retried if the handler raises or the
+        payload cannot be decoded. The subscription is `Shared`, and a new one starts at the
+        earliest message.
+
+        Args:
+            topics: A topic name, a list of names, or a compiled pattern.
+            subscription: The subscription's name.
+            **options: `concurrency`, `stop_timeout_s`, and options of `Client.subscribe`, such as
+                `redelivery_backoff`, `dead_letter_policy` or `schema`.
+
+        Returns:
+            A decorator that registers the handler and returns it unchanged.
+
+        Raises:
+            InvalidArgument: An option or the handler's parameters are invalid.
+        """
+        defaults: HandlerOptions = {"consumer_type": ConsumerType.Shared}
+        return self._binder(topics, subscription, defaults | options, None)
+
+    def function(
+        self,
+        topics: Topics,
+        subscription: str,
+        *,
+        output: str,
+        output_schema: Schema | None = None,
+        **options: Unpack[HandlerOptions],
+    ) -> Callable[[Function], Function]:
+        """Return a decorator for a handler whose results are published.
+
+        The function returns one result, returns None for no result, or yields any number. An
+        `Output` gives a result another topic, key or properties. Results have the input's keys.
+
+        The input is acknowledged once all its results are durable. If the function raises, none is
+        published. After a crash, results may be published twice. The subscription is `KeyShared`,
+        so inputs with the same key are handled in order.
+
+        Args:
+            topics: A topic name, a list of names, or a compiled pattern.
+            subscription: The subscription's name.
+            output: The topic to which results are published.
+            output_schema: Encodes the results. By default, each result's type selects the schema.
+            **options: As for `on`.
+
+        Returns:
+            A decorator that registers the function and returns it unchanged.
+
+        Raises:
+            InvalidArgument: An option or the function's parameters are invalid, or `output` is one
+                of the input topics.
+        """
+        check_schema(output_schema)
+        defaults: HandlerOptions = {"consumer_type": ConsumerType.KeyShared}
+        outputs = Outputs(TopicName.parse(output).full, output_schema)
+        return self._binder(topics, subscription, defaults | options, outputs)
+
+    def on_start(self, hook: Hook) -> Hook:
+        """Register a function without arguments, to be called before the handlers start.
+
+        Args:
+            hook: A plain function or an `async def`. It runs in the event loop's thread.
+
+        Returns:
+            The same function, so that this method works as a decorator.
+        """
+        self._start_hooks.append(hook)
+        return hook
+
+    def on_stop(self, hook: Hook) -> Hook:
+        """Register a function without arguments, to be called after the handlers have stopped.
+
+        Stop hooks run in reverse order, before the client closes. They run only if all start hooks
+        have succeeded.
+
+        Args:
+            hook: A plain function or an `async def`. It runs in the event loop's thread.
+
+        Returns:
+            The same function, so that this method works as a decorator.
+        """
+        self._stop_hooks.append(hook)
+        return hook
+
+    async def run(self, service_url: str | None = None, *, concurrency: int = 1) -> None:
+        """Run the handlers until SIGTERM, cancellation, or the end of their topics.
+
+        Args:
+            service_url: The cluster, with the same default as for `Client`.
+            concurrency: The concurrency of handlers that have none of their own.
+
+        Raises:
+            InvalidArgument: The app has no handler, or is already running.
+            MagnetarError: A handler could not subscribe, or its consumer ended with this error.
+        """
+        with sigterm_event(asyncio.get_running_loop()) as stop:
+            async with self._prepared(service_url, concurrency) as client:
+                if not stop.is_set():
+                    await client._all_listeners().run(stop)
+
+    @asynccontextmanager
+    async def running(
+        self, service_url: str | None = None, *, concurrency: int = 1
+    ) -> AsyncIterator[Client]:
+        """Run the handlers in the background during an `async with` block.
+
+        Use this in tests, or in the lifespan of a web application. It leaves signals alone. If a
+        handler's consumer ends with an error, that is logged, and raised at the end of the block.
+
+        Args:
+            service_url: The cluster, with the same default as for `Client`.
+            concurrency: The concurrency of handlers that have none of their own.
+
+        Yields:
+            The app's client, once all handlers have subscribed.
+
+        Raises:
+            InvalidArgument: The app has no handler, or is already running.
+            MagnetarError: A handler could not subscribe, or its consumer ended with this error.
+        """
+        async with self._prepared(service_url, concurrency) as client:
+            await client.start_listeners()
+            yield client
+            for _, listener in self._listeners:
+                listener.raise_if_failed()
+
+    def _binder(
+        self, topics: Topics, subscription: str, options: HandlerOptions, outputs: Outputs | None
+    ) -> Callable[[Function], Function]:
+        options.setdefault("initial_position", InitialPosition.Earliest)
+        check_options(subscription, options)
+        chosen = chosen_topics(topics, None)
+        if outputs is not None:
+            check_no_loop(chosen, outputs.topic)
+
+        def bind(handler: Function) -> Function:
+            if outputs is None and _is_generator(handler):
+                raise InvalidArgument(
+                    f"{name_of(handler)} is a generator, but has no output topic; register it with"
+                    " app.function"
+                )
+            for other in self._bindings:
+                if other.subscription == subscription and overlap(other.topics, chosen):
+                    raise InvalidArgument(
+                        f"{name_of(handler)} and {name_of(other.handler)} would each get only some"
+                        f" messages of the subscription {subscription!r}; give each its own name"
+                    )
+            signature = signature_of(handler, options.get("schema"))
+            self._bindings.append(
+                Binding(topics, subscription, handler, signature, options, outputs)
+            )
+            return handler
+
+        return bind
+
+    @asynccontextmanager
+    async def _prepared(self, service_url: str | None, concurrency: int) -> AsyncIterator[Client]:
+        """Yield a client that has the handlers, between the start hooks and the stop hooks."""
+        if not self._bindings:
+            raise InvalidArgument("the app has no handler; add one with `@app.on(...)`")
+        if self._client is not None:
+            raise InvalidArgument("the app is already running; stop it before running it again")
+        check_range("concurrency", concurrency, 1, MAX_CONCURRENCY)
+        async with AsyncExitStack() as stack:
+            stack.callback(setattr, self, "_client", None)
+            client = self._client = self._client_factory(service_url)
+            await stack.enter_async_context(client)
+            producers = ProducerCache(client.create_producer, MAX_OUTPUT_TOPICS)
+            stack.push_async_callback(producers.close)
+            self._listeners = [
+                (one, listen(one, client, producers, concurrency, stack)) for one in self._bindings
+            ]
+            for hook in self._start_hooks:
+                await _call(hook)
+            for hook in self._stop_hooks:
+                stack.push_async_callback(_call, hook)
+            stack.push_async_callback(client.stop_listeners)
+            yield client
+
+
+async def _call(hook: Callable[[], object]) -> None:
+    if inspect.isawaitable(result := hook()):
+        await result
+
+
+def _is_generator(handler: object) -> bool:
+    return inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler)

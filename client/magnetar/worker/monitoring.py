@@ -1,0 +1,106 @@
+"""The health and metrics pages of a worker."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import socket
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from http import HTTPStatus
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import Final
+
+from magnetar.errors import InvalidArgument
+from magnetar.handlers.listener import Listener
+from magnetar.many_topics.topic_choice import Topics
+from magnetar.worker.app import App
+from magnetar.worker.signatures import name_of
+
+TIMEOUT_S: Final = 5.0
+"""How long to wait for a request, and for the event loop to respond."""
+
+_METRICS: Final[tuple[tuple[str, str, str, Callable[[Listener], int]], ...]] = (
+    ("handled_total", "counter", "Messages whose handler succeeded.", lambda one: one.handled),
+    ("failed_total", "counter", "Handler calls that failed.", lambda one: one.failed),
+    ("running_handlers", "gauge", "Handler calls in progress.", lambda one: one.running_calls),
+    ("connected", "gauge", "1 if the handler is connected.", lambda one: int(one.is_receiving)),
+)
+
+
+async def page(app: App, path: str) -> tuple[HTTPStatus, str]:
+    """Return the status and text of a page."""
+    match path.partition("?")[0]:
+        case "/healthz":
+            return HTTPStatus.OK, "ok\n"
+        case "/readyz":
+            if app._listeners and all(one.is_receiving for _, one in app._listeners):
+                return HTTPStatus.OK, "ok\n"
+            return HTTPStatus.SERVICE_UNAVAILABLE, "not all handlers are connected\n"
+        case "/metrics":
+            return HTTPStatus.OK, "".join(_metrics(app))
+    return HTTPStatus.NOT_FOUND, "use /healthz, /readyz or /metrics\n"
+
+
+def _metrics(app: App) -> Iterator[str]:
+    for name, kind, text, read in _METRICS:
+        yield f"# HELP magnetar_worker_{name} {text}\n# TYPE magnetar_worker_{name} {kind}\n"
+        for binding, listener in app._listeners:
+            labels = {
+                "handler": name_of(binding.handler),
+                "subscription": binding.subscription,
+                "topics": _text_of(binding.topics),
+            }
+            shown = ",".join(f'{key}="{_escaped(value)}"' for key, value in labels.items())
+            yield f"magnetar_worker_{name}{{{shown}}} {read(listener)}\n"
+
+
+def _text_of(topics: Topics) -> str:
+    if isinstance(topics, re.Pattern):
+        return topics.pattern
+    return topics if isinstance(topics, str) else ",".join(topics)
+
+
+def _escaped(label: str) -> str:
+    return label.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n")
+
+
+@contextmanager
+def serving(app: App, host: str, port: int) -> Iterator[int]:
+    """Serve the pages from a thread, and yield the port. Call this in the app's event loop."""
+    loop = asyncio.get_running_loop()
+
+    class Handler(BaseHTTPRequestHandler):
+        timeout = TIMEOUT_S
+
+        def do_GET(self) -> None:
+            response = asyncio.run_coroutine_threadsafe(page(app, self.path), loop)
+            try:
+                status, text = response.result(TIMEOUT_S)
+            except TimeoutError:
+                response.cancel()
+                status, text = HTTPStatus.SERVICE_UNAVAILABLE, "the event loop is blocked\n"
+            self.send_response(status)
+            self.send_header("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
+            self.end_headers()
+            self.wfile.write(text.encode())
+
+        def log_message(self, *_: object, **__: object) -> None:
+            """Log nothing, because probes come every few seconds."""
+
+    class Server(ThreadingHTTPServer):
+        address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
+
+    try:
+        server = Server((host, port), Handler)
+    except (OSError, OverflowError) as error:
+        raise InvalidArgument(
+            f"cannot listen on {host}:{port}: {error}; choose another --host or --http-port"
+        ) from error
+    threading.Thread(target=server.serve_forever, args=[0.1], daemon=True).start()
+    try:
+        yield server.server_port
+    finally:
+        server.shutdown()
+        server.server_close()

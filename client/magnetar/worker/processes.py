@@ -1,0 +1,84 @@
+"""Runs several worker processes, each a copy of the current command."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import signal
+import sys
+import threading
+from contextlib import suppress
+from typing import Final
+
+from magnetar.handlers.sigterm import sigterm_event
+from magnetar.runtime.clock import Clock
+
+INDEX_VARIABLE: Final = "_MAGNETAR_WORKER_INDEX"
+RESTART_DELAY_S: Final = 1.0
+
+_log = logging.getLogger(__name__)
+
+
+def own_index() -> int | None:
+    """If `supervise` started this process, return its number, and stop when the parent ends."""
+    index = os.environ.pop(INDEX_VARIABLE, None)
+    if index is None:
+        return None
+    # A handler, or a program that it starts, must not read the parent's pipe.
+    parent = os.dup(0)
+    os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+    threading.Thread(target=_stop_after, args=[parent], daemon=True).start()
+    return int(index)
+
+
+def _stop_after(pipe: int) -> None:
+    os.read(pipe, 1)
+    os.kill(os.getpid(), signal.SIGTERM)
+
+
+async def supervise(count: int, clock: Clock) -> int:
+    """Run the processes until SIGTERM or SIGINT, or until all have ended. Return the exit status.
+
+    A process that a signal kills is restarted. One that exits with an error stops the others,
+    because a restart would only repeat the error.
+    """
+    with sigterm_event(asyncio.get_running_loop()) as stop:
+        signal.signal(signal.SIGINT, lambda *_: signal.raise_signal(signal.SIGTERM))
+        statuses = await asyncio.gather(*(_keep(index, stop, clock) for index in range(count)))
+    return max(statuses)
+
+
+async def _keep(index: int, stop: asyncio.Event, clock: Clock) -> int:
+    while not stop.is_set():
+        try:
+            status = await _run(index, stop)
+        except OSError as error:
+            _log.error("cannot start worker process %d: %s", index, error)
+            status = 1
+        if stop.is_set():
+            return 0 if status in (0, -signal.SIGTERM) else 1
+        if status > 0:
+            stop.set()
+            return status
+        if status == 0:
+            return 0
+        _log.warning("worker process %d was killed by signal %d; restarting it", index, -status)
+        await clock.sleep(RESTART_DELAY_S)
+    return 0
+
+
+async def _run(index: int, stop: asyncio.Event) -> int:
+    process = await asyncio.create_subprocess_exec(
+        sys.executable,
+        *sys.orig_argv[1:],
+        stdin=asyncio.subprocess.PIPE,
+        env={**os.environ, INDEX_VARIABLE: str(index)},
+        start_new_session=True,  # Ctrl-C reaches only the parent, which then stops all
+    )
+    ending, stopping = asyncio.ensure_future(process.wait()), asyncio.ensure_future(stop.wait())
+    await asyncio.wait([ending, stopping], return_when=asyncio.FIRST_COMPLETED)
+    stopping.cancel()
+    with suppress(ProcessLookupError):
+        process.terminate()
+    return await ending

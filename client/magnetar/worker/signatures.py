@@ -1,0 +1,88 @@
+"""Derives a handler's schema and arguments from its annotations."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Annotated, Any, get_args, get_origin
+
+from magnetar.errors import InvalidArgument
+from magnetar.message import Message
+from magnetar.schema import Schema, check_schema, schema_for
+
+_POSITIONAL = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
+
+
+@dataclass(frozen=True, slots=True)
+class Signature:
+    """How to call one handler."""
+
+    schema: Schema | None
+    takes_value: bool
+    takes_message: bool
+
+    def arguments(self, message: Message) -> tuple[object, ...]:
+        """Return the handler's arguments. Raises InvalidPayload."""
+        value = (message.value,) if self.takes_value else ()
+        return (*value, message) if self.takes_message else value
+
+
+def name_of(handler: Callable[..., object]) -> str:
+    return getattr(handler, "__name__", type(handler).__name__)
+
+
+def signature_of(handler: Callable[..., object], schema: Schema | None) -> Signature:
+    """Inspect a handler. A given schema replaces that of the annotation. Raises InvalidArgument."""
+    check_schema(schema)
+    parameters = list(inspect.signature(handler).parameters.values())
+    required = [
+        one for one in parameters if one.default is one.empty and "VAR" not in one.kind.name
+    ]
+    required = required or parameters[:1]
+    if len(required) not in (1, 2) or any(one.kind not in _POSITIONAL for one in required):
+        raise _wrong_parameters(handler)
+    first, *others = (_annotation(handler, one) for one in required)
+    if not all(map(_is_message, others)) or (others and first is not Any and _is_message(first)):
+        raise _wrong_parameters(handler)
+    if not others and _is_message(first):
+        first, takes_value = next(iter(get_args(first)), Any), False
+    else:
+        takes_value = True
+    if schema is None and first is not Any:
+        schema = schema_for(first)
+    return Signature(schema, takes_value, takes_message=bool(others) or not takes_value)
+
+
+def _is_message(annotation: object) -> bool:
+    """Return whether a parameter takes the whole message, as one without an annotation does."""
+    if get_origin(annotation) is Annotated:
+        annotation = get_args(annotation)[0]
+    return annotation is Any or (get_origin(annotation) or annotation) is Message
+
+
+def _annotation(handler: Callable[..., object], parameter: inspect.Parameter) -> Any:
+    """Evaluate one annotation. Others, such as the result's, may be only for type checkers."""
+    if parameter.annotation is parameter.empty:
+        return Any
+    if not isinstance(parameter.annotation, str):
+        return parameter.annotation
+    function: Any = handler
+    while not inspect.isroutine(function := inspect.unwrap(function)):
+        function = getattr(function, "func", None) or function.__call__
+    names = getattr(function, "__globals__", {})
+    try:
+        found = eval(parameter.annotation, names)
+        return eval(found, names) if isinstance(found, str) else found
+    except Exception as error:
+        raise InvalidArgument(
+            f"cannot find the type of {parameter.name!r} in {name_of(handler)}: {error}; import or"
+            " define it at module level, before the handler and outside `if TYPE_CHECKING`"
+        ) from error
+
+
+def _wrong_parameters(handler: Callable[..., object]) -> InvalidArgument:
+    return InvalidArgument(
+        f"cannot call {name_of(handler)}{inspect.signature(handler)}; a handler takes a value, a"
+        " Message, or a value and then a Message"
+    )

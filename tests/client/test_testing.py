@@ -1,0 +1,141 @@
+"""`magnetar.testing`, and the applications that the documentation shows."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import socket
+import subprocess
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from urllib.request import ProxyHandler, build_opener
+
+import pytest
+
+from magnetar.errors import ConnectionFailed, InvalidArgument, OperationTimeout
+from magnetar.sync import Client
+from magnetar.testing import make_message, standalone, wait_until_drained
+from tests.documented_programs import REPOSITORY
+
+
+def run_pytest(folder, **variables):
+    done = subprocess.run(
+        [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider"],
+        cwd=folder,
+        env={**os.environ, "PYTEST_ADDOPTS": "", **variables},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+def test_a_made_message_has_what_a_received_one_has():
+    message = make_message(
+        {"a": 1}, topic="t", properties={"b": "c"}, partition_key="k", tag="x", redelivery_count=2
+    )
+
+    assert (message.value, message.data, message.properties) == ({"a": 1}, b'{"a":1}', {"b": "c"})
+    assert (message.partition_key, message.tag, message.redelivery_count) == ("k", "x", 2)
+    assert message.topic_name == "persistent://public/default/t"
+    assert message.message_id < make_message(b"").message_id
+    with pytest.raises(InvalidArgument):
+        make_message(b"", properties={"number": 1})
+
+
+def test_the_plugin_imports_almost_nothing():
+    program = "import sys, magnetar.testing.plugin; print(*sys.modules)"
+
+    modules = subprocess.check_output([sys.executable, "-c", program], text=True).split()
+
+    assert not {"grpc", "asyncio", "pydantic", "magnetar.message"} & set(modules)
+
+
+def test_each_test_gets_its_own_namespace_of_one_server(tmp_path):
+    (tmp_path / "test_it.py").write_text(
+        """
+import pytest
+from magnetar.sync import Client
+
+@pytest.mark.parametrize("earlier", [0, 1])
+def test(magnetar_namespace, earlier):
+    with Client() as client:
+        client.admin.topics.create(f"{magnetar_namespace}/t")
+        assert len(client.admin.namespaces.list("public")) == 2 + earlier
+"""
+    )
+
+    assert "2 passed" in run_pytest(tmp_path, MAGNETAR_STANDALONE_ACCESS_CONTROL="nonsense")
+
+
+def test_a_server_that_cannot_start_says_why():
+    with pytest.raises(ConnectionFailed, match="No such option"), standalone("--nonsense"):
+        pass
+
+
+def test_the_server_ends_when_the_tests_are_killed(tmp_path):
+    program = """
+import os, magnetar.testing
+with magnetar.testing.standalone() as url:
+    print(url.rpartition(":")[2], flush=True)
+    os._exit(0)
+"""
+    variables = {**os.environ, "TMPDIR": str(tmp_path)}
+    port = int(subprocess.check_output([sys.executable, "-c", program], env=variables))
+
+    with pytest.raises(ConnectionError):
+        for _ in range(3_000):
+            socket.create_connection(("127.0.0.1", port)).close()
+            time.sleep(0.01)
+
+
+def test_a_missing_subscription_is_not_drained(url):
+    with Client(url) as client:
+        for _ in ("without the topic", "with it"):
+            with pytest.raises(OperationTimeout, match="not drained within 0 s"):
+                wait_until_drained(client, "t", "s", timeout_s=0)
+            client.create_producer("t")
+
+
+@pytest.mark.extended
+def test_the_order_service_passes_its_tests_outside_the_checkout(tmp_path):
+    shutil.copytree(REPOSITORY / "examples/order_service", tmp_path / "service")
+
+    assert "2 passed" in run_pytest(tmp_path / "service")
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("options", [[], ["--preload"]])
+def test_the_cookbooks_django_program_publishes_under_gunicorn(tmp_path, options):
+    page = (REPOSITORY / "docs/cookbook/web_applications.md").read_text()
+    (tmp_path / "comments.py").write_text(re.findall(r"```python\n(.*?)```", page, re.S)[1])
+
+    def post(number):
+        address = f"http://localhost:{listener.getsockname()[1]}/comments"
+        with build_opener(ProxyHandler({})).open(address, b"text=%d" % number, 60) as response:
+            return response.status
+
+    with (
+        standalone() as url,
+        Client(url) as client,
+        socket.create_server(("127.0.0.1", 0)) as listener,
+    ):
+        consumer = client.subscribe("comments", "s")
+        command = [sys.executable, "-m", "gunicorn", "--workers", "2", "--threads", "4", *options]
+        with subprocess.Popen(
+            [*command, "--bind", f"fd://{listener.fileno()}", "comments"],
+            cwd=tmp_path,
+            env={**os.environ, "MAGNETAR_SERVICE_URL": url, "HOME": str(tmp_path)},
+            pass_fds=[listener.fileno()],
+        ) as server:
+            try:
+                with ThreadPoolExecutor(8) as pool:
+                    assert set(pool.map(post, range(40))) == {202}
+            finally:
+                server.terminate()
+
+        found = {consumer.receive(30_000).data for _ in range(40)}
+    assert found == {b'{"text":"%d"}' % number for number in range(40)}

@@ -1,0 +1,238 @@
+"""Apps that run in the test's process, against the plugin's standalone server."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import threading
+from collections import defaultdict
+from dataclasses import dataclass
+
+import pytest
+
+from magnetar import App, DeadLetterPolicy, Message, Output
+from magnetar.dead_letter import REASON
+from magnetar.errors import InvalidArgument, MagnetarError, OperationTimeout
+from magnetar.schema import JsonSchema
+from magnetar.testing import wait_until_drained
+from magnetar.worker.monitoring import page
+from tests.client.worker.conftest import read_all
+
+
+@dataclass
+class Job:
+    number: int
+
+
+def drain(app, url, *subscriptions, **options):
+    async def run():
+        async with app.running(url, **options) as client:
+            for topic, subscription in subscriptions:
+                await wait_until_drained(client, topic, subscription)
+
+    asyncio.run(run())
+
+
+def send(client, topic, count, **options):
+    with client.create_producer(topic, schema=JsonSchema(Job)) as producer:
+        for number in range(count):
+            producer.send_async(Job(number), **options)
+
+
+def test_an_app_runs_again_in_another_loop_and_begins_with_stored_messages(url, client, topic):
+    app, events = App(), []
+
+    @app.on(topic, "plain")
+    def plain(job: Job):
+        events.append(("plain", job, threading.current_thread() is threading.main_thread()))
+
+    @app.on(topic, "async")
+    async def asynchronous(job: Job):
+        events.append(("async", job, threading.current_thread() is threading.main_thread()))
+
+    for _ in range(2):
+        send(client, topic, 1)
+        drain(app, url, (topic, "plain"), (topic, "async"))
+
+    assert sorted(events) == [("async", Job(0), True)] * 2 + [("plain", Job(0), False)] * 2
+    with pytest.raises(InvalidArgument, match="not running"):
+        _ = app.client
+
+
+def test_hooks_surround_the_handlers_and_can_publish(url, client, topic):
+    app, events = App(), []
+    app.on_start(lambda: events.append("start"))
+    app.on_stop(lambda: events.append("stop 1"))
+
+    @app.on(topic, "s")
+    async def handle(_job: Job):
+        events.append("handled")
+
+    @app.on_stop
+    async def say_goodbye():
+        (await app.client.create_producer(f"{topic}-log")).send(b"bye")
+        events.append("stop 2")
+
+    send(client, topic, 1)
+    drain(app, url, (topic, "s"))
+
+    assert events == ["start", "handled", "stop 2", "stop 1"]
+    assert [one.data for one in read_all(client, f"{topic}-log")] == [b"bye"]
+
+
+def test_after_a_failed_start_hook_nothing_runs(url, client, topic):
+    app, events = App(), []
+    app.on(topic, "s")(lambda _: events.append("handled"))
+    app.on_start(lambda: 1 / 0)
+    app.on_stop(lambda: events.append("stop"))
+    send(client, topic, 1)
+
+    for _ in range(2):
+        with pytest.raises(ZeroDivisionError):
+            drain(app, url)
+
+    assert events == []
+
+
+def test_a_bad_payload_becomes_a_dead_letter_without_a_call(url, client, topic):
+    app, seen = App(), []
+
+    @app.on(topic, "s", dead_letter_policy=DeadLetterPolicy(1))
+    def handle(job: Job):
+        seen.append(job)
+
+    client.create_producer(topic).send(b'{"number": "many"}')
+    send(client, topic, 1)
+    drain(app, url, (topic, "s"))
+
+    [dead] = read_all(client, f"{topic}-s-dead")
+    assert seen == [Job(0)]
+    assert re.search(r"InvalidPayload.*number", dead.properties[REASON], re.S)
+
+
+def routed(job, topic):
+    yield job
+    yield None
+    job.number = -1  # the first result was encoded when it was yielded
+    yield Output(
+        "text", topic=f"{topic}-other", partition_key="own", properties={"a": "b"}, tag="t"
+    )
+
+
+@pytest.mark.parametrize("kind", ["generator", "async generator", "async", "decorated async"])
+def test_a_function_fans_out_filters_and_routes(url, client, topic, kind):
+    def generator(job: Job):
+        yield from routed(job, topic)
+
+    async def async_generator(job: Job):
+        for one in routed(job, topic):
+            yield one
+
+    async def returning(job: Job):
+        return routed(job, topic)
+
+    def decorated(job: Job):
+        return returning(job)
+
+    app = App()
+    function = {"generator": generator, "async generator": async_generator, "async": returning}
+    app.function(topic, "s", output=f"{topic}-out")(function.get(kind, decorated))
+    send(client, topic, 1, partition_key="key", ordering_key="order", properties={"old": "1"})
+    drain(app, url, (topic, "s"))
+
+    assert [
+        (one.data, one.partition_key, one.ordering_key, one.properties, one.tag)
+        for name in ("out", "other")
+        for one in read_all(client, f"{topic}-{name}")
+    ] == [(b'{"number":0}', "key", "order", {}, None), (b"text", "own", None, {"a": "b"}, "t")]
+
+
+def test_results_keep_the_order_of_each_key_through_failures_and_partitions(url, client, topic):
+    app = App()
+    for name in (topic, f"{topic}-out"):
+        client.admin.topics.create(name, partitions=3)
+
+    @app.function(topic, "s", output=f"{topic}-out", redelivery_backoff=[0.01])
+    async def twice(job: Job, message: Message[Job]):
+        yield [job.number, 0]
+        await asyncio.sleep(job.number % 3 / 1000)
+        if job.number % 17 == 0 and not message.redelivery_count:
+            raise RuntimeError("after its first result")
+        yield [job.number, 1]
+
+    with client.create_producer(topic, schema=JsonSchema(Job)) as producer:
+        for number in range(200):
+            producer.send_async(Job(number), partition_key=str(number % 7))
+    drain(app, url, (topic, "s"), concurrency=8)
+
+    by_key = defaultdict(list)
+    for one in read_all(client, f"{topic}-out", schema=JsonSchema(list)):
+        by_key[one.partition_key].append(one.value)
+    assert by_key == {
+        str(key): [[number, part] for number in range(key, 200, 7) for part in (0, 1)]
+        for key in range(7)
+    }
+
+
+def test_an_input_waits_until_its_output_can_be_stored(url, client, topic):
+    app, out = App(), f"{topic}-out"
+    app.function(topic, "s", output=out, redelivery_backoff=[0.01])(lambda message: message.data)
+    client.admin.topics.create(out)
+    client.admin.topics.terminate(out)
+    send(client, topic, 1)
+
+    async def run():
+        async with app.running(url) as own:
+            async with asyncio.timeout(30):
+                while app._listeners[0][1].failed < 2:
+                    await asyncio.sleep(0.01)
+            with pytest.raises(OperationTimeout, match="the backlog is 1"):
+                await wait_until_drained(own, topic, "s", timeout_s=0)
+            await own.admin.topics.delete(out, force=True)
+            await wait_until_drained(own, topic, "s")
+
+    asyncio.run(run())
+    assert len(read_all(client, out)) == 1
+
+
+@pytest.mark.parametrize(
+    ("function", "reason"),
+    [
+        (lambda _: iter(int, 1), "more than 10 results"),
+        (lambda _: iter([b"first", threading.Event()]), "cannot be validated"),
+        (lambda _: iter([b"first", Output(b"", topic="a b")]), "InvalidTopicName"),
+        (lambda _: iter([b"first", Output(b"", tag="a b")]), "not a valid tag"),
+        (lambda _: bytes(6 << 20), "MessageTooLarge"),
+    ],
+)
+def test_an_invalid_result_fails_its_input(url, client, topic, function, reason, monkeypatch):
+    monkeypatch.setattr("magnetar.worker.outputs.MAX_OUTPUTS", 10)
+    app = App()
+    app.function(topic, "s", output=f"{topic}-out", dead_letter_policy=DeadLetterPolicy(1))(
+        function
+    )
+    send(client, topic, 1)
+
+    drain(app, url, (topic, "s"))
+
+    assert reason in read_all(client, f"{topic}-s-dead")[0].properties[REASON]
+    assert read_all(client, f"{topic}-out") == []
+
+
+def test_an_ended_consumer_shows_in_the_pages_and_is_raised(url, client, topic):
+    app = App()
+    app.on(topic, 'a"b')(lambda _: None)
+    send(client, topic, 3)
+
+    async def run():
+        async with app.running(url) as own:
+            await wait_until_drained(own, topic, 'a"b')
+            assert (await page(app, "/readyz"))[0] == 200
+            labels = f'{{handler="<lambda>",subscription="a\\"b",topics="{topic}"}}'
+            assert f"magnetar_worker_handled_total{labels} 3\n" in (await page(app, "/metrics"))[1]
+            await own.admin.subscriptions.delete(topic, 'a"b', force=True)
+            await asyncio.gather(app._listeners[0][1].finished(), return_exceptions=True)
+            assert (await page(app, "/readyz"))[0] == 503
+
+    with pytest.raises(MagnetarError, match="subscription"):
+        asyncio.run(run())

@@ -1,0 +1,218 @@
+"""`magnetar worker` as a process, with real signals."""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+import subprocess
+import sys
+import time
+from collections import Counter, defaultdict
+from contextlib import contextmanager
+from pathlib import Path
+from urllib.request import ProxyHandler, build_opener
+
+import pytest
+
+from demo.cluster import ProcessCluster
+from magnetar.sync import THREAD, Client
+from magnetar.testing import wait_until_drained
+from tests.client.worker.conftest import read_all
+
+LIMIT_S = 90
+JOBS = """
+import asyncio, os, time
+import magnetar
+
+app = magnetar.App()
+TOPIC = os.environ["TOPIC"]
+
+def note(text):
+    with open("events", "a") as file:
+        file.write(f"{text} {os.getpid()}\\n")
+
+app.on_start(lambda: note("hook start"))
+app.on_stop(lambda: note("hook stop"))
+
+@app.on(TOPIC, "plain", dead_letter_policy=magnetar.DeadLetterPolicy(1))
+def plain(job: str):
+    note(f"began plain-{job}")
+    time.sleep(0.05)
+    note(f"ended plain-{job}")
+
+@app.on(TOPIC, "async", dead_letter_policy=magnetar.DeadLetterPolicy(1))
+async def asynchronous(job: str):
+    note(f"began async-{job}")
+    await asyncio.sleep(0.05)
+    note(f"ended async-{job}")
+"""
+FUNCTION = """
+import asyncio, os
+import magnetar
+
+app = magnetar.App()
+
+@app.function(os.environ["TOPIC"], "s", output=os.environ["TOPIC"] + "-out", concurrency=8)
+async def copy(number: int):
+    await asyncio.sleep(0.01)
+    return number
+"""
+
+
+class Folder:
+    def __init__(self, path: Path, program: str, url: str, topic: str):
+        self.path = path
+        (path / "jobs.py").write_text(program)
+        (path / "events").touch()
+        self._environment = {**os.environ, "MAGNETAR_SERVICE_URL": url, "TOPIC": topic}
+
+    @contextmanager
+    def worker(self, *options, target="jobs:app"):
+        command = [sys.executable, "-m", "magnetar", "worker", target, *options]
+        with (
+            (self.path / "log").open("w") as log,
+            subprocess.Popen(command, cwd=self.path, env=self._environment, stderr=log) as process,
+        ):
+            try:
+                yield process
+            finally:
+                process.kill()
+
+    @property
+    def log(self):
+        return (self.path / "log").read_text()
+
+    def events(self, kind):
+        lines = map(str.split, (self.path / "events").read_text().splitlines())
+        return [(line[1], int(line[2])) for line in lines if len(line) == 3 and line[0] == kind]
+
+    def pids(self, hook):
+        return [pid for name, pid in self.events("hook") if name == hook]
+
+    def until(self, condition):
+        deadline_s = time.monotonic() + LIMIT_S
+        while not (found := condition()):
+            assert time.monotonic() < deadline_s, self.log
+            time.sleep(0.01)
+        return found
+
+
+@pytest.fixture
+def folder(tmp_path, url, topic):
+    return Folder(tmp_path, JOBS, url, topic)
+
+
+def fill(client, topic, count):
+    with client.create_producer(topic) as producer:
+        for number in range(count):
+            producer.send_async(b"%d" % number, partition_key=str(number % 20))
+
+
+@pytest.mark.parametrize(
+    ("stop", "processes", "times"),
+    [
+        (signal.SIGTERM, 1, 2),
+        (signal.SIGINT, 1, 1),
+        (signal.SIGTERM, 2, 1),
+        pytest.param(signal.SIGINT, 2, 1, marks=pytest.mark.extended),
+        pytest.param(signal.SIGTERM, 1, 20, marks=[pytest.mark.slow, pytest.mark.timeout(600)]),
+    ],
+)
+def test_a_stop_cuts_off_and_repeats_no_job(folder, client, topic, stop, processes, times):
+    fill(client, topic, 20_000)
+    for turn in range(1, times + 1):
+        with folder.worker("--concurrency", "4", "--processes", str(processes)) as process:
+            folder.until(lambda turn=turn: len(folder.pids("start")) == turn * processes)
+            pids = set(folder.pids("start")[-processes:])
+            folder.until(lambda pids=pids: pids <= {pid for _, pid in folder.events("ended")})
+            process.send_signal(stop)
+            assert process.wait(LIMIT_S) == 0, folder.log
+
+    ended = Counter(job for job, _ in folder.events("ended"))
+    assert Counter(job for job, _ in folder.events("began")) == ended
+    assert set(ended.values()) == {1}
+    assert sorted(folder.pids("stop")) == sorted(folder.pids("start"))
+    for name in ("plain", "async"):
+        done = sum(job.startswith(name) for job in ended)
+        assert client.admin.subscriptions.stats(topic, name).backlog_messages == 20_000 - done
+        assert read_all(client, f"{topic}-{name}-dead") == []
+
+
+def test_a_killed_process_is_restarted_and_none_outlives_its_parent(folder):
+    with folder.worker("--processes", "2") as process:
+        folder.until(lambda: len(folder.pids("start")) == 2)
+        os.kill(folder.pids("start")[0], signal.SIGKILL)
+        folder.until(lambda: len(folder.pids("start")) == 3)
+        process.kill()
+
+        folder.until(lambda: sorted(folder.pids("stop")) == sorted(folder.pids("start")[1:]))
+
+
+def test_the_pages_are_served(folder, client, topic):
+    def get(path):
+        with build_opener(ProxyHandler({})).open(f"http://{address}{path}") as response:
+            return response.read().decode()
+
+    fill(client, topic, 3)
+    with folder.worker("--http-port", "0"):
+        address = folder.until(lambda: re.search(r"metrics are at (\S+)\n", folder.log))[1]
+        for name in ("plain", "async"):
+            wait_until_drained(client, topic, name)
+
+        assert get("/healthz") == get("/readyz") == "ok\n"
+        assert re.findall(r"^magnetar_worker_handled_total.* (\d+)$", get("/metrics"), re.M) == [
+            *"33"
+        ]
+
+
+@pytest.mark.parametrize(
+    ("target", "program", "options", "problem"),
+    [
+        ("jobs.py", "", [], "write MODULE:NAME"),
+        ("absent:app", "", [], "there is no module 'absent'"),
+        ("jobs:app", "app = 1", [], "is not a magnetar.App"),
+        ("jobs:app", "import absent_library", [], r'jobs.py", line 1(.|\n)*absent_library'),
+        ("jobs:app", "import magnetar\nmagnetar.App().on('t', 's', x=1)", [], 'jobs.py", line 2'),
+        ("jobs:app", "import magnetar\napp = magnetar.App()", ["--processes", "2"], "no handler"),
+    ],
+)
+def test_an_app_that_cannot_run_ends_the_worker(tmp_path, target, program, options, problem):
+    folder = Folder(tmp_path, program, "magnetar://127.0.0.1:1", "")
+
+    with folder.worker(*options, target=target) as process:
+        assert process.wait(LIMIT_S) == 1
+
+    assert re.search(problem, folder.log)
+
+
+@pytest.mark.extended
+def test_every_input_has_its_output_after_the_worker_and_the_owners_are_killed(tmp_path):
+    with ProcessCluster(tmp_path / "cluster") as cluster, Client(cluster.service_url) as client:
+        folder = Folder(tmp_path, FUNCTION, cluster.service_url, "in")
+        outputs = client.subscribe("in-out", "keeps", receiver_queue_size=1)
+        client.subscribe("in", "keeps").close()
+        fill(client, "in", 2_000)
+
+        def progress():
+            return client.admin.subscriptions.stats("in-out", "keeps").backlog_messages
+
+        with folder.worker():
+            folder.until(lambda: progress() > 100)
+        with folder.worker():
+            for topic in ("in", "in-out"):
+                before = progress()
+                folder.until(lambda before=before: progress() > before + 100)
+                owner = THREAD.run(cluster.owner_of(topic))
+                assert progress() < 2_000
+                cluster.kill(owner)
+                cluster.restart(owner)
+            wait_until_drained(client, "in", "s", timeout_s=LIMIT_S)
+        outputs.close()
+
+        by_key = defaultdict(dict)
+        for one in read_all(client, "in-out"):
+            by_key[one.partition_key][int(one.data)] = None
+    assert {key: list(numbers) for key, numbers in by_key.items()} == {
+        str(key): list(range(key, 2_000, 20)) for key in range(20)
+    }

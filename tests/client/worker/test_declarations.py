@@ -1,0 +1,141 @@
+"""What an `App` derives from a handler, and what it refuses where the handler is declared."""
+
+from __future__ import annotations
+
+import functools
+import re
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Annotated
+
+import pytest
+from google.protobuf.duration_pb2 import Duration
+from pydantic import Field
+
+from magnetar import App, ConsumerType, Message
+from magnetar.errors import InvalidArgument, InvalidPayload
+from magnetar.schema import StringSchema
+from magnetar.testing import make_message
+from magnetar.worker.signatures import signature_of
+
+if TYPE_CHECKING:
+    from decimal import Decimal
+
+
+@dataclass
+class Job:
+    number: int
+
+
+def arguments(handler, payload, schema=None):
+    signature = signature_of(handler, schema)
+    message = make_message(payload)
+    message.entry.schema = signature.schema or message.entry.schema
+    return [
+        ("message", one.value) if one is message else one for one in signature.arguments(message)
+    ]
+
+
+def value(job: Job) -> Decimal: ...
+def typed_message(message: Message[Job]): ...
+def both(job: Job, message: Message, retries=3): ...
+def text(line: str): ...
+def data(payload: bytes): ...
+def protobuf(duration: Duration): ...
+def jobs(found: list[Job]): ...
+def positive(number: Annotated[int, Field(gt=0)]): ...
+def with_prefix(prefix: str, job: Job): ...
+def only_for_type_checkers(amount: Decimal): ...
+def keyword_only(*, job: Job): ...
+def swapped(message: Message, job: Job): ...
+
+
+class Callable:
+    def __call__(self, job: Job): ...
+    def method(self, job: Job): ...
+
+
+JOB = b'{"number":1}'
+
+
+@pytest.mark.parametrize(
+    ("handler", "payload", "expected"),
+    [
+        (value, JOB, [Job(1)]),
+        (typed_message, JOB, [("message", Job(1))]),
+        (both, JOB, [Job(1), ("message", Job(1))]),
+        (lambda message: None, JOB, [("message", JOB)]),
+        (text, b"a", ["a"]),
+        (data, b"\xff", [b"\xff"]),
+        (protobuf, b"\x08\x03", [Duration(seconds=3)]),
+        (jobs, b"[%s]" % JOB, [[Job(1)]]),
+        (Callable(), JOB, [Job(1)]),
+        (Callable().method, JOB, [Job(1)]),
+        (functools.partial(with_prefix, "a"), JOB, [Job(1)]),
+        (functools.wraps(value)(lambda *given: None), JOB, [Job(1)]),
+    ],
+)
+def test_the_annotation_selects_the_arguments(handler, payload, expected):
+    assert arguments(handler, payload) == expected
+
+
+def test_constraints_apply_and_a_schema_replaces_the_annotation():
+    with pytest.raises(InvalidPayload, match="greater than 0"):
+        arguments(positive, b"0")
+    assert arguments(value, b"a", StringSchema()) == ["a"]
+
+
+@pytest.mark.parametrize(
+    ("handler", "problem"),
+    [
+        (lambda: None, "a handler takes a value"),
+        (lambda a, b, c: None, "a handler takes a value"),
+        (keyword_only, "a handler takes a value"),
+        (swapped, "a handler takes a value"),
+        (with_prefix, "a handler takes a value"),
+        (only_for_type_checkers, "cannot find the type of 'amount'"),
+        (lambda message: (yield), "register it with app.function"),
+    ],
+)
+def test_an_unusable_handler_is_refused(handler, problem):
+    app = App()
+
+    with pytest.raises(InvalidArgument, match=problem):
+        app.on("t", "s")(handler)
+    app.on("t", "s")(value)
+
+
+@pytest.mark.parametrize(
+    ("options", "problem"),
+    [
+        ({"max_retries": 3}, "unknown option 'max_retries'; use one of"),
+        ({"concurency": 3}, "did you mean concurrency"),
+        ({"concurrency": 0}, "concurrency must be"),
+        ({"stop_timeout_s": -1}, "stop_timeout_s"),
+        ({"consumer_type": "Shared"}, "consumer_type"),
+        ({"consumer_type": ConsumerType.Broadcast}, "consumer_name"),
+        ({"dead_letter_policy": 3}, "DeadLetterPolicy"),
+        ({"redelivery_backoff": [-1]}, "delay"),
+        ({"schema": Job}, "invalid schema"),
+        ({"interceptors": [print]}, "not an interceptor"),
+        ({"topics": "a b"}, "a b"),
+        ({"subscription": ""}, "needs a name"),
+    ],
+)
+def test_an_invalid_option_is_refused_where_it_is_written(options, problem):
+    with pytest.raises(InvalidArgument, match=problem):
+        App().on(**{"topics": "t", "subscription": "s"} | options)
+
+
+@pytest.mark.parametrize("topics", ["out", ["in", "public/default/out"], re.compile("o.*")])
+def test_a_function_must_not_read_its_own_output(topics):
+    with pytest.raises(InvalidArgument, match="its own results"):
+        App().function(topics, "s", output="out")
+
+
+def test_two_handlers_must_not_share_a_subscription():
+    app = App()
+    assert app.on("a", "s")(value) is value
+    app.on("b", "s")(value)
+
+    with pytest.raises(InvalidArgument, match="only some messages"):
+        app.on(["c", "a"], "s")(text)
