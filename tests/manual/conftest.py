@@ -88,6 +88,7 @@ async def receive(consumer: Any, count: int) -> list[Message]:
 
 
 async def stored(client: Client, topic: str = TOPIC) -> list[Message]:
+    await client.admin.topics.get(topic)  # a reader would create it before replication does
     async with await client.create_reader(topic) as reader:
         found = []
         while await reader.has_message_available():
