@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import suppress
 from typing import Generic
 
 from magnetar.batch_receive_policy import BatchReceivePolicy
 from magnetar.enums import InitialPosition
-from magnetar.errors import EndOfTopic
+from magnetar.errors import EndOfTopic, MagnetarError, TopicNotFound
 from magnetar.message import Message
 from magnetar.message_id import MessageId
 from magnetar.receiving.consuming import Consumer as AsyncConsumer
@@ -28,6 +29,9 @@ class Consumer(Closable, Generic[Value]):
         super().__init__()
         self._consumer = consumer
         self._offered = consumer._offer.messages
+        self._last_acknowledgements: dict[str, Awaitable[None]] = {}
+        """The outcome of the last `acknowledge_async` of each topic, for `close` to raise."""
+        self._acknowledge_error: MagnetarError | None = None
         self._running_calls = 0
         """The calls that may change the receive queue. No message is offered while any runs."""
 
@@ -137,9 +141,9 @@ class Consumer(Closable, Generic[Value]):
         """Acknowledge a message without waiting until the acknowledgement is durable.
 
         The acknowledgement is sent within `ack_grouping_time_ms`, and `close` waits until it is
-        durable. If the process crashes before that, the message is delivered again. A callback of
-        `Producer.send_async` may call this method. See `magnetar.Consumer.acknowledge` for the
-        arguments and exceptions.
+        durable, or raises the error that has ended the consumer first. If the process crashes
+        before that, the message is delivered again. A callback of `Producer.send_async` may call
+        this method. See `magnetar.Consumer.acknowledge` for the arguments and exceptions.
         """
         if (
             isinstance(message, Message)
@@ -149,13 +153,19 @@ class Consumer(Closable, Generic[Value]):
         ):
             return
         if THREAD.is_current and not self._created_before_fork:
-            self._consumer.acknowledge(message)
+            self._acknowledge(message)
         else:
-            self._call(lambda: self._consumer.acknowledge(message))
+            self._call(lambda: self._acknowledge(message))
+
+    def _acknowledge(self, message: Message | MessageId) -> None:
+        topic = message.entry.topic_name if isinstance(message, Message) else ""
+        self._last_acknowledgements[topic] = self._consumer.acknowledge(message)
 
     def _acknowledge_posted(self, message: Message) -> None:
-        if self._consumer._can_acknowledge(message):  # otherwise `receive` reports the error
-            self._consumer.acknowledge(message)
+        try:
+            self._acknowledge(message)
+        except MagnetarError as error:  # the consumer has ended since
+            self._acknowledge_error = error
 
     def acknowledge_many(self, messages: Iterable[Message | MessageId]) -> None:
         """Acknowledge several messages, and wait until the acknowledgements are durable.
@@ -231,7 +241,17 @@ class Consumer(Closable, Generic[Value]):
         """Return prefetched messages to the broker and disconnect; see
         `magnetar.Consumer.close`.
         """
-        self._run_close(self._without_offer(self._consumer.close))
+        self._run_close(self._close())
+
+    async def _close(self) -> None:
+        pending, self._last_acknowledgements = self._last_acknowledgements, {}
+        error, self._acknowledge_error = self._acknowledge_error, None
+        await self._without_offer(self._consumer.close)
+        if error is not None and not isinstance(error, TopicNotFound):
+            raise error
+        for acknowledgement in pending.values():
+            with suppress(TopicNotFound):  # nothing of a deleted topic is delivered again
+                await acknowledgement
 
     def __iter__(self) -> Iterator[Message[Value]]:
         while True:

@@ -93,8 +93,12 @@ class LoopThread:
             return False
         self._posted.append((action, argument))
         if not self._is_woken:
-            self._is_woken = True
-            self._wake()
+            try:
+                self._is_woken = True
+                self._wake()
+            except BaseException:  # after Ctrl-C, the next call must wake the loop
+                self._is_woken = False
+                raise
         return True
 
     def _wake(self) -> None:

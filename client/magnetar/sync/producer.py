@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 import logging
 import sys
 from collections.abc import Callable, Coroutine, Mapping, Sequence
@@ -10,6 +11,7 @@ from contextvars import Context, copy_context
 from datetime import timedelta
 from functools import partial
 from typing import Any, Generic, TypeVar
+from weakref import WeakKeyDictionary
 
 from magnetar.admin.schedule_values import ScheduleOutcome
 from magnetar.cluster_names import with_clusters
@@ -34,6 +36,8 @@ _Send = tuple[tuple[Any, ...], int, SendCallback | None, Context | None]
 """The arguments of `send`, the message's size, and the callback with its context."""
 
 _log = logging.getLogger(__name__)
+_unflushed: WeakKeyDictionary[AnyProducer, int] = WeakKeyDictionary()
+"""The producers that `send_async` has used, each with the id of its process."""
 
 
 class Producer(Closable, Generic[Content]):
@@ -194,6 +198,8 @@ class Producer(Closable, Generic[Content]):
                 self._producer._connections.clock, properties, partition_key, ordering_key, *others
             )
             properties, options_bytes = options.properties, options.size_bytes
+        else:
+            properties = None  # the caller may fill an empty dict before the message is queued
         payload = self._payload(content)
         arguments = payload, properties, partition_key, ordering_key, sequence_id, *others
         if (
@@ -212,6 +218,7 @@ class Producer(Closable, Generic[Content]):
         async def work() -> int:
             ticket = await self._queued(lambda: self._producer.send(*arguments))
             self._max_message_bytes = self._producer.max_message_size_bytes
+            _unflushed[self._producer] = self._process
             if callback is not None and context is not None:
                 ticket.add_done_callback(partial(_report_ticket, callback, context))
             return self._producer._postable_bytes()
@@ -360,5 +367,13 @@ def _report(
         context.run(callback, error, message_id)
     except (SystemExit, KeyboardInterrupt):
         _log.exception("a callback cannot end the program from the SDK's thread")
-    except Exception:
+    except BaseException:
         _log.exception("a callback of send_async failed")
+
+
+@atexit.register
+def _log_unreported() -> None:
+    """Log failures that no `flush` or `close` has raised."""
+    for producer, process in list(_unflushed.items()):
+        if process == THREAD.process and producer._has_unreported_failure:
+            _log.error("%s: messages have failed; call flush() to get the error", producer.topic)

@@ -17,8 +17,10 @@ from magnetar.errors import (
     MessageTooLarge,
     OperationTimeout,
     TopicTerminated,
+    Unauthorized,
 )
 from magnetar.sync import THREAD, Client
+from magnetar.sync.producer import _log_unreported
 
 WAIT_MS = 30_000
 EARLIEST = InitialPosition.Earliest
@@ -333,7 +335,66 @@ def test_callbacks_have_their_senders_context_and_their_errors_are_logged(client
     with client.create_producer("t") as producer:
         for number in range(5):
             variable.set(number)
-            producer.send_async(b"", lambda *_: (seen.append(variable.get()), 1 / 0))
+            producer.send_async(b"", lambda *_: (seen.append(variable.get()), pytest.fail("bad")))
 
     assert seen == list(range(5))
     assert caplog.text.count("a callback of send_async failed") == 5
+
+
+def test_empty_properties_may_be_filled_after_the_call(client):
+    with client.subscribe("t", "s") as consumer, client.create_producer("t") as producer:
+        producer.send_async(b"first")
+        with loop_blocked():
+            producer.send_async(b"second", properties=(properties := {}))
+            properties["later"] = "1"
+
+        assert [consumer.receive(WAIT_MS).properties for _ in range(2)] == [{}, {}]
+
+
+def test_a_post_after_an_interrupted_one_wakes_the_loop(client, monkeypatch):
+    def interrupt():
+        raise KeyboardInterrupt
+
+    done = threading.Event()
+    with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
+        patch.setattr(THREAD, "_wake", interrupt)
+        THREAD.post(id, None)
+
+    THREAD.post(threading.Event.set, done)
+
+    assert done.wait(WAIT_MS / 1000)
+
+
+@pytest.mark.parametrize("ends_first", [False, True])
+def test_close_raises_if_acknowledgements_were_not_stored(client, ends_first):
+    fill(client, 1)
+    consumer = client.subscribe("t", "keeps")
+    message = consumer.receive(WAIT_MS)
+    steps = [
+        lambda: consumer.acknowledge_async(message),
+        lambda: THREAD.post(consumer._consumer._finish, Unauthorized("revoked")),
+    ]
+
+    with loop_blocked():
+        for step in reversed(steps) if ends_first else steps:
+            step()
+
+    with pytest.raises(Unauthorized):
+        consumer.close()
+    consumer.close()
+
+
+def test_a_failure_that_nothing_has_raised_is_logged_at_exit(client, caplog):
+    producer = client.create_producer("t")
+    producer.send_async(b"first")
+    producer.flush()
+    with loop_blocked():
+        THREAD.post(producer._producer._finish, TopicTerminated("ended"))
+        producer.send_async(b"lost")
+    client.partitions_of("t")
+
+    _log_unreported()
+
+    assert "t: messages have failed" in caplog.text
+    with pytest.raises(TopicTerminated):
+        producer.close()
