@@ -13,11 +13,23 @@ from __future__ import annotations
 
 import json
 from abc import ABC, abstractmethod
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import is_dataclass
+from enum import Enum
+from functools import lru_cache
 from importlib import import_module
 from io import BytesIO
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+from typing import (
+    TYPE_CHECKING,
+    Annotated,
+    Any,
+    Generic,
+    NewType,
+    TypeVar,
+    cast,
+    get_args,
+    get_origin,
+)
 
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidArgument, InvalidPayload, NotSupported
@@ -38,6 +50,8 @@ __all__ = [
     "Schema",
     "StringSchema",
 ]
+
+_DUMP_OPTIONS = {"by_alias": True, "round_trip": True, "warnings": "error"}
 
 
 class Schema(ABC, Generic[Value]):
@@ -96,9 +110,9 @@ class JsonSchema(Schema[Value]):
     def encode(self, obj: Value) -> bytes:
         if self._adapter is not None:
             _check_record(obj, self._type)
-            return cast("bytes", self._adapter.dump_json(obj, by_alias=True, warnings="error"))
+            return cast("bytes", self._adapter.dump_json(obj, **_DUMP_OPTIONS))
         _checked(obj, self._type)
-        return json.dumps(obj, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
+        return _plain_json(obj)
 
     def decode(self, data: bytes) -> Value:
         data = data.removeprefix(b"\xef\xbb\xbf")  # a file that was saved on Windows
@@ -160,7 +174,7 @@ class AvroSchema(Schema[Value]):
     def encode(self, obj: Value) -> bytes:
         record: object = obj
         if self._adapter is not None:
-            record = self._adapter.dump_python(obj, by_alias=True, warnings="error")
+            record = _without_enums(self._adapter.dump_python(obj, **_DUMP_OPTIONS))
         # The writer alone would coerce some values, and drop unknown fields.
         self._avro.validate(record, self._definition)
         self._avro.schemaless_writer(
@@ -177,6 +191,33 @@ class AvroSchema(Schema[Value]):
         return cast("Value", self._adapter.validate_python(record) if self._adapter else record)
 
 
+class _MixedJson(JsonSchema):
+    """JSON for a list or dict of an unknown type, which may hold dataclasses or models."""
+
+    def encode(self, obj: object) -> bytes:
+        def plain(one: object) -> object:
+            kind: Any = type(one)
+            schema = schema_for_instances(kind)
+            if type(schema) is not JsonSchema:
+                raise TypeError(f"{type(one).__name__} has no JSON form")
+            return json.loads(schema.encode(one))
+
+        return _plain_json(obj, plain)
+
+
+class _Constrained(Schema):
+    """Text or bytes whose `Annotated` type has constraints."""
+
+    def __init__(self, schema: Schema, kind: object) -> None:
+        self._schema, self._adapter = schema, _type_adapter(kind)
+
+    def encode(self, obj: object) -> bytes:
+        return self._schema.encode(obj)
+
+    def decode(self, data: bytes) -> object:
+        return self._adapter.validate_python(self._schema.decode(data))
+
+
 def is_protobuf(kind: object) -> bool:
     from google.protobuf.message import Message
 
@@ -185,11 +226,21 @@ def is_protobuf(kind: object) -> bool:
 
 def schema_for(kind: Any) -> Schema:
     """Return the usual schema of a type: bytes, text, protobuf, or else JSON."""
+    if get_origin(kind) is Annotated and (base := get_args(kind)[0]) in (str, bytes):
+        return _Constrained(schema_for(base), kind)
+    if isinstance(kind, NewType):
+        return schema_for(kind.__supertype__)
     if kind in (bytes, bytearray, memoryview):
         return BytesSchema()
     if kind is str:
         return StringSchema()
     return ProtobufNativeSchema(kind) if is_protobuf(kind) else JsonSchema(kind)
+
+
+@lru_cache(256)
+def schema_for_instances(kind: type) -> Schema:
+    """Like `schema_for`, given the class of a value that is about to be sent."""
+    return _MixedJson() if kind in (dict, list) else schema_for(kind)
 
 
 def check_schema(schema: object) -> None:
@@ -219,6 +270,20 @@ def decoded(schema: Schema[Value], payload: bytes) -> Value:
         raise InvalidPayload(
             f"{type(schema).__name__} cannot decode the payload: {reason}"
         ) from error
+
+
+def _plain_json(value: object, default: Callable[[Any], object] | None = None) -> bytes:
+    return json.dumps(
+        value, ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=default
+    ).encode()
+
+
+def _without_enums(value: object) -> object:
+    if isinstance(value, dict):
+        return {key: _without_enums(one) for key, one in value.items()}
+    if isinstance(value, list):
+        return [_without_enums(one) for one in value]
+    return value.value if isinstance(value, Enum) else value
 
 
 def _checked(value: Value, *kinds: type) -> Value:

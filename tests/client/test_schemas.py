@@ -7,11 +7,12 @@ import sys
 import threading
 from dataclasses import dataclass
 from datetime import date
+from enum import Enum
 
 import pytest
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.timestamp_pb2 import Timestamp
-from pydantic import BaseModel, Field
+from pydantic import BaseModel, Field, computed_field
 
 from magnetar import DeadLetterPolicy, InitialPosition, ProducerInterceptor
 from magnetar.errors import InvalidArgument, InvalidPayload, NotSupported
@@ -47,6 +48,18 @@ class Order(BaseModel):
     order_id: int = Field(alias="orderId")
 
 
+class Strict(BaseModel, extra="forbid"):
+    count: int
+
+    @computed_field
+    def double(self) -> int:
+        return 2 * self.count
+
+
+class Size(Enum):
+    SMALL = "S"
+
+
 class Reversed(Schema[bytes]):
     def encode(self, obj):
         return obj[::-1]
@@ -77,6 +90,8 @@ LINE = {
             Delivery(date(2026, 1, 2), [Line("a", 1)]),
             b'{"day":"2026-01-02","lines":[{"item":"a","count":1}]}',
         ),
+        (JsonSchema(Strict), Strict(count=1), b'{"count":1}'),
+        (AvroSchema(Size, {"type": "enum", "name": "Size", "symbols": ["S"]}), Size.SMALL, b"\x00"),
         (ProtobufNativeSchema(Duration), Duration(seconds=3), b"\x08\x03"),
         (AvroSchema(None, LINE), {"item": "a", "count": 1}, b"\x02a\x02"),
         (AvroSchema(Line, LINE), Line("a", 1), b"\x02a\x02"),

@@ -14,6 +14,7 @@ from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
+from magnetar import DeadLetterPolicy
 from magnetar.errors import ConnectionFailed, InvalidArgument, OperationTimeout
 from magnetar.sync import Client
 from magnetar.testing import make_message, standalone, wait_until_drained
@@ -42,8 +43,10 @@ def test_a_made_message_has_what_a_received_one_has():
     assert (message.partition_key, message.tag, message.redelivery_count) == ("k", "x", 2)
     assert message.topic_name == "persistent://public/default/t"
     assert message.message_id < make_message(b"").message_id
-    with pytest.raises(InvalidArgument):
-        make_message(b"", properties={"number": 1})
+    assert make_message([DeadLetterPolicy(1)]).value[0]["max_deliveries"] == 1
+    for value, properties in [(b"", {"number": 1}), ([b"1"], None), ([object()], None)]:
+        with pytest.raises(InvalidArgument):
+            make_message(value, properties=properties)
 
 
 def test_the_plugin_imports_almost_nothing():

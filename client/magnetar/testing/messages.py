@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from itertools import count
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from magnetar.message import Message
@@ -47,13 +47,14 @@ def make_message(
     from magnetar.entry import Codec, EntryView
     from magnetar.message import Message, ReceivedEntry
     from magnetar.runtime.clock import SystemClock
-    from magnetar.schema import check_schema, encoded, schema_for
+    from magnetar.schema import check_schema, encoded, schema_for_instances
     from magnetar.sending.batch import Batch
     from magnetar.sending.send_options import options_of
     from magnetar.topic import TopicName
 
     check_schema(schema)
-    schema, name = schema or schema_for(type(value)), TopicName.parse(topic)
+    kind: Any = type(value)
+    schema, name = schema or schema_for_instances(kind), TopicName.parse(topic)
     clock, number = SystemClock(), next(_entry_ids)
     batch = Batch(number, clock.monotonic_s())
     batch.payloads.append(encoded(schema, value))
