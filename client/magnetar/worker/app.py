@@ -26,7 +26,7 @@ from magnetar.worker.options import (
     check_options,
     overlap,
 )
-from magnetar.worker.outputs import Outputs
+from magnetar.worker.outputs import Outputs, Publisher
 from magnetar.worker.signatures import name_of, signature_of
 
 MAX_OUTPUT_TOPICS: Final = 256
@@ -250,8 +250,9 @@ class App:
             await stack.enter_async_context(client)
             producers = ProducerCache(client.create_producer, MAX_OUTPUT_TOPICS)
             stack.push_async_callback(producers.close)
+            publisher = Publisher(producers, client._connections)
             self._listeners = [
-                (one, listen(one, client, producers, concurrency, stack)) for one in self._bindings
+                (one, listen(one, client, publisher, concurrency, stack)) for one in self._bindings
             ]
             for hook in self._start_hooks:
                 await _call(hook)

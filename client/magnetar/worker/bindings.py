@@ -14,10 +14,9 @@ from magnetar.handlers.listener import Handler, Listener
 from magnetar.handlers.listeners import is_asynchronous
 from magnetar.many_topics.topic_choice import Topics
 from magnetar.message import Message
-from magnetar.sending.producer_cache import ProducerCache
 from magnetar.sync.handlers import HandlerThreads, in_loop, in_thread
 from magnetar.worker.options import HandlerOptions
-from magnetar.worker.outputs import Outputs, publish
+from magnetar.worker.outputs import Outputs, Publisher
 from magnetar.worker.signatures import Signature
 
 
@@ -34,7 +33,7 @@ class Binding:
 def listen(
     binding: Binding,
     client: Client,
-    producers: ProducerCache,
+    publisher: Publisher,
     concurrency: int,
     stack: AsyncExitStack,
 ) -> Listener:
@@ -44,7 +43,7 @@ def listen(
     return client._all_listeners().add(
         binding.topics,
         binding.subscription,
-        _handler(binding, producers, threads),
+        _handler(binding, publisher, threads),
         consumer_type=options.pop("consumer_type"),
         concurrency=concurrency,
         stop_timeout_s=options.pop("stop_timeout_s", STOP_TIMEOUT_S),
@@ -52,7 +51,7 @@ def listen(
     )
 
 
-def _handler(binding: Binding, producers: ProducerCache, threads: HandlerThreads) -> Handler:
+def _handler(binding: Binding, publisher: Publisher, threads: HandlerThreads) -> Handler:
     """Return the coroutine function that the listener calls for each message."""
     function, outputs = binding.handler, binding.outputs
     uses_loop = is_asynchronous(function) or inspect.isasyncgenfunction(function)
@@ -79,6 +78,6 @@ def _handler(binding: Binding, producers: ProducerCache, threads: HandlerThreads
     run = in_loop(collect_in_loop) if uses_loop else in_thread(collect, threads)
 
     async def handle(message: Message) -> None:
-        await publish(producers, message, await run(message))
+        await publisher.publish(message, await run(message), outputs.topic)
 
     return handle

@@ -3,22 +3,25 @@
 from __future__ import annotations
 
 import inspect
+import logging
 from collections.abc import Iterator, Mapping
 from contextlib import aclosing
 from dataclasses import KW_ONLY, dataclass
-from functools import lru_cache
+from itertools import count
 from typing import Any, Final, Generic, NamedTuple
 
-from magnetar.errors import InvalidArgument, MagnetarError
+from magnetar.errors import InvalidArgument, MagnetarError, TopicNotFound, Unauthorized
+from magnetar.links.connection import Connections
 from magnetar.message import Message
 from magnetar.runtime.clock import SystemClock
-from magnetar.schema import Schema, Value, encoded, schema_for
+from magnetar.schema import Schema, Value, encoded, schema_for_instances
 from magnetar.sending.batch import Options
 from magnetar.sending.producer_cache import ProducerCache
 from magnetar.sending.send_options import options_of
 from magnetar.sending.ticket import Ticket
 from magnetar.topic import TopicName
 
+ATTEMPTS_PER_WARNING: Final = 60
 MAX_OUTPUTS: Final = 100_000
 """The max number of results per input. They are all held in memory until the function returns."""
 
@@ -50,7 +53,7 @@ class Encoded(NamedTuple):
 
 
 _CLOCK: Final = SystemClock()  # never read, because outputs have no delay
-_cached_schema_for = lru_cache(256)(schema_for)
+_log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,39 +96,62 @@ class Outputs:
         output: Output[Any] = result if isinstance(result, Output) else Output(result)
         kind: Any = type(output.value)
         topic = self.topic if output.topic is None else TopicName.parse(output.topic).full
-        payload = encoded(self.schema or _cached_schema_for(kind), output.value)
+        payload = encoded(self.schema or schema_for_instances(kind), output.value)
         options = options_of(_CLOCK, output.properties, output.partition_key, tag=output.tag)
         found.append(Encoded(topic, payload, options))
 
 
-async def publish(producers: ProducerCache, source: Message, outputs: list[Encoded]) -> None:
-    """Publish the outputs in order, and wait until all are durable."""
-    tickets: list[Ticket] = []
-    try:
-        for topic, payload, options in outputs:
-            keys = source if options.partition_key is None else options
-            ticket = await producers.send(
-                topic,
-                payload,
-                options.properties or {},
-                keys.partition_key,
-                ordering_key=keys.ordering_key,
-                tag=options.tag,
-            )
-            tickets.append(ticket)
-    except Exception:
-        await _durable(tickets)  # or a retry could overtake these
-        raise
-    await _durable(tickets)
+class Publisher:
+    """Publishes the results of an app's functions."""
 
+    def __init__(self, producers: ProducerCache, connections: Connections) -> None:
+        self._producers = producers
+        self._connections = connections
 
-async def _durable(tickets: list[Ticket]) -> None:
-    """Wait for every ticket, so that none of their errors stays unreported. Raise the first."""
-    errors: list[MagnetarError] = []
-    for ticket in tickets:
+    async def publish(self, source: Message, outputs: list[Encoded], default_topic: str) -> None:
+        """Publish the outputs in order, and wait until all are durable.
+
+        An error is raised only if the outputs are to blame. Others are retried, so that an outage
+        of the output topic does not turn valid inputs into dead letters.
+        """
+        backoff = self._connections.backoff()
+        for attempt in count():
+            if (failure := await self._attempt(source, outputs)) is None:
+                return
+            index, error = failure
+            outputs = outputs[index:]
+            routed = outputs[0].topic != default_topic
+            if isinstance(error, InvalidArgument) or (
+                routed and isinstance(error, TopicNotFound | Unauthorized)
+            ):
+                raise error
+            if attempt % ATTEMPTS_PER_WARNING == 0:
+                _log.warning("cannot publish a result to %s; retrying: %s", outputs[0].topic, error)
+            await self._connections.clock.sleep(backoff.next_s())
+
+    async def _attempt(
+        self, source: Message, outputs: list[Encoded]
+    ) -> tuple[int, MagnetarError] | None:
+        """Return the index and the error of the first output that has failed, or None."""
+        tickets: list[Ticket] = []
+        errors: dict[int, MagnetarError] = {}
         try:
-            await ticket
+            for topic, payload, options in outputs:
+                keys = source if options.partition_key is None else options
+                ticket = await self._producers.send(
+                    topic,
+                    payload,
+                    options.properties or {},
+                    keys.partition_key,
+                    ordering_key=keys.ordering_key,
+                    tag=options.tag,
+                )
+                tickets.append(ticket)
         except MagnetarError as error:
-            errors.append(error)
-    if errors:
-        raise errors[0]
+            errors[len(tickets)] = error
+        for index, ticket in enumerate(tickets):  # all, so that no error stays unreported
+            try:
+                await ticket
+            except MagnetarError as error:
+                errors[index] = error
+        return min(errors.items(), default=None)

@@ -16,6 +16,9 @@ from magnetar.runtime.clock import Clock
 
 INDEX_VARIABLE: Final = "_MAGNETAR_WORKER_INDEX"
 RESTART_DELAY_S: Final = 1.0
+STOPPED_STATUS: Final = 128 + signal.SIGTERM
+"""The exit status of a supervised process that a signal has stopped gracefully."""
+EXIT_TIMEOUT_S: Final = 5.0
 
 _log = logging.getLogger(__name__)
 
@@ -37,10 +40,25 @@ def _stop_after(pipe: int) -> None:
     os.kill(os.getpid(), signal.SIGTERM)
 
 
+def exit_despite_handlers() -> None:
+    """End the process soon, even if Python is still waiting for the thread of a handler."""
+
+    def end() -> None:
+        if any(one.name.startswith("magnetar handler") for one in threading.enumerate()):
+            _log.error("exiting while a handler is still running; its message is redelivered")
+            with suppress(OSError, ValueError):
+                sys.stdout.flush()
+            os._exit(1)
+
+    timer = threading.Timer(EXIT_TIMEOUT_S, end)
+    timer.daemon = True
+    timer.start()
+
+
 async def supervise(count: int, clock: Clock) -> int:
     """Run the processes until SIGTERM or SIGINT, or until all have ended. Return the exit status.
 
-    A process that a signal kills is restarted. One that exits with an error stops the others,
+    A process that a signal ends is restarted. One that exits with an error stops the others,
     because a restart would only repeat the error.
     """
     with sigterm_event(asyncio.get_running_loop()) as stop:
@@ -57,13 +75,13 @@ async def _keep(index: int, stop: asyncio.Event, clock: Clock) -> int:
             _log.error("cannot start worker process %d: %s", index, error)
             status = 1
         if stop.is_set():
-            return 0 if status in (0, -signal.SIGTERM) else 1
-        if status > 0:
+            return 0 if status in (0, STOPPED_STATUS, -signal.SIGTERM) else 1
+        if status > 0 and status != STOPPED_STATUS:
             stop.set()
             return status
         if status == 0:
             return 0
-        _log.warning("worker process %d was killed by signal %d; restarting it", index, -status)
+        _log.warning("worker process %d has ended with status %d; restarting it", index, status)
         await clock.sleep(RESTART_DELAY_S)
     return 0
 

@@ -5,12 +5,14 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Annotated, Any, get_args, get_origin
+from types import UnionType
+from typing import Annotated, Any, Union, get_args, get_origin
 
 from magnetar.errors import InvalidArgument
 from magnetar.message import Message
 from magnetar.schema import Schema, check_schema, schema_for
 
+_NONE = inspect.Parameter.empty
 _POSITIONAL = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
 
 
@@ -43,28 +45,40 @@ def signature_of(handler: Callable[..., object], schema: Schema | None) -> Signa
     if len(required) not in (1, 2) or any(one.kind not in _POSITIONAL for one in required):
         raise _wrong_parameters(handler)
     first, *others = (_annotation(handler, one) for one in required)
-    if not all(map(_is_message, others)) or (others and first is not Any and _is_message(first)):
+    if not all(map(_is_message, others)) or (others and first is not _NONE and _is_message(first)):
         raise _wrong_parameters(handler)
-    if not others and _is_message(first):
-        first, takes_value = next(iter(get_args(first)), Any), False
-    else:
-        takes_value = True
-    if schema is None and first is not Any:
-        schema = schema_for(first)
-    return Signature(schema, takes_value, takes_message=bool(others) or not takes_value)
+    takes_value = bool(others) or not _is_message(first)
+    if not takes_value:
+        first = next(iter(get_args(first)), _NONE)
+    if schema is None and first is not _NONE:
+        schema = schema_for(object if first is Any else first)
+    takes_message = bool(others) or not takes_value or _has_optional_message(handler, parameters)
+    return Signature(schema, takes_value, takes_message)
+
+
+def _has_optional_message(
+    handler: Callable[..., object], parameters: list[inspect.Parameter]
+) -> bool:
+    """Return whether the second parameter has a default, and is annotated as a message."""
+    if len(parameters) < 2 or parameters[1].kind not in _POSITIONAL:
+        return False
+    try:
+        annotation = _annotation(handler, parameters[1])
+    except InvalidArgument:
+        return False
+    choices = get_args(annotation) if get_origin(annotation) in (Union, UnionType) else [annotation]
+    return annotation is not _NONE and any(map(_is_message, choices))
 
 
 def _is_message(annotation: object) -> bool:
     """Return whether a parameter takes the whole message, as one without an annotation does."""
     if get_origin(annotation) is Annotated:
         annotation = get_args(annotation)[0]
-    return annotation is Any or (get_origin(annotation) or annotation) is Message
+    return annotation is _NONE or (get_origin(annotation) or annotation) is Message
 
 
 def _annotation(handler: Callable[..., object], parameter: inspect.Parameter) -> Any:
     """Evaluate one annotation. Others, such as the result's, may be only for type checkers."""
-    if parameter.annotation is parameter.empty:
-        return Any
     if not isinstance(parameter.annotation, str):
         return parameter.annotation
     function: Any = handler

@@ -174,9 +174,11 @@ def test_results_keep_the_order_of_each_key_through_failures_and_partitions(url,
     }
 
 
-def test_an_input_waits_until_its_output_can_be_stored(url, client, topic):
+def test_an_input_waits_until_its_output_can_be_stored(url, client, topic, caplog):
     app, out = App(), f"{topic}-out"
-    app.function(topic, "s", output=out, redelivery_backoff=[0.01])(lambda message: message.data)
+    app.function(topic, "s", output=out, dead_letter_policy=DeadLetterPolicy(1))(
+        lambda message: message.data
+    )
     client.admin.topics.create(out)
     client.admin.topics.terminate(out)
     send(client, topic, 1)
@@ -184,7 +186,7 @@ def test_an_input_waits_until_its_output_can_be_stored(url, client, topic):
     async def run():
         async with app.running(url) as own:
             async with asyncio.timeout(30):
-                while app._listeners[0][1].failed < 2:
+                while "cannot publish a result" not in caplog.text:
                     await asyncio.sleep(0.01)
             with pytest.raises(OperationTimeout, match="the backlog is 1"):
                 await wait_until_drained(own, topic, "s", timeout_s=0)

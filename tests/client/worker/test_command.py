@@ -139,14 +139,35 @@ def test_a_stop_cuts_off_and_repeats_no_job(folder, client, topic, stop, process
         assert read_all(client, f"{topic}-{name}-dead") == []
 
 
-def test_a_killed_process_is_restarted_and_none_outlives_its_parent(folder):
+@pytest.mark.parametrize("kill", [signal.SIGKILL, signal.SIGTERM])
+def test_a_killed_process_is_restarted_and_none_outlives_its_parent(folder, kill):
     with folder.worker("--processes", "2") as process:
         folder.until(lambda: len(folder.pids("start")) == 2)
-        os.kill(folder.pids("start")[0], signal.SIGKILL)
+        os.kill(folder.pids("start")[0], kill)
         folder.until(lambda: len(folder.pids("start")) == 3)
         process.kill()
 
-        folder.until(lambda: sorted(folder.pids("stop")) == sorted(folder.pids("start")[1:]))
+        folder.until(lambda: set(folder.pids("stop")) >= set(folder.pids("start")[1:]))
+
+
+def test_a_handler_that_hangs_does_not_keep_the_process(tmp_path, url, client, topic):
+    program = f"""{JOBS}
+magnetar.worker.processes.EXIT_TIMEOUT_S = 0.1
+
+@app.on(TOPIC, "hangs", stop_timeout_s=0)
+def hang(job: str):
+    note("hangs now")
+    time.sleep(3_600)
+"""
+    folder = Folder(tmp_path, program, url, topic)
+    fill(client, topic, 1)
+    with folder.worker() as process:
+        folder.until(lambda: folder.events("hangs"))
+        process.terminate()
+
+        assert process.wait(LIMIT_S) == 1
+
+    assert "a handler is still running" in folder.log
 
 
 def test_the_pages_are_served(folder, client, topic):

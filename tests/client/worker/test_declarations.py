@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import re
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
 import pytest
 from google.protobuf.duration_pb2 import Duration
@@ -43,6 +43,8 @@ def data(payload: bytes): ...
 def protobuf(duration: Duration): ...
 def jobs(found: list[Job]): ...
 def positive(number: Annotated[int, Field(gt=0)]): ...
+def short(line: Annotated[str, Field(max_length=2)]): ...
+def anything(found: Any, message: Message | None = None): ...
 def with_prefix(prefix: str, job: Job): ...
 def only_for_type_checkers(amount: Decimal): ...
 def keyword_only(*, job: Job): ...
@@ -65,6 +67,8 @@ JOB = b'{"number":1}'
         (both, JOB, [Job(1), ("message", Job(1))]),
         (lambda message: None, JOB, [("message", JOB)]),
         (text, b"a", ["a"]),
+        (short, b"a", ["a"]),
+        (anything, b"[1]", [[1], ("message", [1])]),
         (data, b"\xff", [b"\xff"]),
         (protobuf, b"\x08\x03", [Duration(seconds=3)]),
         (jobs, b"[%s]" % JOB, [[Job(1)]]),
@@ -81,6 +85,8 @@ def test_the_annotation_selects_the_arguments(handler, payload, expected):
 def test_constraints_apply_and_a_schema_replaces_the_annotation():
     with pytest.raises(InvalidPayload, match="greater than 0"):
         arguments(positive, b"0")
+    with pytest.raises(InvalidPayload, match="at most 2"):
+        arguments(short, b"abc")
     assert arguments(value, b"a", StringSchema()) == ["a"]
 
 

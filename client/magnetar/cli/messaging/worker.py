@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import os
 import sys
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from importlib import import_module
 from typing import TYPE_CHECKING, Annotated
 
@@ -54,9 +54,15 @@ def worker(
     """Run the handlers of an app. SIGTERM or Ctrl-C lets running handlers finish."""
     import asyncio
 
+    from magnetar.handlers.sigterm import sigterm_event
     from magnetar.runtime.clock import SystemClock
     from magnetar.worker.monitoring import serving
-    from magnetar.worker.processes import own_index, supervise
+    from magnetar.worker.processes import (
+        STOPPED_STATUS,
+        exit_despite_handlers,
+        own_index,
+        supervise,
+    )
 
     index = own_index()
     if index is None and processes > 1:
@@ -66,8 +72,8 @@ def worker(
     app = _load(target)
     _set_up_logging(log_level)
 
-    async def run() -> None:
-        with ExitStack() as stack:
+    async def run() -> bool:
+        with sigterm_event(asyncio.get_running_loop()) as stop, ExitStack() as stack:
             if http_port is not None:
                 port = stack.enter_context(
                     serving(app, host, http_port and http_port + (index or 0))
@@ -75,10 +81,17 @@ def worker(
                 _log.info("health and metrics are at %s:%d", host, port)
             _log.info("running %s at %s", target, url)
             await app.run(url, concurrency=concurrency)
+        return stop.is_set()
 
-    with suppress(KeyboardInterrupt):
-        asyncio.run(run())
+    try:
+        signalled = asyncio.run(run())
+    except KeyboardInterrupt:
+        signalled = True
+    finally:
+        exit_despite_handlers()
     _log.info("stopped")
+    if signalled and index is not None:
+        raise typer.Exit(STOPPED_STATUS)
 
 
 def _set_up_logging(level: LogLevel) -> None:
