@@ -58,7 +58,7 @@ def run(*command: str, url: str, given: str = "", limit_s: float = LIMIT_S) -> s
         capture_output=True,
         text=True,
         timeout=limit_s,
-        env={**os.environ, "MAGNETAR_SERVICE_URL": url},
+        env={**os.environ, "MAGNETAR_SERVICE_URL": url, "PYTEST_ADDOPTS": ""},
     )
     assert done.returncode == 0, done.stderr
     return done.stdout

@@ -20,6 +20,7 @@ from magnetar.errors import (
     OperationTimeout,
 )
 from magnetar.many_topics.merged_receive import TURN_MESSAGES, MergedReceive
+from magnetar.receiving.offer import Offer
 from tests.broker.world import settle
 
 
@@ -27,6 +28,7 @@ class ScriptedLink:
     """Gives what it was told to."""
 
     def __init__(self, name: str) -> None:
+        self._offer = Offer()
         self.topic = name
         self.on_ready: Callable[[], None] | None = None
         self.messages: deque[Any] = deque()
