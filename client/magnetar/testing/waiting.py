@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, overload
 from magnetar.errors import OperationTimeout, SubscriptionNotFound, TopicNotFound
 
 if TYPE_CHECKING:
-    from magnetar import sync
+    import magnetar.sync
     from magnetar.client import Client
 
 INTERVAL_S: Final = 0.02
@@ -16,18 +16,22 @@ INTERVAL_S: Final = 0.02
 
 @overload
 def wait_until_drained(
-    client: Client, topic: str, subscription: str, *, timeout_s: float = ...
+    client: magnetar.Client, topic: str, subscription: str, *, timeout_s: float = ...
 ) -> Coroutine[Any, Any, None]: ...
 
 
 @overload
 def wait_until_drained(
-    client: sync.Client, topic: str, subscription: str, *, timeout_s: float = ...
+    client: magnetar.sync.Client, topic: str, subscription: str, *, timeout_s: float = ...
 ) -> None: ...
 
 
 def wait_until_drained(
-    client: Client | sync.Client, topic: str, subscription: str, *, timeout_s: float = 30
+    client: magnetar.Client | magnetar.sync.Client,
+    topic: str,
+    subscription: str,
+    *,
+    timeout_s: float = 30,
 ) -> Coroutine[Any, Any, None] | None:
     """Wait until the subscription exists, and all its messages are acknowledged or dead letters.
 
