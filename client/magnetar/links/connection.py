@@ -265,13 +265,15 @@ class Connections:
         must_exist: bool = False,
         retry: tuple[type[MagnetarError], ...] = RETRYABLE,
         moved_to: str = "",
+        own_call: bool = False,
     ) -> Stream:
         """Find the topic's owner and open a stream to it, retrying on failure.
 
         `deadline_s` is on the monotonic clock, and None means no deadline. The deadline no longer
         applies once the broker tells the client to wait, for example for exclusive producer access.
         If `must_exist` is true, a missing topic is not created. If `moved_to` is given, the first
-        attempt goes to that address without a lookup.
+        attempt goes to that address without a lookup. With `own_call`, the stream is not
+        multiplexed.
 
         Only the error types in `retry` are retried; any other error is raised at once. At the
         deadline, raises ConnectionFailed or OperationTimeout.
@@ -288,6 +290,7 @@ class Connections:
                 must_exist,
                 retry,
                 moved_to,
+                own_call,
             ),
             deadline_s,
         )
@@ -329,9 +332,10 @@ class Connections:
         must_exist: bool,
         retry: tuple[type[MagnetarError], ...],
         moved_to: str,
+        own_call: bool,
     ) -> Stream:
         attempts, attempt_s = self._attempts(deadline_s), self.settings.attempt_timeout_s
-        multiplex = method in (PRODUCE, CONSUME)
+        multiplex = method in (PRODUCE, CONSUME) and not own_call
         while True:
             owner = via = ""
             waiting = relay_left_out = False

@@ -128,6 +128,11 @@ class ConsumerLink(KeptLink):
         """
         raise error
 
+    @property
+    def _wants_own_call(self) -> bool:
+        """Whether the stream should not share a Multiplex call."""
+        return False
+
     def _on_reconnected(self) -> None:
         """Handle the opening of a replacement stream."""
         return
@@ -386,6 +391,7 @@ class ConsumerLink(KeptLink):
             must_exist=self.must_exist,
             retry=retry,
             moved_to=self._new_owner(self.topic),
+            own_call=self._wants_own_call,
         )
 
     def _first_frame(self, relay: bool) -> bytes:

@@ -248,6 +248,11 @@ class Reader(ConsumerLink, Closable, Generic[Value]):
 
     # Hooks of ConsumerLink.
 
+    @property
+    def _wants_own_call(self) -> bool:
+        # A lone reader mostly replays full frames, which a shared call would only copy twice more.
+        return self._topic.partition < 0
+
     def _open_request(self) -> pb.OpenConsumer:
         opening = pb.OpenConsumer(
             durable=False, consumer_name=self._reader_name, filter=self._filter, tags=self._tags

@@ -62,6 +62,13 @@ async def test_all_streams_share_one_call_which_ends_with_the_last(calls):
         assert broker.service.streams == 0
 
 
+async def test_a_reader_of_an_unpartitioned_topic_has_its_own_call(calls):
+    async with world() as made, served(made) as broker, Client(broker.url) as client:
+        await client.create_reader(TOPIC)
+
+        assert (calls["Multiplex"], calls["Consume"]) == (0, 1)
+
+
 async def test_a_full_call_is_followed_by_another(calls, monkeypatch):
     monkeypatch.setattr(multiplexing, "STREAMS_PER_CALL", 2)
     async with world() as made, served(made) as broker, Client(broker.url) as client:
