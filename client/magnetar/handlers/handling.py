@@ -79,7 +79,7 @@ class Handling:
 
         Raises:
             InvalidArgument: The decorator raises this if the handler is not an `async def`, the
-                subscription name is empty, or a number is out of range.
+                subscription name is empty, an option is unknown, or a number is out of range.
         """
 
         def bind(handler: Function) -> Function:

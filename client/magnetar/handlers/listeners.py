@@ -57,6 +57,10 @@ class Listeners:
             raise InvalidArgument("concurrency must be at least 1, and stop_timeout_s at least 0")
         if not subscription:
             raise InvalidArgument("a handler needs the name of a subscription")
+        try:
+            inspect.signature(self._subscribe).bind_partial(**options)
+        except TypeError as error:
+            raise InvalidArgument(f"invalid option: subscribe {error}") from None
         hold = options.get("hold_failed_keys")
         holds_keys = consumer_type is ConsumerType.KeyShared if hold is None else bool(hold)
 

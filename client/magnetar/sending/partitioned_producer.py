@@ -82,6 +82,7 @@ class PartitionedProducer(Closable, Generic[Content]):
     """
 
     _schema: Schema | None = None
+    _fails_together = False
 
     def __init__(
         self,
@@ -161,6 +162,14 @@ class PartitionedProducer(Closable, Generic[Content]):
         return max((one.last_sequence_id for one in self._producers), default=-1)
 
     @property
+    def last_sequence_ids(self) -> dict[int, int]:
+        """`last_sequence_id` by partition.
+
+        :meta private:
+        """
+        return {number: one.last_sequence_id for number, one in enumerate(self._producers)}
+
+    @property
     def acknowledged_messages(self) -> int:
         """The number of this producer's messages that are durable."""
         return sum(one.acknowledged_messages for one in self._producers)
@@ -210,6 +219,11 @@ class PartitionedProducer(Closable, Generic[Content]):
 
     def _add_failure(self, error: MagnetarError) -> None:
         self._producers[0]._add_failure(error)
+
+    def _keep_order_on_failure(self) -> None:
+        self._fails_together = True
+        for producer in self._producers:
+            producer._keep_order_on_failure()
 
     # Sending.
 
@@ -493,6 +507,8 @@ class PartitionedProducer(Closable, Generic[Content]):
             raise
         for producer in made:
             producer.on_settled = self._space_waiters.wake
+            if self._fails_together:
+                producer._keep_order_on_failure()
         self._producers = (*self._producers, *made)
 
     def _on_partition_count(self, partitions: int | None) -> None:

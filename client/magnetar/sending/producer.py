@@ -6,6 +6,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from datetime import timedelta
 from typing import Any, Generic, NoReturn
 
@@ -60,6 +61,7 @@ class Producer(KeptLink, Closable, Generic[Content]):
 
     _kind = "producer"
     _schema: Schema | None = None
+    _fails_together = False
     _retryable_errors = (*RETRYABLE, SequenceOverlap)
     _cancellation_note = "; what was not acknowledged by then may or may not be stored"
 
@@ -127,6 +129,14 @@ class Producer(KeptLink, Closable, Generic[Content]):
         return self._core.last_sequence_id
 
     @property
+    def last_sequence_ids(self) -> dict[int, int]:
+        """`last_sequence_id` by partition.
+
+        :meta private:
+        """
+        return {self._partition: self.last_sequence_id}
+
+    @property
     def acknowledged_messages(self) -> int:
         """The number of this producer's messages that are durable."""
         return self._core.acknowledged_messages
@@ -164,6 +174,14 @@ class Producer(KeptLink, Closable, Generic[Content]):
     def _add_failure(self, error: MagnetarError) -> None:
         """Let `flush` and `close` raise the error of a message that was never queued."""
         self._failures.add(error, 1)
+
+    def _keep_order_on_failure(self) -> None:
+        """Send one batch at a time, and fail all later messages if the broker refuses one.
+
+        The caller can then resend the failed messages without a later one being stored first.
+        """
+        self._core.limits = replace(self._core.limits, batches_in_flight=1)
+        self._fails_together = True
 
     # Sending.
 
@@ -667,6 +685,9 @@ class Producer(KeptLink, Closable, Generic[Content]):
                 raise ConnectionFailed(f"{broken}; reconnecting") from broken
             if batch is not None:
                 self._report_settled([batch])
+                if self._fails_together and isinstance(batch.outcome, MagnetarError):
+                    skipped = ConnectionFailed(f"an earlier message was refused: {batch.outcome}")
+                    self._report_settled(self._core.fail_all(skipped))
         if reply.closed:
             self._detached.set()
 

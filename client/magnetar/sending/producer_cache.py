@@ -38,10 +38,16 @@ class ProducerCache:
         *,
         ordering_key: str | None = None,
         tag: str | None = None,
+        after: Ticket | None = None,
     ) -> Ticket:
-        """Queue a message, opening a producer and waiting for queue space if necessary."""
+        """Queue a message, opening a producer and waiting for queue space if necessary.
+
+        If the message with the ticket `after` has failed by then, raise its error instead.
+        """
         while True:
             producer = await self._producer(topic)
+            if after is not None and after.error is not None:
+                raise after.error
             try:
                 return producer.send(
                     content,

@@ -6,7 +6,7 @@ import asyncio
 import inspect
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
-from typing import Final, TypeVar, Unpack
+from typing import TypeVar, Unpack
 
 from magnetar.argument_range import check_range
 from magnetar.client import Client
@@ -16,7 +16,6 @@ from magnetar.handlers.listener import Listener
 from magnetar.handlers.sigterm import sigterm_event
 from magnetar.many_topics.topic_choice import Topics, chosen_topics
 from magnetar.schema import Schema, check_schema
-from magnetar.sending.producer_cache import ProducerCache
 from magnetar.topic import TopicName
 from magnetar.worker.bindings import Binding, listen
 from magnetar.worker.options import (
@@ -28,9 +27,6 @@ from magnetar.worker.options import (
 )
 from magnetar.worker.outputs import Outputs, Publisher
 from magnetar.worker.signatures import name_of, signature_of
-
-MAX_OUTPUT_TOPICS: Final = 256
-"""The max number of output topics whose producers stay open."""
 
 Function = TypeVar("Function", bound=Callable[..., object])
 Hook = TypeVar("Hook", bound=Callable[[], object])
@@ -248,9 +244,8 @@ class App:
             stack.callback(setattr, self, "_client", None)
             client = self._client = self._client_factory(service_url)
             await stack.enter_async_context(client)
-            producers = ProducerCache(client.create_producer, MAX_OUTPUT_TOPICS)
-            stack.push_async_callback(producers.close)
-            publisher = Publisher(producers, client._connections)
+            publisher = Publisher(client)
+            stack.push_async_callback(publisher.close)
             self._listeners = [
                 (one, listen(one, client, publisher, concurrency, stack)) for one in self._bindings
             ]

@@ -10,18 +10,21 @@ from dataclasses import KW_ONLY, dataclass
 from itertools import count
 from typing import Any, Final, Generic, NamedTuple
 
+from magnetar.client import Client
 from magnetar.errors import InvalidArgument, MagnetarError, TopicNotFound, Unauthorized
-from magnetar.links.connection import Connections
 from magnetar.message import Message
 from magnetar.runtime.clock import SystemClock
 from magnetar.schema import Schema, Value, encoded, schema_for_instances
 from magnetar.sending.batch import Options
+from magnetar.sending.partitioned_producer import AnyProducer
 from magnetar.sending.producer_cache import ProducerCache
 from magnetar.sending.send_options import options_of
 from magnetar.sending.ticket import Ticket
 from magnetar.topic import TopicName
 
 ATTEMPTS_PER_WARNING: Final = 60
+MAX_OUTPUT_TOPICS: Final = 256
+"""The max number of output topics whose producers stay open."""
 MAX_OUTPUTS: Final = 100_000
 """The max number of results per input. They are all held in memory until the function returns."""
 
@@ -104,9 +107,18 @@ class Outputs:
 class Publisher:
     """Publishes the results of an app's functions."""
 
-    def __init__(self, producers: ProducerCache, connections: Connections) -> None:
-        self._producers = producers
-        self._connections = connections
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self._connections = client._connections
+        self._producers = ProducerCache(self._create_producer, MAX_OUTPUT_TOPICS)
+
+    async def close(self) -> None:
+        await self._producers.close()
+
+    async def _create_producer(self, topic: str) -> AnyProducer:
+        producer = await self._client.create_producer(topic)
+        producer._keep_order_on_failure()
+        return producer
 
     async def publish(self, source: Message, outputs: list[Encoded], default_topic: str) -> None:
         """Publish the outputs in order, and wait until all are durable.
@@ -116,10 +128,9 @@ class Publisher:
         """
         backoff = self._connections.backoff()
         for attempt in count():
-            if (failure := await self._attempt(source, outputs)) is None:
+            outputs, error = await self._attempt(source, outputs)
+            if error is None:
                 return
-            index, error = failure
-            outputs = outputs[index:]
             routed = outputs[0].topic != default_topic
             if isinstance(error, InvalidArgument) or (
                 routed and isinstance(error, TopicNotFound | Unauthorized)
@@ -131,20 +142,22 @@ class Publisher:
 
     async def _attempt(
         self, source: Message, outputs: list[Encoded]
-    ) -> tuple[int, MagnetarError] | None:
-        """Return the index and the error of the first output that has failed, or None."""
+    ) -> tuple[list[Encoded], MagnetarError | None]:
+        """Return the outputs that have failed or were not sent, and the error of the first."""
         tickets: list[Ticket] = []
+        last: dict[tuple[str, str | None], Ticket] = {}
         errors: dict[int, MagnetarError] = {}
         try:
             for topic, payload, options in outputs:
                 keys = source if options.partition_key is None else options
-                ticket = await self._producers.send(
+                ticket = last[topic, keys.partition_key] = await self._producers.send(
                     topic,
                     payload,
                     options.properties or {},
                     keys.partition_key,
                     ordering_key=keys.ordering_key,
                     tag=options.tag,
+                    after=last.get((topic, keys.partition_key)),
                 )
                 tickets.append(ticket)
         except MagnetarError as error:
@@ -154,4 +167,5 @@ class Publisher:
                 await ticket
             except MagnetarError as error:
                 errors[index] = error
-        return min(errors.items(), default=None)
+        left = [one for index, one in enumerate(outputs) if index in errors or index > len(tickets)]
+        return left, errors[min(errors)] if errors else None

@@ -8,6 +8,7 @@ import os
 import signal
 import sys
 import threading
+from asyncio.subprocess import Process
 from contextlib import suppress
 from typing import Final
 
@@ -59,18 +60,29 @@ async def supervise(count: int, clock: Clock) -> int:
     """Run the processes until SIGTERM or SIGINT, or until all have ended. Return the exit status.
 
     A process that a signal ends is restarted. One that exits with an error stops the others,
-    because a restart would only repeat the error.
+    because a restart would only repeat the error. A second SIGINT kills all.
     """
-    with sigterm_event(asyncio.get_running_loop()) as stop:
-        signal.signal(signal.SIGINT, lambda *_: signal.raise_signal(signal.SIGTERM))
-        statuses = await asyncio.gather(*(_keep(index, stop, clock) for index in range(count)))
+    running: set[Process] = set()
+
+    def interrupt() -> None:
+        if stop.is_set():
+            for process in running:
+                with suppress(ProcessLookupError):
+                    process.kill()
+        stop.set()
+
+    with sigterm_event(loop := asyncio.get_running_loop()) as stop:
+        signal.signal(signal.SIGINT, lambda *_: loop.call_soon_threadsafe(interrupt))
+        statuses = await asyncio.gather(
+            *(_keep(index, stop, running, clock) for index in range(count))
+        )
     return max(statuses)
 
 
-async def _keep(index: int, stop: asyncio.Event, clock: Clock) -> int:
+async def _keep(index: int, stop: asyncio.Event, running: set[Process], clock: Clock) -> int:
     while not stop.is_set():
         try:
-            status = await _run(index, stop)
+            status = await _run(index, stop, running)
         except OSError as error:
             _log.error("cannot start worker process %d: %s", index, error)
             status = 1
@@ -86,7 +98,7 @@ async def _keep(index: int, stop: asyncio.Event, clock: Clock) -> int:
     return 0
 
 
-async def _run(index: int, stop: asyncio.Event) -> int:
+async def _run(index: int, stop: asyncio.Event, running: set[Process]) -> int:
     process = await asyncio.create_subprocess_exec(
         sys.executable,
         *sys.orig_argv[1:],
@@ -94,7 +106,9 @@ async def _run(index: int, stop: asyncio.Event) -> int:
         env={**os.environ, INDEX_VARIABLE: str(index)},
         start_new_session=True,  # Ctrl-C reaches only the parent, which then stops all
     )
+    running.add(process)
     ending, stopping = asyncio.ensure_future(process.wait()), asyncio.ensure_future(stop.wait())
+    ending.add_done_callback(lambda _: running.remove(process))
     await asyncio.wait([ending, stopping], return_when=asyncio.FIRST_COMPLETED)
     stopping.cancel()
     with suppress(ProcessLookupError):

@@ -556,5 +556,7 @@ async def test_what_cannot_be(client: Client) -> None:
         client.on("t", "s", concurrency=0)(handle)
     with pytest.raises(InvalidArgument, match="subscription"):
         client.on("t", "")(handle)
+    with pytest.raises(InvalidArgument, match="max_retries"):
+        client.on("t", "s", max_retries=3)(handle)
     with pytest.raises(InvalidArgument, match="no handler"):
         await client.run()

@@ -12,8 +12,10 @@ import pytest
 
 from magnetar import App, DeadLetterPolicy, Message, Output
 from magnetar.dead_letter import REASON
-from magnetar.errors import InvalidArgument, MagnetarError, OperationTimeout
+from magnetar.entry import EntryView, select
+from magnetar.errors import BacklogQuotaExceeded, InvalidArgument, MagnetarError, OperationTimeout
 from magnetar.schema import JsonSchema
+from magnetar.sending.producer_core import ProducerCore
 from magnetar.testing import wait_until_drained
 from magnetar.worker.monitoring import page
 from tests.client.worker.conftest import read_all
@@ -172,6 +174,78 @@ def test_results_keep_the_order_of_each_key_through_failures_and_partitions(url,
         str(key): [[number, part] for number in range(key, 200, 7) for part in (0, 1)]
         for key in range(7)
     }
+
+
+def test_results_keep_their_order_when_one_is_refused(url, client, topic, monkeypatch):
+    """The first batch is refused, as by a backlog quota that frees up just after it."""
+    app, next_batches, damaged = App(), ProducerCore.next_batches, []
+    send(client, topic, 1)
+
+    def refuse_first(core):
+        batches = next_batches(core)
+        if batches and not damaged:
+            view = EntryView(batches[0])
+            batches[0] = select(view, range(view.count), derived=False, producer_name="other")
+            damaged.append(True)
+        return batches
+
+    def to_quota_error(error):
+        return BacklogQuotaExceeded(error.message)
+
+    monkeypatch.setattr(ProducerCore, "next_batches", refuse_first)
+    monkeypatch.setattr("magnetar.sending.producer.to_exception", to_quota_error)
+
+    @app.function(topic, "s", output=f"{topic}-out")
+    def split(_job: Job):
+        yield Output(b"other key", topic=f"{topic}-out", partition_key="b")
+        yield from (b"%d" % number * 100_000 for number in range(4))
+
+    drain(app, url, (topic, "s"))
+
+    assert damaged
+    assert [one.data[:1] for one in read_all(client, f"{topic}-out")] == [
+        b"o",
+        b"0",
+        b"1",
+        b"2",
+        b"3",
+    ]
+
+
+def test_results_keep_the_order_of_each_key_while_workers_come_and_go(url, client, topic):
+    handled = defaultdict(int)
+
+    async def worker(name, jobs):
+        app = App()
+
+        @app.function(topic, "s", output=f"{topic}-out", concurrency=4, receiver_queue_size=20)
+        async def copy(job: Job):
+            handled[name] += 1
+            await asyncio.sleep(0.001)
+            return job
+
+        async with app.running(url) as own:
+            while handled[name] < jobs:
+                await producer_has_sent(own)
+
+    async def producer_has_sent(own):
+        async with await own.create_producer(topic, schema=JsonSchema(Job)) as producer, lock:
+            for _ in range(20):
+                sent.append(len(sent))
+                producer.send(Job(sent[-1]), partition_key=str(sent[-1] % 50))
+            await producer.flush()
+
+    async def run():
+        async with asyncio.timeout(60):
+            await asyncio.gather(*(worker(name, 60 * name) for name in (1, 2, 3)))
+
+    sent, lock, rest = [], asyncio.Lock(), App()
+    asyncio.run(run())
+    rest.function(topic, "s", output=f"{topic}-out", schema=JsonSchema(Job))(lambda one: one.value)
+    drain(rest, url, (topic, "s"))
+
+    got = [one.value.number for one in read_all(client, f"{topic}-out", schema=JsonSchema(Job))]
+    assert sorted(got, key=lambda number: number % 50) == sorted(sent, key=lambda one: one % 50)
 
 
 def test_an_input_waits_until_its_output_can_be_stored(url, client, topic, caplog):

@@ -170,6 +170,25 @@ def hang(job: str):
     assert "a handler is still running" in folder.log
 
 
+def test_a_second_interrupt_kills_all_processes(tmp_path, url, client, topic):
+    program = f"""{JOBS}
+@app.on_stop
+async def linger():
+    note("lingers now")
+    await asyncio.sleep(3_600)
+"""
+    folder = Folder(tmp_path, program, url, topic)
+    with folder.worker("--processes", "2") as process:
+        folder.until(lambda: len(folder.pids("start")) == 2)
+        process.send_signal(signal.SIGINT)
+        folder.until(lambda: len(folder.events("lingers")) == 2)
+        process.send_signal(signal.SIGINT)
+
+        assert process.wait(LIMIT_S) == 1
+
+    assert not any(Path(f"/proc/{pid}").exists() for pid in folder.pids("start"))
+
+
 def test_the_pages_are_served(folder, client, topic):
     def get(path):
         with build_opener(ProxyHandler({})).open(f"http://{address}{path}") as response:
