@@ -153,15 +153,15 @@ class Acknowledger:
         """
         if not isinstance(message, Message):
             return self._add_id(stored_id(message))
-        group = self._group(message.entry.epoch)
-        indexes = group.entries.get(message.entry)
-        if indexes is not None:
+        group = self._open
+        if group is not None and (indexes := group.entries.get(message.entry)) is not None:
             indexes.append(message.index)
-        else:
-            check_topic(message, self._queue.topic_name)
-            if len(group.entries) >= MAX_POSITIONS_PER_REQUEST:
-                group = self._begin(group.epoch)
-            group.entries[message.entry] = [message.index]
+            return group
+        check_topic(message, self._queue.topic_name)
+        group = self._group(message.entry.epoch)
+        if len(group.entries) >= MAX_POSITIONS_PER_REQUEST:
+            group = self._begin(group.epoch)
+        group.entries[message.entry] = [message.index]
         return group
 
     def add_many(self, messages: Iterable[Message | MessageId]) -> Iterator[Acknowledgement]:
