@@ -27,6 +27,7 @@ Subpackages (each may import only the ones below it):
 
 - `http`, `rpc`: the handlers for HTTP, including the web console, and for gRPC.
 - `administration`: the operations of the admin API, including search and trace.
+- `gateway`: publishes to and consumes from any topic, for clients that know only this broker.
 - `doctor`: the rules that turn statistics into findings.
 - `monitoring`: recent rates, and the sizes and backlogs of unloaded topics.
 - `balance`: moves topics between brokers.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, IntEnum
 from typing import NamedTuple
@@ -426,6 +426,8 @@ class Settlement:
 
     Its unacknowledged messages are redelivered without counting as failed.
     """
+    append_times_ms: Mapping[tuple[int, int], int] = field(default_factory=dict)
+    """When the entries to acknowledge were stored, if the client knows, by ledger and entry id."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import replace
+from typing import TypeVar
 
 from broker.access.reauthorization import Ending
 from broker.access.rules import CONSUME, LOOKUP, PRODUCE, REPLICATE, WATCH, Resource
@@ -48,15 +49,16 @@ from broker.topic.topic import Topic
 from magnetar.errors import (
     InvalidArgument,
     NotOwner,
+    SubscriptionNotFound,
+    TopicNotFound,
     Unauthorized,
 )
-from magnetar.message_id import MessageId
-from magnetar.outgoing_message import OutgoingMessage
 from magnetar.runtime.network import Address
-from magnetar.scheduled_id import ScheduledId
 from magnetar.topic import TopicName
 from magnetar.wire.broker_pb2 import OpenReplication
 from metadata.store import Cancel, SessionState
+
+Result = TypeVar("Result")
 
 
 class Broker:
@@ -251,7 +253,11 @@ class Broker:
     async def settle(self, principal: Principal, topic: str, settlement: Settlement) -> None:
         """Acknowledge or release messages that `receive` returned, or extend their leases."""
         name = await self._authorize(principal, CONSUME, topic, settlement.subscription)
-        await (await self._locator.open(name)).pulls.settle(settlement)
+        try:
+            opened = await self._locator.open(name, must_exist=True)
+        except TopicNotFound as error:
+            raise SubscriptionNotFound(str(error)) from None
+        await opened.pulls.settle(settlement)
 
     async def redrive(
         self, principal: Principal, request: RedriveRequest, on_progress: OnProgress
@@ -273,13 +279,6 @@ class Broker:
             return await self.parts.forwarding.forwarder.redrive(principal, request)
         except Unauthorized as error:
             raise NotPermitted(str(error)) from error
-
-    async def publish_one(
-        self, principal: Principal, topic: str, message: OutgoingMessage
-    ) -> MessageId | ScheduledId:
-        """Publish one message as a client of any broker would, and wait until it is durable."""
-        name = await self._authorize(principal, PRODUCE, topic)
-        return await self.parts.forwarding.forwarder.publish_one(principal, name.full, message)
 
     async def replicate(self, principal: Principal, opening: OpenReplication, link: Link) -> None:
         """Store the messages that another cluster sends. Raises the error that ends the link."""
@@ -310,6 +309,16 @@ class Broker:
         credentials itself, because it never receives them.
         """
         await self._reauthorizer.during(principal, "cluster.get", Resource(), relaying)
+
+    async def while_permitted(
+        self,
+        principal: Principal,
+        operation: str,
+        resource: Resource,
+        work: Coroutine[object, object, Result],
+    ) -> Result:
+        """Run `work`. Cancel it and raise if the permission or the credentials end meanwhile."""
+        return await self._reauthorizer.during(principal, operation, resource, work)
 
     async def _authorize(
         self, principal: Principal, operation: str, topic: str, subscription: str = ""

@@ -14,14 +14,15 @@ from random import Random
 
 from prometheus_client.registry import Collector
 
-from broker.access.context import OnBehalf
+from broker.access.context import ForCurrentPrincipal, OnBehalf
 from broker.access.control import AccessControl
 from broker.access.opening import access_control, exposure_warning
 from broker.administration.assembly import administration_of
-from broker.api import Principal
+from broker.api import SYSTEM, Principal
 from broker.broker import Broker
 from broker.context import BrokerContext
 from broker.forwarding.sdk_forwarder import SdkForwarder
+from broker.gateway.gateway import Gateway
 from broker.health import BrokerHealth
 from broker.http.server import BrokerHttp
 from broker.peers.directory import PeerDirectory
@@ -39,6 +40,8 @@ from ledger.bookie_client import FramedBookieClient
 from ledger.driver import LedgerStore
 from magnetar.authentication import Authentication
 from magnetar.errors import MagnetarError
+from magnetar.links.connection import Connections, ConnectionSettings
+from magnetar.links.service_url import ServiceUrl
 from magnetar.links.trust import ClientTls
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address, Network, announced
@@ -97,6 +100,7 @@ class BrokerNode:
         self._bookies = BookieDirectory(BookieRepository(store))
         self._client: FramedBookieClient | None = None
         self._forwarder: SdkForwarder | None = None
+        self.gateway: Gateway | None = None
         self._peer_links: PeerLinks | None = None
         self._grpc = GrpcHandler(settings, self._open_channel, tls)
         self._warning = exposure_warning(
@@ -173,8 +177,9 @@ class BrokerNode:
             await self._open(handler)
         if self._grpc.tls_address is not None:
             self._listening[GRPC_TLS] = self._grpc.tls_address
+        own_address = (self._grpc.tls_address or self._listening[GRPC]).for_local_clients
         self._forwarder = SdkForwarder(
-            (self._grpc.tls_address or self._listening[GRPC]).for_local_clients,
+            own_address,
             self._clock,
             self._random,
             self.settings.forwarding,
@@ -211,8 +216,14 @@ class BrokerNode:
         administration, resume_deletion = administration_of(
             self.broker, self._store, self._clock, self._peers, self._defaults, self._peer_links
         )
+        self.gateway = Gateway(
+            self.broker,
+            cluster.cluster_id,
+            partial(self._forwarder.new_client, SYSTEM),
+            self._connections_for_callers(own_address),
+        )
         handler_context = HandlerContext(
-            cluster.cluster_id, self.broker, administration, self._handlers
+            cluster.cluster_id, self.broker, administration, self._handlers, self.gateway
         )
         # The handlers start before the broker registers, so that no client is sent to a closed
         # port. Until then, requests fail with a retryable error.
@@ -231,6 +242,17 @@ class BrokerNode:
             ),
             "bookie links",
         )
+
+    def _connections_for_callers(self, own_address: Address) -> Connections:
+        tls = self._client_tls()
+        settings = ConnectionSettings(
+            self.settings.gateway.timeout_s,
+            tls=tls or ClientTls(),
+            authentication=ForCurrentPrincipal(self._access),
+            acts_for_callers=True,
+        )
+        url = ServiceUrl.parse(f"magnetar{'+tls' if tls else ''}://{own_address}")
+        return Connections(url, settings, self._clock, self._random)
 
     def _client_tls(self) -> ClientTls | None:
         if self._tls is None:
@@ -281,6 +303,8 @@ class BrokerNode:
 
     async def stop(self) -> None:
         """Stop gracefully. This is safe to call after a failed `start`."""
+        if self.gateway is not None:
+            await self.gateway.close(gracefully=True)
         if self.broker is not None:
             await self.broker.stop()
         if self._forwarder is not None:
@@ -300,6 +324,8 @@ class BrokerNode:
         """Stop at once, without closing any topic. Tests use this to simulate a crash."""
         if self.broker is not None:
             self.broker.crash()
+        if self.gateway is not None:
+            await self.gateway.close(gracefully=False)
         if self._forwarder is not None:
             await self._forwarder.close()
         for handler in self._handlers:

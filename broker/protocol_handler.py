@@ -8,6 +8,7 @@ from typing import Protocol
 
 from broker.administration.requests import Administration
 from broker.broker import Broker
+from broker.gateway.gateway import Gateway
 from magnetar.runtime.network import Address
 
 
@@ -30,10 +31,11 @@ class HandlerContext:
     administration: Administration
     handlers: Sequence[ProtocolHandler]
     """All protocol handlers of this broker."""
+    gateway: Gateway
 
 
 class ProtocolHandler(Protocol):
-    """Serves one protocol by translating its requests for `Broker` and `Administration`."""
+    """Serves one protocol by translating requests for `Broker`, `Gateway` or `Administration`."""
 
     @property
     def protocol(self) -> str:

@@ -36,12 +36,12 @@ def check_producer_properties(properties: Mapping[str, str]) -> None:
             )
 
 
-def shortened(error: str) -> str:
+def shortened(error: str, max_characters: int = MAX_ERROR_CHARACTERS) -> str:
     """Shorten a long error text by removing its middle, which usually quotes the request.
 
     The problem at the start and the remedy at the end remain.
     """
-    if len(error) <= MAX_ERROR_CHARACTERS:
+    if len(error) <= max_characters:
         return error
-    half = MAX_ERROR_CHARACTERS // 2
+    half = max_characters // 2
     return f"{error[:half]} [{len(error) - 2 * half:,} characters left out] {error[-half:]}"

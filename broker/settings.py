@@ -126,6 +126,46 @@ class ForwarderLimits:
 
 
 @dataclass(frozen=True, slots=True)
+class GatewayLimits:
+    """Limits for the gRPC service `Messaging` and the HTTP routes below `/messaging`."""
+
+    max_requests: int = setting(
+        10_000,
+        1,
+        1_000_000,
+        "Maximum number of concurrent requests per broker, including long polls.",
+        section="Messaging over HTTP and plain gRPC",
+    )
+    max_body_bytes: int = setting(
+        8 * MIB, KIB, 64 * MIB, "Maximum size of the body of an HTTP request."
+    )
+    timeout_s: float = setting(
+        30.0, 1, 600, "Timeout of a request, in addition to the time that it waits for messages."
+    )
+    pending_bytes: int = setting(
+        256 * MIB,
+        KIB,
+        64 * GIB,
+        "Maximum bytes per broker that wait to be stored. One topic may use an eighth.",
+    )
+    max_producers: int = setting(
+        1_024, 1, 100_000, "Maximum number of open producers: one per topic and producer name."
+    )
+    producer_idle_s: float = setting(
+        2.0,
+        0.1,
+        3_600,
+        "How long an idle producer stays open. Until then, it counts as a client of its topic.",
+    )
+    max_consumers: int = setting(
+        10_000, 1, 1_000_000, "Maximum number of consumers for which owner addresses are cached."
+    )
+    stop_timeout_s: float = setting(
+        2.0, 0.1, 60, "How long requests in progress may continue when the broker stops."
+    )
+
+
+@dataclass(frozen=True, slots=True)
 class QueueLimits:
     """Limits for one subscription's queue of dead letters that are waiting to be published."""
 
@@ -810,3 +850,4 @@ class BrokerSettings:
     ledger: LedgerLimits = group(LedgerLimits, "ledger")
     bookie_links: BookieClientLimits = group(BookieClientLimits, "bookie_links")
     access: AccessSettings = group(AccessSettings)
+    gateway: GatewayLimits = group(GatewayLimits, "gateway")

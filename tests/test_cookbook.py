@@ -15,6 +15,8 @@ COOKBOOK = REPOSITORY / "docs" / "cookbook"
 PAGES = sorted(page for page in COOKBOOK.glob("*.md") if page.name != "README.md")
 TWO_SITES = COOKBOOK / "two_sites.md"
 """This page starts its own clusters."""
+OTHER_LANGUAGES = (COOKBOOK / "http.md", COOKBOOK / "grpc.md")
+"""test_other_languages.py runs these pages."""
 
 BLOCK = re.compile(r"^```python\n(.*?)^```", re.S | re.M)
 PROGRAMS = [
@@ -28,7 +30,7 @@ SHELL = re.compile(r"^```sh\n(.*?)^```", re.S | re.M)
 SESSIONS = [
     pytest.param("".join(blocks), id=page.stem)
     for page in PAGES
-    if page != TWO_SITES and (blocks := SHELL.findall(page.read_text()))
+    if page not in (TWO_SITES, *OTHER_LANGUAGES) and (blocks := SHELL.findall(page.read_text()))
 ]
 
 SESSION_LIMIT_S = 480
@@ -50,7 +52,7 @@ def test_every_page_is_listed_and_has_a_program_that_runs() -> None:
     contents = (COOKBOOK / "README.md").read_text()
 
     assert [page.name for page in PAGES if f"({page.name})" not in contents] == []
-    assert [page.name for page in PAGES if not BLOCK.search(page.read_text())] == []
+    assert {page for page in PAGES if not BLOCK.search(page.read_text())} == {*OTHER_LANGUAGES}
 
 
 @pytest.mark.parametrize("program", PROGRAMS)

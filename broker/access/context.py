@@ -46,3 +46,12 @@ class OnBehalf(NamedTuple):
 
     async def header(self) -> str:
         return self.access.forwarding_header(self.principal)
+
+
+class ForCurrentPrincipal(NamedTuple):
+    """The `Authentication` with which each call acts on behalf of its own task's principal."""
+
+    access: AccessControl
+
+    async def header(self) -> str:
+        return self.access.forwarding_header(require_principal())

@@ -6,9 +6,6 @@ from typing import Protocol
 
 from broker.api import Principal, RedriveProgress, RedriveRequest
 from magnetar.errors import NotSupported
-from magnetar.message_id import MessageId
-from magnetar.outgoing_message import OutgoingMessage
-from magnetar.scheduled_id import ScheduledId
 
 
 class ForwardProducer(Protocol):
@@ -71,11 +68,6 @@ class Forwarder(Protocol):
         `Broker.redrive`.
         """
 
-    async def publish_one(
-        self, principal: Principal, topic: str, message: OutgoingMessage
-    ) -> MessageId | ScheduledId:
-        """Publish a message with the permissions of `principal`, and wait until it is durable."""
-
 
 class NoForwarder:
     """The `Forwarder` of a broker that cannot publish to other topics. It raises NotSupported."""
@@ -101,13 +93,5 @@ class NoForwarder:
     async def redrive(self, principal: Principal, request: RedriveRequest) -> RedriveProgress:
         raise NotSupported(
             f"cannot redrive topic {request.topic}: this broker was started without support for"
-            " publishing to other topics"
-        )
-
-    async def publish_one(
-        self, principal: Principal, topic: str, message: OutgoingMessage
-    ) -> MessageId | ScheduledId:
-        raise NotSupported(
-            f"cannot publish to topic {topic}: this broker was started without support for"
             " publishing to other topics"
         )

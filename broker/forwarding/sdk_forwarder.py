@@ -21,11 +21,8 @@ from magnetar.client import Client
 from magnetar.enums import InitialPosition
 from magnetar.errors import AlreadyClosed, ConsumerBusy, MagnetarError
 from magnetar.links.trust import ClientTls
-from magnetar.message_id import MessageId
-from magnetar.outgoing_message import OutgoingMessage
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address
-from magnetar.scheduled_id import ScheduledId
 from magnetar.sending.partitioned_producer import AnyProducer
 from magnetar.topic import TopicName
 
@@ -81,7 +78,7 @@ class SdkForwarder:
 
     async def redrive(self, principal: Principal, request: RedriveRequest) -> RedriveProgress:
         """Redrive a topic with the permissions of `principal` instead of the broker's."""
-        async with self._new_client(principal) as client:
+        async with self.new_client(principal) as client:
             done = await client.redrive(
                 request.topic,
                 subscription=request.subscription,
@@ -100,14 +97,6 @@ class SdkForwarder:
             done.targets,
             done=True,
         )
-
-    async def publish_one(
-        self, principal: Principal, topic: str, message: OutgoingMessage
-    ) -> MessageId | ScheduledId:
-        timeout_ms = round(self._limits.send_timeout_s * 1000)
-        async with self._new_client(principal) as client:
-            producer = await client.create_producer(topic, send_timeout_millis=timeout_ms)
-            return await producer.send(**message._asdict())
 
     async def _log_of(self, topic: str) -> str:
         """Return the name of partition 0 for a partitioned topic, otherwise the topic's name."""
@@ -158,10 +147,11 @@ class SdkForwarder:
         if self._closed:
             raise AlreadyClosed("this broker is stopping")
         if self._client is None:
-            self._client = self._new_client(SYSTEM)
+            self._client = self.new_client(SYSTEM)
         return self._client
 
-    def _new_client(self, principal: Principal) -> Client:
+    def new_client(self, principal: Principal) -> Client:
+        """Return a new client of this cluster, with the permissions of `principal`."""
         scheme, tls = ("magnetar+tls", self._tls) if self._tls else ("magnetar", ClientTls())
         return Client(
             f"{scheme}://{self._broker}",

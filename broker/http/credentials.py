@@ -28,7 +28,8 @@ OPERATIONS: Final = {
 
 Only superusers may open a page that is not listed.
 """
-REST: Final = ("/admin/", "/lookup/")
+MESSAGING: Final = "/messaging/"
+REST: Final = ("/admin/", "/lookup/", MESSAGING)
 CONSOLE: Final = "/console"
 """The REST API and the console authorize their own requests."""
 

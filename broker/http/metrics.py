@@ -35,6 +35,8 @@ BROKER_METRICS: Final = MetricTable(
             "failed_hand_offs_total": "Hand-offs that were refused or did not finish.",
             "failed_topics_total": "Topics closed because their data could not be written."
             " They open again at the next request.",
+            "gateway_requests_total": "Requests to publish or consume over HTTP or plain gRPC.",
+            "gateway_failed_requests_total": "Those of these requests that returned an error.",
             "admin_calls_total": "Administration calls.",
             "admin_failed_calls_total": "Administration calls that returned an error.",
         },
@@ -150,6 +152,8 @@ class BrokerMetrics(Collector):
             "tail_cache_entries": len(broker.parts.cache),
             "relays": sum(one.relays for one in handlers),
             "streams": sum(one.streams for one in handlers),
+            "gateway_requests_total": context.gateway.requests_total,
+            "gateway_failed_requests_total": context.gateway.failed_requests_total,
             "admin_calls_total": sum(one.admin_calls for one in handlers),
             "admin_failed_calls_total": sum(one.admin_failed_calls for one in handlers),
             "serving": broker.serving,

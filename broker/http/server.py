@@ -7,7 +7,8 @@
 - ``/metrics``: metrics in the Prometheus text format
 - ``/v1/broker``: the broker's state as JSON
 - ``/console``: see `broker.http.console`
-- ``/admin/v2``, ``/lookup/v2``, ``/openapi.json``, ``/docs``: see `broker.http.rest`
+- ``/admin/v2``, ``/lookup/v2``, ``/messaging/v1``, ``/openapi.json``, ``/docs``: see
+  `broker.http.rest`
 """
 
 from __future__ import annotations

@@ -2,16 +2,23 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from http import HTTPStatus
 from typing import Final
 
-from broker.api import NotPermitted
+from broker.api import CredentialsEnded, NotPermitted
+from broker.gateway.values import Overloaded
 from magnetar.errors import (
     AlreadyExists,
+    BacklogQuotaExceeded,
     BadVersion,
+    ConsumerBusy,
     InvalidTopicName,
     MessageNotFound,
+    MessageTooLarge,
     NotSupported,
+    ProducerBusy,
+    ProducerFenced,
     ResourceExists,
     ResourceNotFound,
     SubscriptionNotFound,
@@ -31,8 +38,18 @@ STATUSES: Final = (
     ((NotPermitted,), HTTPStatus.FORBIDDEN),
     ((Unauthorized,), HTTPStatus.UNAUTHORIZED),
 )
+MESSAGING_STATUSES: Final = (
+    ((Overloaded, BacklogQuotaExceeded), HTTPStatus.TOO_MANY_REQUESTS),
+    ((MessageTooLarge,), HTTPStatus.REQUEST_ENTITY_TOO_LARGE),
+    ((ProducerBusy, ProducerFenced, ConsumerBusy), HTTPStatus.CONFLICT),
+    ((CredentialsEnded,), HTTPStatus.UNAUTHORIZED),
+    ((NotSupported,), HTTPStatus.PRECONDITION_FAILED),
+)
+"""The status codes that differ from `STATUSES` for publishing and consuming."""
 
 
-def status_of(error: Exception) -> HTTPStatus | None:
+def status_of(
+    error: Exception, statuses: Iterable[tuple[tuple[type[Exception], ...], HTTPStatus]] = STATUSES
+) -> HTTPStatus | None:
     """Return the status code of an error, or None if its class has no fixed one."""
-    return next((status for kinds, status in STATUSES if isinstance(error, kinds)), None)
+    return next((status for kinds, status in statuses if isinstance(error, kinds)), None)

@@ -19,6 +19,7 @@ from broker.pulling.pull_trim import (
     isolate_last_attempt,
     trim_to_bytes,
 )
+from magnetar.entry import parse_prefix
 from magnetar.errors import AlreadyClosed, InvalidArgument, MagnetarError
 from magnetar.runtime.clock import Clock
 
@@ -42,6 +43,7 @@ class Lease:
 
     mask: int
     ends_s: float
+    append_time_ms: int
 
 
 class PullSession:
@@ -125,6 +127,11 @@ class PullSession:
         """Return whether this entry still has a lease that ends at `ends_s`."""
         return any(lease.ends_s == ends_s for lease in self._leases.get(key, ()))
 
+    def append_time_ms(self, key: Key) -> int:
+        """Return when an entry with leased messages was stored, or 0 for any other entry."""
+        leases = self._leases.get(key)
+        return leases[0].append_time_ms if leases else 0
+
     def close(self) -> None:
         """Close the session, and redeliver its leased messages without counting a failure."""
         if self._ended is not None:
@@ -186,7 +193,10 @@ class PullSession:
         consumer.give_back([*rest, *deferred])
         for delivery in kept:
             self._lease(
-                (delivery.ledger_id, delivery.entry_id), delivered_mask(delivery), request.lease_s
+                (delivery.ledger_id, delivery.entry_id),
+                delivered_mask(delivery),
+                request.lease_s,
+                parse_prefix(delivery.entry)[0].append_time_ms,
             )
         return kept
 
@@ -206,9 +216,9 @@ class PullSession:
 
     # --- leases
 
-    def _lease(self, key: Key, mask: int, lease_s: float) -> None:
+    def _lease(self, key: Key, mask: int, lease_s: float, append_time_ms: int) -> None:
         ends_s = self._clock.monotonic_s() + lease_s
-        self._leases.setdefault(key, []).append(Lease(mask, ends_s))
+        self._leases.setdefault(key, []).append(Lease(mask, ends_s, append_time_ms))
         self._leased(self, key, ends_s)
 
     def settled(self, positions: Sequence[MessagePosition]) -> None:
@@ -268,7 +278,8 @@ class PullSession:
                 )
         for position in positions:
             key = (position.ledger_id, position.entry_id)
-            self._lease(key, self._end_leases(key, bits_of(position)), lease_s)
+            time_ms = self.append_time_ms(key)
+            self._lease(key, self._end_leases(key, bits_of(position)), lease_s, time_ms)
 
     def _end_leases(self, key: Key, mask: int) -> int:
         """End the leases of these messages. Return a bitmap of the messages that were leased."""

@@ -16,11 +16,12 @@ from typing import Protocol
 
 from broker.api import Delivery, OnDeliveries, OnEnded, OpenConsumer, PullRequest, Settlement
 from broker.dispatch.consumer_session import ConsumerSession
+from broker.log.topic_log import TopicLog
 from broker.on_done import done
 from broker.pulling.pull_session import Key, PullSession
 from broker.settings import PullLimits
 from broker.subscriptions.subscription import Subscription
-from magnetar.errors import ConsumerBusy, InvalidArgument, SubscriptionNotFound
+from magnetar.errors import ConsumerBusy, InvalidArgument, MagnetarError, SubscriptionNotFound
 from magnetar.runtime.clock import Clock
 
 MAX_NAME_BYTES = 1024
@@ -46,6 +47,9 @@ class PullResult:
 
 class PullHost(Protocol):
     """The members of `Topic` that `PullSessions` uses."""
+
+    @property
+    def log(self) -> TopicLog: ...
 
     @property
     def name(self) -> str: ...
@@ -140,6 +144,7 @@ class PullSessions:
         SubscriptionNotFound, InvalidArgument or a write error.
         """
         self._host.refuse_if_closing()
+        await self._check_entries(settlement)
         subscription = self._host.subscription_named(
             settlement.subscription, settlement.consumer_name
         )
@@ -179,6 +184,28 @@ class PullSessions:
         if settlement.close and session is not None:
             session.close()
             self._sessions.pop((settlement.subscription, settlement.consumer_name), None)
+
+    async def _check_entries(self, settlement: Settlement) -> None:
+        """Raise InvalidArgument if an id now belongs to another entry than the client received."""
+        log = self._host.log
+        found = self._sessions.get((settlement.subscription, settlement.consumer_name))
+        for key, time_ms in settlement.append_times_ms.items():
+            is_leased = found is not None and found[1].append_time_ms(key) == time_ms
+            if is_leased or log.was_trimmed(key[0]):
+                continue
+            try:
+                entry = await log.entry_at(*key)
+            except MagnetarError:
+                self._host.refuse_if_closing()
+                if log.was_trimmed(key[0]):
+                    continue
+                raise
+            self._host.refuse_if_closing()
+            if entry.append_time_ms != time_ms:
+                raise InvalidArgument(
+                    f"message {key[0]}:{key[1]} was received before the cluster was restored, and"
+                    " its id now belongs to another message; do not acknowledge it"
+                )
 
     def close(self) -> None:
         if self._sweeper is not None:

@@ -5,7 +5,7 @@ Modules, in reading order:
 - `server`: opens the ports and registers the services
 - `service`: the `Broker` service, with one handler per method
 - `producer_stream`, `consumer_stream`, `replication_stream`: the bidirectional streams
-- `multiplex_call`: serves many Produce and Consume streams in one call
+- `multiplex_call`: serves many streams and pull requests in one call
 - `topic_watch_stream`: notifies clients when topics are created or deleted
 - `pull_service`: serves consumers that pull messages
 - `redrive_service`: republishes dead letters
@@ -15,6 +15,7 @@ Modules, in reading order:
 - `client_addresses`: chooses which of a broker's addresses a client is given
 - `credentials`, `renewal_service`: the credentials of calls, and their renewal
 - `operations`: maps each gRPC method to its access rule
+- `messaging_service`: the `Messaging` service, with plain messages for any language
 - `administration`: the `Admin` service
 - `standard_services`: gRPC health checks and reflection
 - `peer_channels`, `probe`: connections to other brokers

@@ -1,4 +1,4 @@
-"""The Multiplex call, which serves many Produce and Consume streams of one client.
+"""The Multiplex call, which serves many streams and pull requests of one client.
 
 Each stream runs the same handler as in a call of its own, including authentication.
 """
@@ -7,10 +7,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping
 from random import Random
 from typing import Any, Final
 
+from broker.rpc.credentials import AUTHORIZATION
 from broker.rpc.stream_codec import error_of
 from broker.rpc.stream_writer import Context, keep_alive_interval_ms, repeat
 from magnetar import request_id
@@ -20,6 +21,7 @@ from magnetar.runtime.clock import Clock
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.frames import decode_multiplex
 from magnetar.wire.multiplex import Multiplexer, Substream
+from magnetar.wire.options import MAX_METADATA_BYTES
 
 MAX_UNREAD_BYTES: Final = 128 << 20
 """More than the open streams can queue. Only the replies of closed streams can exceed it."""
@@ -31,16 +33,36 @@ Handler = Callable[[AsyncIterator[bytes], Context], Coroutine[Any, Any, None]]
 _log = logging.getLogger(__name__)
 
 
-class SubstreamContext:
-    """The gRPC context of one stream. The peer and the credentials are those of the call."""
+def as_stream(handler: Callable[[bytes, Context], Awaitable[bytes]]) -> Handler:
+    """Turn the handler of a unary method into that of a stream with one request and one reply."""
 
-    def __init__(self, context: Context, multiplexer: Multiplexer, stream: Substream) -> None:
+    async def serve(frames: AsyncIterator[bytes], context: Context) -> None:
+        await context.write(await handler(await anext(frames, b""), context))
+
+    return serve
+
+
+class SubstreamContext:
+    """The gRPC context of one stream. Without `authorization`, it has the call's credentials."""
+
+    def __init__(
+        self, context: Context, multiplexer: Multiplexer, stream: Substream, authorization: str
+    ) -> None:
         self._multiplexer = multiplexer
         self.substream = stream
         self.write = stream.write
+        self.cancelled = stream.done
         self.peer = context.peer
         self.auth_context = context.auth_context
-        self.invocation_metadata = context.invocation_metadata
+        self._metadata_of_call = context.invocation_metadata
+        self._authorization = authorization
+
+    def invocation_metadata(self) -> Iterable[tuple[str, str | bytes]]:
+        of_call = self._metadata_of_call() or ()
+        if not self._authorization:
+            return of_call
+        others = (one for one in of_call if one[0] != AUTHORIZATION)
+        return (AUTHORIZATION, self._authorization), *others
 
     async def send_initial_metadata(self, headers: Iterable[tuple[str, str]]) -> None:
         frame = self._multiplexer.next_frame()
@@ -124,6 +146,11 @@ class MultiplexCall:
                 f"the method {quoted(opening.method)} cannot be multiplexed; use one of:"
                 f" {', '.join(self._handlers)}"
             )
+        if len(opening.authorization) > MAX_METADATA_BYTES:
+            raise InvalidFrame(
+                f"the authorization of a stream has over {MAX_METADATA_BYTES:,} characters;"
+                " use a shorter token"
+            )
         if self._multiplexer.queued_bytes > MAX_UNREAD_BYTES:
             raise InvalidFrame(
                 f"the client opens streams but has left over {MAX_UNREAD_BYTES >> 20} MiB of"
@@ -131,16 +158,16 @@ class MultiplexCall:
             )
         stream = self._multiplexer.add(opening.stream_id)
         request = request_id.given_or_new(opening.request_id, self._random)
-        task = self._start(self._serve(opening.method, request, stream))
+        context = SubstreamContext(self._context, self._multiplexer, stream, opening.authorization)
+        task = self._start(self._serve(opening.method, request, context))
         task.add_done_callback(lambda _: stream.close())
         stream.add_done_callback(lambda _: task.cancel())
         stream.add_done_callback(self._stop_if_unused)
 
-    async def _serve(self, method: str, request: str, stream: Substream) -> None:
-        context = SubstreamContext(self._context, self._multiplexer, stream)
+    async def _serve(self, method: str, request: str, context: SubstreamContext) -> None:
         with request_id.using(request):
             _log.debug("multiplexed %s from %s", method, context.peer())
-            await self._handlers[method](stream, context)
+            await self._handlers[method](context.substream, context)
 
     def _start(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         task = asyncio.get_running_loop().create_task(work)

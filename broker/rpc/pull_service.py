@@ -123,6 +123,11 @@ def _settlement(request: pb.SettleRequest) -> Settlement:
         positions_of(request.extend),
         request.lease_ms / 1000,
         request.close,
+        {
+            (one.ledger_id, one.entry_id): one.append_time_ms
+            for one in (*request.individual, request.cumulative)
+            if one.append_time_ms
+        },
     )
 
 

@@ -8,6 +8,7 @@ import grpc
 
 from broker.protocol_handler import HandlerContext, HandlerCounters
 from broker.rpc.administration.service import AdminService
+from broker.rpc.messaging_service import messaging_handlers
 from broker.rpc.peer_channels import OpenChannel
 from broker.rpc.plain_clients import PlainClientLog
 from broker.rpc.request_ids import WithRequestIds
@@ -86,7 +87,11 @@ class GrpcHandler:
         self._server.add_generic_rpc_handlers(
             [
                 WithRequestIds(handlers, context.broker.random)
-                for handlers in (self._service.handlers(), self._admin.handlers())
+                for handlers in (
+                    self._service.handlers(),
+                    self._admin.handlers(),
+                    messaging_handlers(context.gateway),
+                )
             ]
         )
         add_standard_services(self._server, context.broker)

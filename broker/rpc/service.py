@@ -19,7 +19,7 @@ from broker.replication.receiver import replicate_request
 from broker.rpc.client_addresses import ClientAddresses
 from broker.rpc.consumer_stream import ConsumerStream
 from broker.rpc.credentials import principal_of
-from broker.rpc.multiplex_call import MultiplexCall, SubstreamContext
+from broker.rpc.multiplex_call import MultiplexCall, SubstreamContext, as_stream
 from broker.rpc.peer_channels import OpenChannel, plain_channel
 from broker.rpc.producer_stream import ProducerStream
 from broker.rpc.pull_service import PullService
@@ -170,7 +170,12 @@ class BrokerService:
         await self._serve_stream(_CONSUME, frames, context)
 
     async def _multiplex(self, frames: AsyncIterator[bytes], context: Context) -> None:
-        handlers = {"Produce": self._produce, "Consume": self._consume}
+        handlers = {
+            "Produce": self._produce,
+            "Consume": self._consume,
+            "Receive": as_stream(self._pulls.receive),
+            "Settle": as_stream(self._pulls.settle),
+        }
         call = MultiplexCall(handlers, context, self._broker.clock, self._broker.random)
         self._multiplex_calls.add(call)
         try:

@@ -15,14 +15,14 @@ from grpc_reflection.v1alpha import reflection
 from broker.broker import Broker
 from broker.rpc.stream_writer import Context
 from magnetar.concurrency.waiters import Waiters
-from magnetar.wire import admin_pb2, broker_pb2
+from magnetar.wire import admin_pb2, broker_pb2, messaging_pb2
 
 WATCH_PAUSE_S: Final = 0.25
 MAX_WATCHES: Final = 1_000
 MAX_SERVICE_CHARACTERS: Final = 1_024
 SERVICES: Final = tuple(
     service.full_name
-    for module in (broker_pb2, admin_pb2, health_pb2)
+    for module in (broker_pb2, admin_pb2, messaging_pb2, health_pb2)
     for service in module.DESCRIPTOR.services_by_name.values()
 )
 

@@ -140,8 +140,7 @@ class Message(Generic[Value]):
         found = MessageId(entry.partition, entry.ledger_id, entry.entry_id, self.index)
         if entry.cluster:
             object.__setattr__(found, "_cluster", entry.cluster)
-        object.__setattr__(found, "_epoch", entry.epoch)
-        return found
+        return delivered_id(found, entry.epoch, entry.appended_ms)
 
     @property
     def publish_timestamp(self) -> int:
@@ -201,6 +200,18 @@ def epoch_of(message_id: MessageId) -> int | None:
     Returns None if the id did not come from a received message.
     """
     return getattr(message_id, "_epoch", None)
+
+
+def delivered_id(message_id: MessageId, epoch: int, appended_ms: int) -> MessageId:
+    """Attach the seek epoch and the entry's append time to a new message id, and return the id."""
+    object.__setattr__(message_id, "_epoch", epoch)
+    object.__setattr__(message_id, "_appended_ms", appended_ms)
+    return message_id
+
+
+def appended_ms_of(message_id: MessageId) -> int:
+    """Return when the entry of a received message was stored, or 0 if the id does not say."""
+    return getattr(message_id, "_appended_ms", 0)
 
 
 def check_topic(message: Message | MessageId, topic: str) -> None:

@@ -21,7 +21,7 @@ class _FromCluster:
     at delivery, which changes with each seek.
     """
 
-    __slots__ = ("_cluster", "_epoch")
+    __slots__ = ("_appended_ms", "_cluster", "_epoch")
 
 
 @dataclass(frozen=True, order=True, slots=True)

@@ -10,7 +10,7 @@ from pathlib import Path
 from bookie.node import BookieNode
 from bookie.settings import BookieSettings
 from broker.node import BrokerNode
-from broker.settings import AccessSettings, BrokerLimits, BrokerSettings
+from broker.settings import AccessSettings, BrokerLimits, BrokerSettings, GatewayLimits
 from magnetar.ids import BookieId, BrokerId
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address
@@ -42,6 +42,7 @@ class Machine:
         tls: TlsSettings | None = None,
         listeners: dict[str, Address] | None = None,
         limits: BrokerLimits | None = None,
+        gateway: GatewayLimits | None = None,
     ) -> AsyncIterator[BrokerNode]:
         session = self.store.open_session()
         own_tls = None if tls is None else Tls(tls)
@@ -52,6 +53,7 @@ class Machine:
                 advertised=advertised,
                 admin_listen=ANY_PORT,
                 limits=limits or BrokerLimits(),
+                gateway=gateway or GatewayLimits(),
                 tls_port=0 if own_tls and not own_tls.required else None,
                 access=access or AccessSettings(),
                 listeners=listeners or {},

@@ -17,6 +17,7 @@ from broker.settings import (
     BrokerLimits,
     BrokerSettings,
     ForwarderLimits,
+    GatewayLimits,
     ReplicationLimits,
 )
 from magnetar import AuthenticationToken, Client
@@ -188,6 +189,7 @@ class Site:
             listen=Address(*self._ports[number].getsockname()),
             limits=LIMITS,
             forwarding=ForwarderLimits(idle_timeout_s=1),
+            gateway=GatewayLimits(producer_idle_s=0.1, timeout_s=max(30, TIMEOUT_S.get())),
             access=ACCESS,
         )
         node = BrokerNode(

@@ -12,6 +12,7 @@ from broker.administration.listing import split_namespace
 from broker.administration.requests import AdministrationApi
 from broker.api import Principal
 from broker.broker import Broker
+from broker.gateway.gateway import Gateway
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidArgument
 from magnetar.topic import check_name
@@ -38,6 +39,7 @@ class Call:
     principal: Principal
     administration: AdministrationApi
     broker: Broker
+    gateway: Gateway
     resource: Resource
     query: Mapping[str, str]
     form: Mapping[str, str] = field(default_factory=dict)

@@ -104,6 +104,7 @@ class _Request:
         self._request = request
         self._administration = context.administration
         self._broker = context.broker
+        self._gateway = context.gateway
         self._session = session
         self._templates = templates
         self._query = dict(request.query)
@@ -154,7 +155,7 @@ class _Request:
         async with self._administration.request(
             self._principal, page.operation, resource, audit=None, timeout_s=PAGE_TIMEOUT_S
         ) as api:
-            call = Call(self._principal, api, self._broker, resource, self._query)
+            call = Call(self._principal, api, self._broker, self._gateway, resource, self._query)
             values = await page.handler(call)
             permitted = {one for one in RULES if await call.may(one)}
             namespace = Resource(resource.tenant, resource.namespace)
@@ -191,7 +192,9 @@ class _Request:
         resource = await self._resource(action)
 
         def call_with(api: AdministrationApi) -> Call:
-            return Call(self._principal, api, self._broker, resource, self._query, form)
+            return Call(
+                self._principal, api, self._broker, self._gateway, resource, self._query, form
+            )
 
         request = partial(self._administration.request, self._principal, action.operation, resource)
         if action.ask is not None and not is_confirmed:

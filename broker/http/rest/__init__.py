@@ -14,6 +14,7 @@ Modules, in reading order:
 - `clusters`, `tenants`, `topics`, `subscriptions`, `backlogs`, `schedule`, `dead_letters`,
   `inspection`, `permissions`, `access`, `policies`, `fixed_policies`, `processes`: the routes, by
   subject
+- `messaging`: the routes that publish and consume, which call `broker.gateway` instead
 - `pulsar_policies`, `quotas`, `statistics`, `messages`, `urls`: convert to Pulsar's formats
 - `paging`: splits long lists
 - `openapi`: generates the OpenAPI document

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from aiohttp import web
 
-from broker.http.credentials import REST
+from broker.http.credentials import MESSAGING, REST
 from broker.protocol_handler import HandlerContext
 
 if TYPE_CHECKING:
@@ -42,12 +42,13 @@ class RestApi:
         application.router.add_get("/docs", _page)
 
     async def _call(self, request: web.Request) -> web.StreamResponse:
-        self.calls += 1
+        is_admin = not request.path.startswith(MESSAGING)  # the gateway counts the others
+        self.calls += is_admin
         if self._router is None:
             async with self._loading:
                 self._router = await asyncio.to_thread(_load_router)
         response = await self._router.handle(request, self._context())
-        self.failed_calls += response.status >= HTTPStatus.BAD_REQUEST
+        self.failed_calls += is_admin and response.status >= HTTPStatus.BAD_REQUEST
         return response
 
     async def _documentation(self, _: web.Request) -> web.Response:

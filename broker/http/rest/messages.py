@@ -41,15 +41,15 @@ def message_response(message: StoredMessage) -> web.Response:
         "X-Pulsar-publish-time": published.isoformat(timespec="milliseconds"),
         "X-Pulsar-sequence-id": str(message.sequence_id),
         "X-Magnetar-Batch-Index": str(message.message_id.batch_index),
-        **_property_headers(message.properties),
-        **_key_headers(message.partition_key),
+        **property_headers(message.properties),
+        **key_headers(message.partition_key),
     }
     return web.Response(
         body=message.data, status=HTTPStatus.OK, content_type=BYTES, headers=headers
     )
 
 
-def _property_headers(properties: Mapping[str, str]) -> dict[str, str]:
+def property_headers(properties: Mapping[str, str]) -> dict[str, str]:
     """Return the HTTP headers for a message's properties.
 
     One header holds the properties as JSON. If some properties do not fit, a second header says how
@@ -66,10 +66,11 @@ def _property_headers(properties: Mapping[str, str]) -> dict[str, str]:
     return headers
 
 
-def _key_headers(key: str | None) -> dict[str, str]:
+def key_headers(key: str | None) -> dict[str, str]:
+    """Return the HTTP headers for a message's key, which is in Base64 unless it is plain ASCII."""
     if key is None:
         return {}
-    plain = key.isascii() and key.isprintable()
+    plain = key.isascii() and key.isprintable() and key == key.strip()
     shown = key if plain else b64encode(key.encode()).decode()
     if len(shown) > MAX_HEADER_BYTES:
         return {"X-Magnetar-Omitted-Key": "true"}

@@ -20,7 +20,7 @@ Json = dict[str, Any]
 
 ABOUT: Final = (
     "Administration of Magnetar with the paths, bodies and status codes of Pulsar's REST API, v2."
-    " Any broker accepts any call."
+    " The paths below /messaging publish and consume messages. Any broker accepts any call."
 )
 SECURITY_SCHEMES: Final = {
     "token": {"type": "http", "scheme": "bearer", "bearerFormat": "JWT"},
@@ -42,6 +42,11 @@ PROBLEMS: Final = {
 PROBLEMS_OF_BODIES: Final = {
     HTTPStatus.REQUEST_ENTITY_TOO_LARGE: "The body is too long.",
     HTTPStatus.UNSUPPORTED_MEDIA_TYPE: "The body is not sent as JSON.",
+}
+PROBLEMS_OF_MESSAGING: Final = {
+    HTTPStatus.CONFLICT: "Another client has exclusive access, or a limit is reached.",
+    HTTPStatus.PRECONDITION_FAILED: "The topic is terminated, or does not support an option.",
+    HTTPStatus.TOO_MANY_REQUESTS: "The broker or the topic is overloaded. Retry later.",
 }
 
 
@@ -89,6 +94,8 @@ def _successes(route: Route, schemas: _Schemas) -> Json:
         return {"204": {"description": "Done."}}
     schema = {} if route.media == BYTES else schemas.of(route.response, "serialization")
     found: Json = {}
+    if route.media == BYTES and route.is_messaging:
+        found["204"] = {"description": "No message arrived in time."}
     if _may_be_null(schema):
         schema["anyOf"].remove({"type": "null"})
         found["204"] = {"description": "Not set."}
@@ -97,6 +104,7 @@ def _successes(route: Route, schemas: _Schemas) -> Json:
 
 def _operation(route: Route, heading: str, schemas: _Schemas) -> Json:
     problems = PROBLEMS | (PROBLEMS_OF_BODIES if route.body is not None else {})
+    problems |= PROBLEMS_OF_MESSAGING if route.is_messaging else {}
     problems.setdefault(route.bad_value, "The value is not allowed.")
     reason = {"$ref": "#/components/schemas/Reason"}
     operation: Json = {
@@ -111,7 +119,9 @@ def _operation(route: Route, heading: str, schemas: _Schemas) -> Json:
             for status, text in problems.items()
         },
     }
-    if route.body is not None:
+    if route.body is bytes:
+        operation["requestBody"] = {"required": False, "content": {BYTES: {"schema": {}}}}
+    elif route.body is not None:
         schema = schemas.of(route.body, "validation")
         operation["requestBody"] = {
             "required": not _may_be_null(schema),
@@ -126,7 +136,7 @@ def _may_be_null(schema: Json) -> bool:
 
 def _name_of(route: Route) -> str:
     """Return a unique, readable OpenAPI operation id for a route."""
-    _, _, rest = route.path.partition("/v2/")
+    rest = route.path.split("/", 3)[3]
     return "_".join([route.method.lower(), *rest.replace("{", "").replace("}", "").split("/")])
 
 

@@ -68,13 +68,17 @@ def parsed_path(encoded: Mapping[str, str]) -> dict[str, Any]:
     return {name: _ADAPTERS[name].validate_python(text) for name, text in found.items()}
 
 
+def topic_of(path: Mapping[str, Any]) -> str:
+    """Return the full name of the topic in the path."""
+    return f"{path['domain']}://{path['tenant']}/{path['namespace']}/{path['topic']}"
+
+
 def resource_of(path: Mapping[str, Any]) -> Resource:
     """Return the resource that the path parameters name. Raises InvalidTopicName."""
     namespace = f"{path['tenant']}/{path['namespace']}" if "namespace" in path else ""
-    topic = f"{path['domain']}://{namespace}/{path['topic']}" if "topic" in path else ""
     return Resource.named(
         tenant=path.get("tenant", ""),
         namespace=namespace,
-        topic=topic,
+        topic=topic_of(path) if "topic" in path else "",
         subscription=path.get("subscription", ""),
     )

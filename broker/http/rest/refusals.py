@@ -13,7 +13,7 @@ from pydantic import ValidationError
 from broker.api import NotServing
 from broker.http.rest.route import Route
 from broker.http.rest.unsupported import missing_feature
-from broker.http.statuses import status_of
+from broker.http.statuses import MESSAGING_STATUSES, status_of
 from broker.request_limits import shortened
 from magnetar.errors import (
     InvalidArgument,
@@ -49,6 +49,11 @@ def refusal(error: Exception, route: Route) -> web.Response:
         return refused(
             HTTPStatus.SERVICE_UNAVAILABLE, f"{what} took too long; whether it was done is unknown"
         )
+    if route.is_messaging and (status := status_of(error, MESSAGING_STATUSES)):
+        response = refused(status, str(error))
+        if status is HTTPStatus.TOO_MANY_REQUESTS:
+            response.headers["Retry-After"] = "1"
+        return response
     if isinstance(error, ResourceInUse):
         return refused(route.in_use, str(error))
     if isinstance(error, InvalidArgument) and not isinstance(error, InvalidTopicName):

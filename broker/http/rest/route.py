@@ -10,6 +10,8 @@ from typing import Any, Final, Literal
 from broker.administration.requests import AdministrationApi
 from broker.api import Principal
 from broker.broker import Broker
+from broker.gateway.gateway import GatewayRequest
+from broker.http.credentials import MESSAGING
 
 JSON: Final = "application/json"
 TEXT: Final = "text/plain"
@@ -38,6 +40,16 @@ class Call:
 
 
 @dataclass(frozen=True, slots=True)
+class MessagingCall:
+    """An authorized request below `/messaging`."""
+
+    gateway: GatewayRequest
+    query: Any
+    body: Any
+    is_disconnected: Callable[[], bool]
+
+
+@dataclass(frozen=True, slots=True)
 class Route:
     """One endpoint of the REST API."""
 
@@ -46,11 +58,14 @@ class Route:
     operation: str
     """The operation to authorize, as a key of `broker.access.rules.RULES`."""
     summary: str
-    handler: Callable[[Call], Awaitable[object]]
+    handler: Callable[[Call], Awaitable[object]] | Callable[[MessagingCall], Awaitable[object]]
     response: Any = None
     """The type that `handler` returns. A result of None becomes status 204."""
     body: Any = None
-    """The type of the request body. The body is optional if the type allows None."""
+    """The type of the request body. The body is optional if the type allows None.
+
+    `bytes` means a raw body of any content type.
+    """
     query: Any = None
     """The model of the query parameters."""
     media: str = JSON
@@ -61,3 +76,8 @@ class Route:
     """The status code for an invalid value. Pulsar uses different codes for different calls."""
     subscription: Callable[[Any, Any], str] | None = None
     """A function that returns the subscription to authorize, given the query and the body."""
+
+    @property
+    def is_messaging(self) -> bool:
+        """Whether the gateway serves the route, whose handler then takes a `MessagingCall`."""
+        return self.path.startswith(MESSAGING)

@@ -11,6 +11,7 @@ from broker.http.rest import (
     dead_letters,
     fixed_policies,
     inspection,
+    messaging,
     permissions,
     policies,
     processes,
@@ -22,6 +23,7 @@ from broker.http.rest import (
 from broker.http.rest.route import Route
 
 ROUTES: Final[dict[str, tuple[Route, ...]]] = {
+    "Publishing and consuming": messaging.ROUTES,
     "Clusters": clusters.ROUTES,
     "Tenants and namespaces": tenants.ROUTES,
     "Topics": topics.ROUTES,

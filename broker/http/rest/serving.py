@@ -6,7 +6,7 @@ import json
 import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
-from functools import cache
+from functools import cache, partial
 from http import HTTPStatus
 from itertools import chain
 from typing import Any, Final
@@ -18,17 +18,20 @@ from broker.access.rules import Resource
 from broker.administration.limits import REQUEST_ITEMS
 from broker.administration.requests import AuditEntry
 from broker.api import Principal
+from broker.gateway.gateway import Gateway
 from broker.http.credentials import principal_of
 from broker.http.rest.fields import ANY_VALUE, Defaults, Intent, check_fields
 from broker.http.rest.paging import Listed
-from broker.http.rest.path_parts import parsed_path, path_pattern, resource_of
+from broker.http.rest.path_parts import parsed_path, path_pattern, resource_of, topic_of
 from broker.http.rest.refusals import no_route, refusal
-from broker.http.rest.route import JSON, Call, Route
+from broker.http.rest.route import JSON, Call, MessagingCall, Route
 from broker.http.rest.routes import ROUTES
 from broker.protocol_handler import HandlerContext
-from magnetar.errors import NotOwner
+from magnetar.errors import MessageTooLarge, NotOwner
 
 BODY_TYPES: Final = "application/json, or leave the header Content-Type out"
+MESSAGING_ITEMS: Final = 100_000
+"""The max number of JSON values in a request of the gateway, such as messages and properties."""
 NO_BODIES: Final = (b"", b"{}", b"[]", b'""', b"null")
 PULSAR_PARAMETERS: Final[Defaults] = {
     **dict.fromkeys(
@@ -60,12 +63,41 @@ class _Endpoint:
             raise NotOwner("this broker is starting; try again, or use another broker")
         route = self.route
         principal = await principal_of(context.broker.access, request)
+        if route.is_messaging:
+            return await self._call_gateway(request, parts, principal, context.gateway)
         parser = _RequestParser(request, parts, principal, route, self._body)
         async with context.administration.request(
             principal, route.operation, parser.resource, audit=parser.read_and_describe
         ) as api:
             call = Call(principal, api, context.broker, parser.path, parser.query, parser.body)
-            return _response(route, self._response_type, await route.handler(call))
+            return await self._respond(call)
+
+    async def _call_gateway(
+        self, request: web.Request, parts: Mapping[str, str], principal: Principal, gateway: Gateway
+    ) -> web.StreamResponse:
+        route, path = self.route, parsed_path(parts)
+        async with gateway.request(
+            principal, route.operation, topic_of(path), path.get("subscription", "")
+        ) as authorized:
+            query = _parsed_query(request, route)
+            sized = request.clone(client_max_size=gateway.limits.max_body_bytes + 1)
+            try:
+                body = await _parsed_body(sized, route, self._body, MESSAGING_ITEMS)
+            except web.HTTPRequestEntityTooLarge:
+                raise MessageTooLarge(
+                    f"the body has over {gateway.limits.max_body_bytes:,} bytes (setting"
+                    " gateway.max_body_bytes); send fewer or smaller messages"
+                ) from None
+            return await self._respond(
+                MessagingCall(authorized, query, body, partial(_is_disconnected, request))
+            )
+
+    async def _respond(self, call: Any) -> web.StreamResponse:
+        return _response(self.route, self._response_type, await self.route.handler(call))
+
+
+def _is_disconnected(request: web.Request) -> bool:
+    return request.transport is None or request.transport.is_closing()
 
 
 class _RequestParser:
@@ -165,7 +197,10 @@ def _parsed_query(request: web.Request, route: Route) -> object:
 
 
 async def _parsed_body(
-    request: web.Request, route: Route, expected: TypeAdapter[Any] | None
+    request: web.Request,
+    route: Route,
+    expected: TypeAdapter[Any] | None,
+    max_items: int = REQUEST_ITEMS,
 ) -> object:
     """Read and validate the request body. An empty body is treated as JSON null.
 
@@ -174,6 +209,8 @@ async def _parsed_body(
     if request.method == "GET":
         return None
     content = await request.read()
+    if route.body is bytes:
+        return content
     if expected is None:
         if content.strip() not in NO_BODIES:
             raise web.HTTPBadRequest(text="this call takes no body; /docs shows its parameters")
@@ -191,16 +228,14 @@ async def _parsed_body(
         raise web.HTTPBadRequest(text=f"the body is not valid UTF-8: {error}") from None
     if route.body is str and _BARE_TEXT.fullmatch(text):  # Pulsar's Java client does not quote it
         return text
-    _check_size(text)
+    _check_size(text, max_items)
     return expected.validate_json(text, context=Intent.CHANGE)
 
 
-def _check_size(text: str) -> None:
+def _check_size(text: str, max_items: int) -> None:
     """Raise HTTPBadRequest if a JSON text has too many values. The text is not parsed."""
-    if sum(map(_JSON_TEXT.sub("", text).count, ",[{")) > REQUEST_ITEMS:
-        raise web.HTTPBadRequest(
-            text=f"the body has more than {REQUEST_ITEMS:,} values; send fewer"
-        )
+    if sum(map(_JSON_TEXT.sub("", text).count, ",[{")) > max_items:
+        raise web.HTTPBadRequest(text=f"the body has more than {max_items:,} values; send fewer")
 
 
 def _response(

@@ -113,6 +113,11 @@ class ConnectionSettings:
     listener_name: str = ""
     site_switch_s: float = 10.0
     site_provider: SiteProvider | None = None
+    acts_for_callers: bool = False
+    """Whether each request may have other credentials, as when a broker acts for its clients.
+
+    Requests to an owner then share one Multiplex call that stays open. Each has its own header.
+    """
 
     @property
     def keep_alive_ms(self) -> int:
@@ -209,7 +214,9 @@ class Connections:
         self._connecting: SharedCalls[str, grpc.aio.Channel] = SharedCalls()
         self._refused_address, self._refused_until_s = "", 0.0
         self._renewals = Renewals(clock, self._credentials, self._renew)
-        self._multiplexed = MultiplexedCalls(clock, settings.keep_alive_ms)
+        self._multiplexed = MultiplexedCalls(
+            clock, settings.keep_alive_ms, keep_open=settings.acts_for_callers
+        )
         self._reached_broker = self._was_accepted = False
         self._wrong_ports: set[str] = set()
         self._next_seed = 0
@@ -397,7 +404,24 @@ class Connections:
         """
         return owner.address in self._multiplexed.addresses and (owner.here or not owner.relay)
 
-    async def owner_of(self, topic: str, unreachable: str = "") -> Owner:
+    async def call_owner(
+        self, channel: grpc.aio.Channel, owner: Owner, method: str, request: Open, timeout_s: float
+    ) -> bytes:
+        """Make one unary call to a topic's owner. Raises the same errors as `call_on`."""
+        if self.settings.acts_for_callers and self._may_multiplex(owner):
+            frame = request(False)
+            if len(frame) <= MAX_MULTIPLEXED_OPENING_BYTES:
+                stream = await self._open_multiplexed(owner.address, method, frame)
+                try:
+                    async with asyncio.timeout(timeout_s):
+                        return await stream.read()
+                except TimeoutError as error:
+                    raise self._timeout_error(owner.address) from error
+                finally:
+                    stream.close()
+        return await self.call_on(channel, owner.address, method, request(owner.relay), timeout_s)
+
+    async def owner_of(self, topic: str, unreachable: str = "", must_exist: bool = False) -> Owner:
         """Look up the topic's owner, without retrying.
 
         Raises OperationTimeout if the lookup takes too long, ConnectionFailed if no broker is
@@ -406,7 +430,7 @@ class Connections:
         """
         try:
             async with asyncio.timeout(self.settings.attempt_timeout_s):
-                via, reply = await self._find_owner(topic, unreachable)
+                via, reply = await self._find_owner(topic, unreachable, must_exist)
         except TimeoutError as error:
             raise self._timeout_error() from error
         if reply.partitions:
@@ -681,6 +705,11 @@ class Connections:
             return await self._open_at(address, method, frame)
         header = await header_of(self.settings.authentication)
         channel = await self.reach(address)
+        opening = pb.OpenStream(
+            method=method.removeprefix(SERVICE), request_id=self._request_id(method)
+        )
+        if self.settings.acts_for_callers:
+            opening.authorization, header = header, ""
         presented = header, self._channels.certificate_of(channel)
 
         def begin(**more: Any) -> Any:
@@ -690,15 +719,9 @@ class Connections:
             call = self._start_call(channel, address, begin, self._metadata(MULTIPLEX, header))
             return Stream(call, address, channel)
 
-        stream = self._multiplexed.open(
-            address,
-            presented,
-            start_call,
-            method.removeprefix(SERVICE),
-            self._request_id(method),
-            frame,
-        )
-        self._renewals.follow(address, stream.substream, presented)
+        stream = self._multiplexed.open(address, presented, start_call, opening, frame)
+        if method in (PRODUCE, CONSUME):
+            self._renewals.follow(address, stream.substream, presented)
         return stream
 
     async def _open_at(self, address: str, method: str, frame: bytes) -> Stream:

@@ -1,7 +1,8 @@
 """Lets the producers and consumers of one broker share a Multiplex call.
 
 The broker authenticates each stream with the credentials of its call. After the credentials have
-changed, new streams therefore use a new call. A call ends with its last stream.
+changed, new streams therefore use a new call. A call ends with its last stream, unless it is kept
+open for further requests.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from magnetar.links.keep_alive import watching
 from magnetar.links.renewals import Presented
 from magnetar.links.stream import LinkLost, Stream
 from magnetar.runtime.clock import Clock
+from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import to_exception
 from magnetar.wire.frames import decode_multiplex
 from magnetar.wire.multiplex import MAX_STREAMS, Multiplexer, Substream
@@ -93,13 +95,12 @@ class _Call:
             and self._last_stream_id < MAX_STREAM_ID
         )
 
-    def open(self, method: str, request_id: str, first_frame: bytes) -> MultiplexedStream:
+    def open(self, opening: pb.OpenStream, first_frame: bytes) -> MultiplexedStream:
         self._last_stream_id += 1
         substream = self._multiplexer.add(self._last_stream_id)
         substream.add_done_callback(self._end_if_unused)
-        self._multiplexer.next_frame().open.add(
-            stream_id=substream.stream_id, method=method, request_id=request_id
-        )
+        opening.stream_id = substream.stream_id
+        self._multiplexer.next_frame().open.append(opening)
         substream.put(first_frame)
         return MultiplexedStream(self, substream)
 
@@ -117,7 +118,7 @@ class _Call:
                 task.cancel()
 
     def _end_if_unused(self, _substream: Substream) -> None:
-        if not self._multiplexer.streams:
+        if not self._multiplexer.streams and not self._calls.keeps(self):
             self.end(LinkLost(f"{self.stream.address}: the stream has ended"))
 
     def _start(self, work: Coroutine[Any, Any, NoReturn]) -> None:
@@ -178,7 +179,8 @@ class _Call:
 class MultiplexedCalls:
     """The Multiplex calls of one client."""
 
-    def __init__(self, clock: Clock, keep_alive_ms: int) -> None:
+    def __init__(self, clock: Clock, keep_alive_ms: int, *, keep_open: bool = False) -> None:
+        self._keep_open = keep_open
         self.clock = clock
         self.keep_alive_ms = keep_alive_ms
         self.addresses: set[str] = set()
@@ -191,15 +193,19 @@ class MultiplexedCalls:
         address: str,
         presented: Presented,
         start_call: Callable[[], Stream],
-        method: str,
-        request_id: str,
+        opening: pb.OpenStream,
         first_frame: bytes,
     ) -> MultiplexedStream:
         """Open a stream. If no call to the address can take it, use `start_call` for a new one."""
         call = self._newest.get(address)
         if call is None or call.presented != presented or not call.accepts_streams:
             call = self._newest[address] = _Call(self, start_call(), presented)
-        return call.open(method, request_id, first_frame)
+        return call.open(opening, first_frame)
+
+    def keeps(self, call: _Call) -> bool:
+        """Return whether a call without streams stays open."""
+        is_newest = self._newest.get(call.stream.address) is call
+        return self._keep_open and is_newest and call.accepts_streams
 
     def ended(self, call: _Call) -> None:
         if self._newest.get(call.stream.address) is call:

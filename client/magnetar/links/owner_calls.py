@@ -33,19 +33,21 @@ class OwnerCalls:
         *,
         call_timeout_s: float,
         retry_timeout_s: float,
+        must_exist: bool = False,
     ) -> Reply:
         """Send a request with retries, and return the response as parsed by the function `read`.
 
         `call_timeout_s` limits each attempt. An error that is not retryable is raised at once. When
         `retry_timeout_s` has passed, the last retryable error is raised, and the request may or may
-        not have taken effect.
+        not have taken effect. With `must_exist`, the lookup does not create a missing topic.
         """
 
         async def with_retries() -> Reply:
             attempts = self._connections.attempts_for(retry_timeout_s)
             while True:
                 try:
-                    return read(await self._call_once(method, request, call_timeout_s))
+                    owner = await self._find(must_exist)
+                    return read(await self._call_once(owner, method, request, call_timeout_s))
                 except RETRYABLE as error:
                     if says_out_of_date(error):  # they expired while the call waited at the broker
                         attempts = self._connections.attempts_for(retry_timeout_s)
@@ -69,9 +71,8 @@ class OwnerCalls:
         finally:
             stream.close()
 
-    async def _call_once(self, method: str, request: Open, call_timeout_s: float) -> bytes:
-        connections = self._connections
-        owner, cluster = await self._find(), self._cluster
+    async def _call_once(self, owner: Owner, method: str, request: Open, timeout_s: float) -> bytes:
+        connections, cluster = self._connections, self._cluster
         try:
             async with asyncio.timeout(connections.settings.attempt_timeout_s):
                 channel = await connections.reach(owner.address)
@@ -79,13 +80,13 @@ class OwnerCalls:
             raise OperationTimeout(f"no response from {owner.address}") from error
         if cluster != connections.sites.cluster_of(self.topic):
             raise NotOwner(f"{self.topic} has moved to another site")
-        return await connections.call_on(
-            channel, owner.address, SERVICE + method, request(owner.relay), call_timeout_s
-        )
+        return await connections.call_owner(channel, owner, SERVICE + method, request, timeout_s)
 
-    async def _find(self) -> Owner:
+    async def _find(self, must_exist: bool = False) -> Owner:
         if self._owner is None:
-            self._owner = await self._connections.owner_of(self.topic, self._unreachable)
+            self._owner = await self._connections.owner_of(
+                self.topic, self._unreachable, must_exist
+            )
             self._unreachable, self._cluster = "", self._connections.sites.cluster_of(self.topic)
         return self._owner
 

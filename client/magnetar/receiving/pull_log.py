@@ -12,10 +12,16 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from magnetar.entry import parse_prefix
-from magnetar.errors import ConsumerBusy, InvalidArgument, SubscriptionNotFound, Unauthorized
+from magnetar.errors import (
+    ConsumerBusy,
+    InvalidArgument,
+    SubscriptionNotFound,
+    TopicNotFound,
+    Unauthorized,
+)
 from magnetar.links.connection import Connections
 from magnetar.links.owner_calls import OwnerCalls
-from magnetar.message import Message, ReceivedEntry, cluster_of, epoch_of
+from magnetar.message import Message, ReceivedEntry, appended_ms_of, cluster_of, epoch_of
 from magnetar.message_id import MessageId
 from magnetar.receiving.acknowledgements import cumulative_position, position_of
 from magnetar.receiving.consumer_options import ConsumerOptions
@@ -171,7 +177,7 @@ class PullLog:
         return [message for one in reply.deliveries for message in self._messages(one, cluster)]
 
     def _messages(self, delivery: pb.Delivery, cluster: int) -> Iterable[Message]:
-        _, client_part = parse_prefix(memoryview(delivery.entry))
+        prefix, client_part = parse_prefix(memoryview(delivery.entry))
         view, indexes = parse_delivery(
             client_part,
             Delivered(
@@ -196,6 +202,7 @@ class PullLog:
             cluster=cluster,
             schema=self._options.schema,
         )
+        entry.appended_ms = prefix.append_time_ms
         return [Message(entry, index) for index in indexes]
 
     async def settle(self, settlement: Settlement) -> None:
@@ -210,11 +217,12 @@ class PullLog:
                 _settled,
                 call_timeout_s=SLACK_S,
                 retry_timeout_s=self._connections.settings.operation_timeout_s,
+                must_exist=True,
             )
-        except SubscriptionNotFound:
+        except (SubscriptionNotFound, TopicNotFound) as error:
             # After a site switch, the subscription does not exist until the next pull.
             if self._pulled_at in (None, self._connections.sites.cluster_of(self._topic.full)):
-                raise
+                raise SubscriptionNotFound(str(error)) from None
 
     def _settle_request(self, settlement: Settlement, relay: bool) -> bytes:
         """Build the Settle request.
@@ -239,6 +247,7 @@ class PullLog:
         )
         if (last := settlement.cumulative) is not None and cluster_of(last) == cluster:
             request.cumulative.CopyFrom(cumulative_position(last))
+            request.cumulative.append_time_ms = appended_ms_of(last)
         for delay_ms, failed in settlement.negative.items():
             request.negative.add(
                 positions=positions(failed), delay_ms=delay_ms, reason=settlement.reason
@@ -264,15 +273,19 @@ def positions_of(message_ids: Iterable[MessageId]) -> list[pb.Position]:
 
     An id with a negative batch index stands for the whole entry.
     """
-    bits: dict[tuple[tuple[int, int], int | None], int | None] = {}
+    bits: dict[tuple[tuple[int, int], int | None, int], int | None] = {}
     for one in message_ids:
-        key = ((one.ledger_id, one.entry_id), epoch_of(one))
+        key = ((one.ledger_id, one.entry_id), epoch_of(one), appended_ms_of(one))
         before = bits.get(key, 0)
         if one.batch_index < 0 or before is None:
             bits[key] = None
         else:
             bits[key] = before | 1 << one.batch_index
-    return [position_of(entry, mask, epoch) for (entry, epoch), mask in bits.items()]
+    positions = []
+    for (entry, epoch, appended_ms), mask in bits.items():
+        positions.append(position_of(entry, mask, epoch))
+        positions[-1].append_time_ms = appended_ms
+    return positions
 
 
 def _reply_of(frame: bytes) -> pb.ReceiveReply:

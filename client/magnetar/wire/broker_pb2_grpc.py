@@ -123,7 +123,7 @@ class BrokerServicer:
         raise NotImplementedError('Method not implemented!')
 
     def Multiplex(self, request_iterator, context):
-        """Carries many Produce and Consume streams in one call. Requires the feature "multiplex".
+        """Carries many streams and pull requests in one call. Requires the feature "multiplex".
         When the client stops sending, all the streams are cancelled.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)

@@ -8,6 +8,8 @@ from magnetar.errors import InvalidArgument
 from magnetar.identity import MAX_TOKEN_CHARACTERS
 
 MAX_FRAME_BYTES: Final = 64 << 20
+MAX_METADATA_BYTES: Final = 4 * MAX_TOKEN_CHARACTERS
+"""Brokers forward a token's roles as JSON, which can be larger than the token."""
 KEEPALIVE_TIME_MS: Final = 3_000
 KEEPALIVE_TIMEOUT_MS: Final = 3_000
 PING_TIMEOUT_MS: Final = 10_000
@@ -60,9 +62,8 @@ def through_proxy(proxy: str) -> ChannelOptions:
 SERVER_OPTIONS: Final[ChannelOptions] = (
     *_COMMON,
     ("grpc.so_reuseport", 0),
-    # Brokers forward a token's roles as JSON, which can be larger than the token.
-    ("grpc.max_metadata_size", 4 * MAX_TOKEN_CHARACTERS),
-    ("grpc.absolute_max_metadata_size", 4 * MAX_TOKEN_CHARACTERS + 1),
+    ("grpc.max_metadata_size", MAX_METADATA_BYTES),
+    ("grpc.absolute_max_metadata_size", MAX_METADATA_BYTES + 1),
     # Clients ping to detect a silent broker, more often than gRPC allows by default.
     ("grpc.http2.min_ping_interval_without_data_ms", KEEPALIVE_TIME_MS // 3),
     ("grpc.http2.max_ping_strikes", 0),

@@ -116,7 +116,9 @@ async def test_every_rpc(node: BrokerNode) -> None:
 async def test_every_multiplexed_stream(node: BrokerNode) -> None:
     service = broker_pb2.DESCRIPTOR.services_by_name["Broker"]
     async with grpc.aio.insecure_channel(str(node.address)) as channel:
-        for name, role, tenant in product(("Produce", "Consume"), ROLES, ("shop", "other")):
+        for name, role, tenant in product(
+            ("Produce", "Consume", "Receive", "Settle"), ROLES, ("shop", "other")
+        ):
             method, payloads = service.methods_by_name[name], []
             call = channel.stream_stream(MULTIPLEX)(metadata=(*headers(role).items(),))
             await call.write(opening(1, request_of(method, tenant), name))

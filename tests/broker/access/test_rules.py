@@ -12,7 +12,7 @@ from broker.http.rest.routes import ROUTES
 from broker.rpc.operations import OPERATIONS
 from magnetar.enums import AccessControlMode
 from magnetar.errors import Unauthorized
-from magnetar.wire import admin_pb2, broker_pb2
+from magnetar.wire import admin_pb2, broker_pb2, messaging_pb2
 from metadata.embedded.store import EmbeddedStore
 from metadata.tenants import (
     Grant,
@@ -30,6 +30,7 @@ def test_every_call_and_route_has_a_rule() -> None:
     services = [
         *broker_pb2.DESCRIPTOR.services_by_name.values(),
         *admin_pb2.DESCRIPTOR.services_by_name.values(),
+        *messaging_pb2.DESCRIPTOR.services_by_name.values(),
     ]
     methods = {method.name for service in services for method in service.methods}
     routes = {route.operation for routes in ROUTES.values() for route in routes}

@@ -4,6 +4,7 @@ from tests.lifecycle.steps import (  # noqa: F401
     backlogs,
     consuming,
     credentials,
+    gateway,
     inspecting,
     operating,
     publishing,

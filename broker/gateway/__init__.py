@@ -1,0 +1,15 @@
+"""Publishes to and consumes from any topic, for clients that know only one broker.
+
+    gRPC `Messaging`, HTTP, console ─▶ Gateway ─ Multiplex call ─▶ the topic's owner
+
+The gateway keeps nothing that a client depends on. Leases and deduplication are at the topic's
+owner, so a client may send each request to another broker.
+
+Modules, in reading order:
+
+- `values`: the requests and results, independent of any protocol.
+- `gateway`: limits, times out and authorizes requests.
+- `producers`: one producer per topic, shared by all callers.
+- `consumers`: pull consumers that act on behalf of each caller.
+- `ack_ids`: the text that identifies a delivery.
+"""

@@ -1,0 +1,64 @@
+"""Ack ids, which tell any broker how to settle a delivery.
+
+An ack id holds the message's position and append time, the subscription's seek epoch, and the name
+of the consumer that has the lease. Its checksum also covers the cluster, the topic and the
+subscription. Ledger ids repeat in other clusters and after a restore, so a position alone could
+acknowledge another message.
+"""
+
+from __future__ import annotations
+
+import struct
+from base64 import b64decode, urlsafe_b64encode
+from typing import Final
+
+from crc32c import crc32c
+
+from magnetar.abridge import quoted
+from magnetar.errors import InvalidArgument
+from magnetar.message import appended_ms_of, delivered_id, epoch_of
+from magnetar.message_id import MessageId, stored_id
+from magnetar.topic import TopicName
+
+_VERSION: Final = 1
+_POSITION: Final = struct.Struct(">BiqqiQq")
+_CHECKSUM_BYTES: Final = 4
+
+
+class AckIds:
+    """Encodes and decodes the ack ids of one subscription."""
+
+    def __init__(self, cluster_id: str, topic: TopicName, subscription: str) -> None:
+        self._seed = crc32c(f"{cluster_id}\0{topic.base.full}\0{subscription}\0".encode())
+
+    def encode(self, consumer_name: str, message_id: MessageId) -> str:
+        body = _POSITION.pack(
+            _VERSION,
+            message_id.partition,
+            message_id.ledger_id,
+            message_id.entry_id,
+            message_id.batch_index,
+            epoch_of(message_id) or 0,
+            appended_ms_of(message_id),
+        )
+        body += consumer_name.encode()
+        return urlsafe_b64encode(body + self._checksum(body)).decode().rstrip("=")
+
+    def decode(self, ack_id: str) -> tuple[str, MessageId]:
+        """Return the consumer name and the message id. Raises InvalidArgument."""
+        try:
+            data = b64decode(ack_id + "=" * (-len(ack_id) % 4), b"-_", validate=True)
+            body = data[:-_CHECKSUM_BYTES]
+            version, *position, epoch, appended_ms = _POSITION.unpack_from(body)
+            if version == _VERSION and data[-_CHECKSUM_BYTES:] == self._checksum(body):
+                message_id = delivered_id(stored_id(MessageId(*position)), epoch, appended_ms)
+                return body[_POSITION.size :].decode(), message_id
+        except (ValueError, struct.error):
+            pass
+        raise InvalidArgument(
+            f"{quoted(ack_id)} is not an ack id of this topic and subscription in this cluster;"
+            " send the ack id of a received message, not its message id"
+        )
+
+    def _checksum(self, body: bytes) -> bytes:
+        return crc32c(body, self._seed).to_bytes(_CHECKSUM_BYTES)

@@ -1,0 +1,209 @@
+"""The entry point for requests that any broker serves, shared by all protocol handlers."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager, suppress
+
+from broker.access.context import acting_as
+from broker.access.rules import CONSUME, PRODUCE, Resource
+from broker.api import NotServing, Principal
+from broker.broker import Broker
+from broker.gateway.consumers import Consumers
+from broker.gateway.producers import Producers
+from broker.gateway.values import (
+    DEFAULT_REDELIVERY_DELAY_MS,
+    MAX_UINT32,
+    Overloaded,
+    Publication,
+    Published,
+    Received,
+    Reception,
+)
+from broker.selector.message_filter import parse_filter
+from broker.state.subscription_name import check_name
+from broker.subscriptions.subscription_options import dead_letter_name
+from magnetar.argument_range import check_range
+from magnetar.client import Client
+from magnetar.concurrency.waiters import Waiters
+from magnetar.dead_letter import short_reason
+from magnetar.errors import NotOwner, OperationTimeout
+from magnetar.links.connection import Connections
+from magnetar.message_id import MessageId
+from magnetar.receiving.pull_log import Settlement
+from magnetar.topic import TopicName
+
+
+class Gateway:
+    """Limits, times out and authorizes requests for topics that any broker may own.
+
+    `new_client` returns a client with the broker's own permissions. `connections` acts on behalf of
+    the current task's principal.
+    """
+
+    def __init__(
+        self,
+        broker: Broker,
+        cluster_id: str,
+        new_client: Callable[[], Client],
+        connections: Connections,
+    ) -> None:
+        self.broker = broker
+        self.limits = broker.settings.gateway
+        self.producers = Producers(new_client, broker.clock, self.limits)
+        self.consumers = Consumers(connections, cluster_id, self.limits.max_consumers)
+        self._requests: set[GatewayRequest] = set()
+        self._request_ended = Waiters()
+        self._stopping = False
+        self.requests_total = self.failed_requests_total = 0
+
+    @asynccontextmanager
+    async def request(
+        self, principal: Principal, operation: str, topic: str, subscription: str = ""
+    ) -> AsyncIterator[GatewayRequest]:
+        """Authorize a request, and yield the object that runs it.
+
+        `operation` is PRODUCE or CONSUME. The body of the `async with` counts towards the timeout,
+        so a handler can read the rest of its request there.
+
+        Raises:
+            Overloaded: Too many requests are in progress, counted over all protocols.
+            NotServing: This broker is starting or stopping.
+            Unauthorized: The principal may not do the operation.
+            OperationTimeout: The request took too long, and its outcome is unknown.
+        """
+        self.requests_total += 1
+        try:
+            self._check_accepting()
+            async with asyncio.timeout(self.limits.timeout_s) as timeout:
+                name = TopicName.parse(topic)
+                request = GatewayRequest(self, principal, operation, name, subscription, timeout)
+                self._requests.add(request)
+                try:
+                    await self.broker.permit(principal, operation, request.resource)
+                    yield request
+                finally:
+                    self._requests.remove(request)
+                    self._request_ended.wake()
+        except Exception as error:
+            self.failed_requests_total += 1
+            if not isinstance(error, TimeoutError):
+                raise
+            raise OperationTimeout(
+                "this broker is stopping; the request may have taken effect; retry elsewhere"
+                if self._stopping
+                else f"the request for {topic} took over {self.limits.timeout_s:g} s (setting"
+                " gateway.timeout_s); it may still take effect; retry"
+            ) from None
+
+    def _check_accepting(self) -> None:
+        if self._stopping or not self.broker.serving:
+            raise NotServing("this broker is starting or stopping; retry, or use another broker")
+        if len(self._requests) >= self.limits.max_requests:
+            raise Overloaded(
+                f"limit of requests reached ({self.limits.max_requests:,} per broker; setting"
+                " gateway.max_requests); retry later, or use another broker"
+            )
+
+    async def close(self, *, gracefully: bool) -> None:
+        """Refuse new requests and end the long polls. Give other requests a moment to finish."""
+        self._stopping = True
+        for request in self._requests:
+            grace_s = self.limits.stop_timeout_s if gracefully and not request.is_polling else 0
+            request.time_out_after(grace_s)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(2 * self.limits.stop_timeout_s):
+                while self._requests:
+                    await self._request_ended.wait()
+        await self.producers.close()
+        await self.consumers.close()
+
+
+class GatewayRequest:
+    """One authorized request. Its methods raise the errors of the SDK's producer and puller."""
+
+    def __init__(
+        self,
+        gateway: Gateway,
+        principal: Principal,
+        operation: str,
+        topic: TopicName,
+        subscription: str,
+        timeout: asyncio.Timeout,
+    ) -> None:
+        self._gateway = gateway
+        self._broker = gateway.broker
+        self._principal = principal
+        self._operation = operation
+        self._topic = topic
+        self._subscription = subscription
+        self._timeout = timeout
+        self.resource = Resource.of(topic, subscription)
+        self.is_polling = False
+
+    def time_out_after(self, seconds: float) -> None:
+        if not self._timeout.expired():
+            self._timeout.reschedule(asyncio.get_running_loop().time() + seconds)
+
+    async def publish(self, publication: Publication) -> list[Published]:
+        """Publish messages in their order, and wait until all are durable."""
+        assert self._operation == PRODUCE
+        if standby := await self._broker.standby(self._topic.full):
+            raise NotOwner(f"{self._topic.full}: {standby}")
+        policies = await self._broker.resolver.resolve(self._topic)
+        return await self._gateway.producers.publish(self._topic, policies, publication)
+
+    async def receive(
+        self, wanted: Reception, is_gone: Callable[[], bool] = lambda: False
+    ) -> Received:
+        """Lease messages. `is_gone` returns whether the client has disconnected meanwhile."""
+        assert self._operation == CONSUME
+        # The owner checks these too, but only after the lookup has created a missing topic.
+        check_name("a subscription name", self._subscription)
+        parse_filter(wanted.tags, wanted.filter)
+        self._check_lease(wanted.lease_ms)
+        if wanted.dead_letter_topic:
+            target = Resource.of(dead_letter_name(wanted.dead_letter_topic))
+            await self._broker.permit(self._principal, PRODUCE, target)
+        self.is_polling = wanted.wait_ms > 0
+        self.time_out_after(self._gateway.limits.timeout_s + wanted.wait_ms / 1000)
+        with acting_as(self._principal):
+            return await self._broker.while_permitted(
+                self._principal,
+                CONSUME,
+                self.resource,
+                self._gateway.consumers.receive(self._topic, self._subscription, wanted, is_gone),
+            )
+
+    async def acknowledge(self, ack_ids: Sequence[str]) -> None:
+        """Acknowledge messages, and wait until this is durable."""
+        await self._settle(ack_ids, lambda ids: Settlement(acknowledge=ids))
+
+    async def negative_acknowledge(
+        self, ack_ids: Sequence[str], delay_ms: int | None, reason: str
+    ) -> None:
+        """Count a failure for messages that are still leased, and redeliver them after a delay."""
+        delay = DEFAULT_REDELIVERY_DELAY_MS if delay_ms is None else delay_ms
+        check_range("the delay in milliseconds", delay, 0, MAX_UINT32)
+        await self._settle(
+            ack_ids, lambda ids: Settlement(negative={delay: ids}, reason=short_reason(reason))
+        )
+
+    async def extend_lease(self, ack_ids: Sequence[str], lease_ms: int) -> None:
+        """Restart the leases of messages. A lease of 0 means the default."""
+        self._check_lease(lease_ms)
+        await self._settle(ack_ids, lambda ids: Settlement(extend=ids, lease_ms=lease_ms))
+
+    def _check_lease(self, lease_ms: int) -> None:
+        max_ms = round(self._broker.settings.limits.pull.longest_lease_s * 1000)
+        check_range("the lease in milliseconds", lease_ms, 0, max_ms)
+
+    async def _settle(
+        self, ack_ids: Sequence[str], settlement_of: Callable[[list[MessageId]], Settlement]
+    ) -> None:
+        assert self._operation == CONSUME
+        with acting_as(self._principal):
+            await self._gateway.consumers.settle(
+                self._topic, self._subscription, ack_ids, settlement_of
+            )
