@@ -492,8 +492,14 @@ class ConsumerLink(KeptLink):
     async def _read(self, stream: Stream) -> NoReturn:
         while True:
             frame = await stream.read()
-            self._offer.withdraw()
             deliveries = decode_deliveries(frame)
+            # The offer has the first messages of the queue, so new ones at its end leave it valid.
+            if (
+                not deliveries
+                or self.on_ready
+                or not all(map(self._queue.only_appends, deliveries))
+            ):
+                self._offer.withdraw()
             if deliveries is None:
                 reply = _parsed(frame)
                 deliveries = [
@@ -529,6 +535,7 @@ class ConsumerLink(KeptLink):
         try:
             self._queue.add(delivered, self._skip_through())
         except InvalidFrame as error:
+            self._offer.withdraw()
             position = (delivered.ledger_id, delivered.entry_id)
             reported = self._damaged.get(position)
             if reported is None:

@@ -1,9 +1,9 @@
 """Lets other threads receive prefetched messages without a round trip to the event loop.
 
 The consumer offers its next messages in a deque, but also keeps them in its receive queue. Before
-the queue changes, the consumer withdraws the offer: it empties the deque, and dequeues the messages
-that were taken. A message that was only offered therefore counts as prefetched, and a seek, a lost
-connection or a close treats it like any other.
+the queue changes, other than by growing at its end, the consumer withdraws the offer: it empties
+the deque, and dequeues the messages that were taken. A message that was only offered therefore
+counts as prefetched, and a seek, a lost connection or a close treats it like any other.
 """
 
 from __future__ import annotations

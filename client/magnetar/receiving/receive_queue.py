@@ -199,6 +199,14 @@ class ReceiveQueue:
             self._last_suspects = entry
             self.on_suspects()
 
+    def only_appends(self, delivered: Delivered) -> bool:
+        """Return whether `add` would neither change nor depend on the messages that are queued."""
+        return (
+            delivered.epoch == self.epoch
+            and not delivered.suspects
+            and (delivered.ledger_id, delivered.entry_id) not in self._held
+        )
+
     def _append(self, entry: ReceivedEntry) -> None:
         self._entries.append(entry)
         self.count += len(entry.indexes)
