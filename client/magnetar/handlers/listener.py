@@ -303,6 +303,7 @@ class Listener:
             return
         if task.cancelled():
             failure: str | None = "the handler was cancelled"
+            _log.warning("%s: the handler of %s was cancelled", self.name, call.message.message_id)
         elif (error := task.exception()) is not None:
             failure = failure_text(error)
             _log.warning(

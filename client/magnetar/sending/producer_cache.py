@@ -45,7 +45,7 @@ class ProducerCache:
         If the message with the ticket `after` has failed by then, raise its error instead.
         """
         while True:
-            producer = await self._producer(topic)
+            producer = await self.producer(topic)
             if after is not None and after.error is not None:
                 raise after.error
             try:
@@ -68,7 +68,8 @@ class ProducerCache:
         while self._closing:
             await asyncio.wait(self._closing)
 
-    async def _producer(self, topic: str) -> AnyProducer:
+    async def producer(self, topic: str) -> AnyProducer:
+        """Return the topic's producer, opening it if necessary."""
         if (known := self._known(topic)) is not None:
             return known
         lock = self._opening.setdefault(topic, asyncio.Lock())

@@ -11,7 +11,13 @@ from itertools import count
 from typing import Any, Final, Generic, NamedTuple
 
 from magnetar.client import Client
-from magnetar.errors import InvalidArgument, MagnetarError, TopicNotFound, Unauthorized
+from magnetar.errors import (
+    InvalidArgument,
+    MagnetarError,
+    MessageTooLarge,
+    TopicNotFound,
+    Unauthorized,
+)
 from magnetar.message import Message
 from magnetar.runtime.clock import SystemClock
 from magnetar.schema import Schema, Value, encoded, schema_for_instances
@@ -54,6 +60,9 @@ class Encoded(NamedTuple):
     payload: bytes
     options: Options
 
+
+Failure = tuple[str, MagnetarError]
+"""The topic of an output that has failed, and its error."""
 
 _CLOCK: Final = SystemClock()  # never read, because outputs have no delay
 _log = logging.getLogger(__name__)
@@ -128,21 +137,40 @@ class Publisher:
         """
         backoff = self._connections.backoff()
         for attempt in count():
-            outputs, error = await self._attempt(source, outputs)
-            if error is None:
+            failure = await self._check(outputs) if len(outputs) > 1 else None
+            if failure is None:
+                outputs, failure = await self._attempt(source, outputs)
+            if failure is None:
                 return
-            routed = outputs[0].topic != default_topic
+            topic, error = failure
+            routed = topic != default_topic
             if isinstance(error, InvalidArgument) or (
                 routed and isinstance(error, TopicNotFound | Unauthorized)
             ):
                 raise error
             if attempt % ATTEMPTS_PER_WARNING == 0:
-                _log.warning("cannot publish a result to %s; retrying: %s", outputs[0].topic, error)
+                _log.warning("cannot publish a result to %s; retrying: %s", topic, error)
             await self._connections.clock.sleep(backoff.next_s())
+
+    async def _check(self, outputs: list[Encoded]) -> Failure | None:
+        """Find an output that cannot be sent. Otherwise each retry would repeat those before it."""
+        sizes: dict[str, int] = {}
+        for topic, payload, options in outputs:
+            sizes[topic] = max(sizes.get(topic, 0), len(payload) + options.size_bytes)
+        for topic, size in sizes.items():
+            try:
+                max_bytes = (await self._producers.producer(topic)).max_message_size_bytes
+            except MagnetarError as error:
+                return topic, error
+            if size > max_bytes:
+                return topic, MessageTooLarge(
+                    f"a result is too large: {size} bytes; {topic} allows {max_bytes}"
+                )
+        return None
 
     async def _attempt(
         self, source: Message, outputs: list[Encoded]
-    ) -> tuple[list[Encoded], MagnetarError | None]:
+    ) -> tuple[list[Encoded], Failure | None]:
         """Return the outputs that have failed or were not sent, and the error of the first."""
         tickets: list[Ticket] = []
         last: dict[tuple[str, str | None], Ticket] = {}
@@ -168,4 +196,4 @@ class Publisher:
             except MagnetarError as error:
                 errors[index] = error
         left = [one for index, one in enumerate(outputs) if index in errors or index > len(tickets)]
-        return left, errors[min(errors)] if errors else None
+        return left, (left[0].topic, errors[min(errors)]) if errors else None

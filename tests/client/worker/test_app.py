@@ -279,6 +279,8 @@ def test_an_input_waits_until_its_output_can_be_stored(url, client, topic, caplo
         (lambda _: iter([b"first", Output(b"", topic="a b")]), "InvalidTopicName"),
         (lambda _: iter([b"first", Output(b"", tag="a b")]), "not a valid tag"),
         (lambda _: bytes(6 << 20), "MessageTooLarge"),
+        (lambda _: iter([b"first", bytes(6 << 20)]), "MessageTooLarge"),
+        (lambda _: iter([b"first", Output(b"", topic="public/missing/t")]), "TopicNotFound"),
     ],
 )
 def test_an_invalid_result_fails_its_input(url, client, topic, function, reason, monkeypatch):
