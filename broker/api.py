@@ -397,6 +397,8 @@ class PullRequest:
     lease_s: float
     subscribe_only: bool = False
     """If true, the call only creates a missing subscription, and returns no messages."""
+    lease_id: int = 0
+    """Labels the new leases, if several clients share the consumer name."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -428,6 +430,8 @@ class Settlement:
     """
     append_times_ms: Mapping[tuple[int, int], int] = field(default_factory=dict)
     """When the entries to acknowledge were stored, if the client knows, by ledger and entry id."""
+    lease_id: int = 0
+    """If not 0, only leases with this `PullRequest.lease_id` fail or are extended."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -146,7 +146,8 @@ class GatewayLimits:
         256 * MIB,
         KIB,
         64 * GIB,
-        "Maximum bytes per broker that wait to be stored. One topic may use an eighth.",
+        "Maximum bytes per broker that wait to be stored, of which one topic may use an eighth. The"
+        " same limit applies to the HTTP bodies that are being read.",
     )
     max_producers: int = setting(
         1_024, 1, 100_000, "Maximum number of open producers: one per topic and producer name."

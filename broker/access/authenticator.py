@@ -174,5 +174,6 @@ class Authenticator:
             return Unauthorized(f"these credentials are unknown; this cluster accepts {accepted}")
         return Unauthorized(
             f"authentication is required; this cluster accepts {accepted}: give the client"
-            " authentication=..., or set a variable such as MAGNETAR_TOKEN or MAGNETAR_TOKEN_FILE"
+            " authentication=..., or set a variable such as MAGNETAR_TOKEN or MAGNETAR_TOKEN_FILE;"
+            " without the SDK, send the header `Authorization: Bearer TOKEN`"
         )

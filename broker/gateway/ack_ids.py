@@ -1,7 +1,7 @@
 """Ack ids, which tell any broker how to settle a delivery.
 
-An ack id holds the message's position and append time, the subscription's seek epoch, and the name
-of the consumer that has the lease. Its checksum also covers the cluster, the topic and the
+An ack id holds the message's position and append time, the subscription's seek epoch, and the
+holder of the lease. Its checksum also covers the cluster, the topic and the
 subscription. Ledger ids repeat in other clusters and after a restore, so a position alone could
 acknowledge another message.
 """
@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import struct
 from base64 import b64decode, urlsafe_b64encode
-from typing import Final
+from typing import Final, NamedTuple
 
 from crc32c import crc32c
 
@@ -21,8 +21,15 @@ from magnetar.message_id import MessageId, stored_id
 from magnetar.topic import TopicName
 
 _VERSION: Final = 1
-_POSITION: Final = struct.Struct(">BiqqiQq")
+_POSITION: Final = struct.Struct(">BiqqiQqI")
 _CHECKSUM_BYTES: Final = 4
+
+
+class LeaseHolder(NamedTuple):
+    """One receive request. Callers share consumer names, so each request has its own lease id."""
+
+    consumer_name: str
+    lease_id: int
 
 
 class AckIds:
@@ -31,7 +38,7 @@ class AckIds:
     def __init__(self, cluster_id: str, topic: TopicName, subscription: str) -> None:
         self._seed = crc32c(f"{cluster_id}\0{topic.base.full}\0{subscription}\0".encode())
 
-    def encode(self, consumer_name: str, message_id: MessageId) -> str:
+    def encode(self, holder: LeaseHolder, message_id: MessageId) -> str:
         body = _POSITION.pack(
             _VERSION,
             message_id.partition,
@@ -40,19 +47,20 @@ class AckIds:
             message_id.batch_index,
             epoch_of(message_id) or 0,
             appended_ms_of(message_id),
+            holder.lease_id,
         )
-        body += consumer_name.encode()
+        body += holder.consumer_name.encode()
         return urlsafe_b64encode(body + self._checksum(body)).decode().rstrip("=")
 
-    def decode(self, ack_id: str) -> tuple[str, MessageId]:
-        """Return the consumer name and the message id. Raises InvalidArgument."""
+    def decode(self, ack_id: str) -> tuple[LeaseHolder, MessageId]:
+        """Return the holder of the lease and the message id. Raises InvalidArgument."""
         try:
             data = b64decode(ack_id + "=" * (-len(ack_id) % 4), b"-_", validate=True)
             body = data[:-_CHECKSUM_BYTES]
-            version, *position, epoch, appended_ms = _POSITION.unpack_from(body)
+            version, *position, epoch, appended_ms, lease_id = _POSITION.unpack_from(body)
             if version == _VERSION and data[-_CHECKSUM_BYTES:] == self._checksum(body):
                 message_id = delivered_id(stored_id(MessageId(*position)), epoch, appended_ms)
-                return body[_POSITION.size :].decode(), message_id
+                return LeaseHolder(body[_POSITION.size :].decode(), lease_id), message_id
         except (ValueError, struct.error):
             pass
         raise InvalidArgument(

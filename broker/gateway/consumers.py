@@ -11,9 +11,10 @@ from collections import OrderedDict
 from collections.abc import Callable, Hashable, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Final, Generic, TypeVar
 
-from broker.gateway.ack_ids import AckIds
+from broker.gateway.ack_ids import AckIds, LeaseHolder
 from broker.gateway.values import (
     DEFAULT_RECEIVE_BYTES,
     Received,
@@ -81,23 +82,31 @@ class Consumers:
         self, topic: TopicName, subscription: str, wanted: Reception, is_gone: Callable[[], bool]
     ) -> Received:
         """Lease messages. If `is_gone` says that the client has left, return them as unused."""
-        key = topic, subscription, replace(wanted, max_messages=0, max_bytes=0, wait_ms=0)
+        key = (
+            topic,
+            subscription,
+            replace(wanted, max_messages=0, max_bytes=0, wait_ms=0, lease_ms=0),
+        )
         max_bytes = wanted.max_bytes or DEFAULT_RECEIVE_BYTES
-        limits = wanted.max_messages or 1, wanted.wait_ms, max_bytes
+        count, lease_id = wanted.max_messages or 1, self._connections.random.randrange(1, 1 << 32)
         messages = None
         try:
             # The owner serves one consumer's requests in turn, so concurrent ones need their own.
             if (puller := self._pullers.take(key)) is not None:
-                # The topic or the subscription may have been deleted since the last request.
+                puller.set_lease(lease_id, wanted.lease_ms)
+                # Create what was deleted before this request, but not what is deleted during it.
                 with suppress(SubscriptionNotFound, TopicNotFound, InvalidArgument):
-                    messages = await puller.pull(*limits)
+                    messages = await puller.pull(count, 0, max_bytes)
             if puller is None or messages is None:
                 puller = await self._open(topic, subscription, wanted)
-                messages = await puller.pull(*limits)
+                puller.set_lease(lease_id, wanted.lease_ms)
+            if messages is None or (not messages and wanted.wait_ms):
+                messages = await puller.pull(count, wanted.wait_ms, max_bytes)
         except EndOfTopic:
             return Received(end_of_topic=True)
-        ack_ids = AckIds(self._cluster_id, topic, subscription)
-        kept = [] if is_gone() else _within(max_bytes, messages, puller.consumer_name, ack_ids)
+        holder = LeaseHolder(puller.consumer_name, lease_id)
+        ack_id_of = partial(AckIds(self._cluster_id, topic, subscription).encode, holder)
+        kept = [] if is_gone() else _within(max_bytes, messages, ack_id_of)
         if unused := messages[len(kept) :]:
             await puller.give_back(unused)
         self._pullers.put(key, puller)
@@ -110,20 +119,20 @@ class Consumers:
         ack_ids: Sequence[str],
         settlement_of: Callable[[list[MessageId]], Settlement],
     ) -> None:
-        """Send a settlement for each partition and consumer. If an id is invalid, send none."""
+        """Send a settlement for each partition and lease. If an id is invalid, send none."""
         check_count("ack ids", len(ack_ids))
         codec = AckIds(self._cluster_id, topic, subscription)
-        groups: dict[tuple[int, str], list[MessageId]] = {}
-        for consumer_name, message_id in map(codec.decode, ack_ids):
-            groups.setdefault((message_id.partition, consumer_name), []).append(message_id)
+        groups: dict[tuple[int, LeaseHolder], list[MessageId]] = {}
+        for holder, message_id in map(codec.decode, ack_ids):
+            groups.setdefault((message_id.partition, holder), []).append(message_id)
         await all_done(
             self._settle(
                 topic.base if partition < 0 else topic.base.with_partition(partition),
                 subscription,
-                consumer_name,
-                settlement_of(message_ids),
+                holder.consumer_name,
+                replace(settlement_of(message_ids), lease_id=holder.lease_id),
             )
-            for (partition, consumer_name), message_ids in groups.items()
+            for (partition, holder), message_ids in groups.items()
         )
 
     async def close(self) -> None:
@@ -149,9 +158,7 @@ class Consumers:
             deadline_s = connections.clock.monotonic_s() + connections.settings.operation_timeout_s
             return await connections.partitions_of(topic.full, deadline_s)
 
-        puller: PullConsumer = PullConsumer(
-            connections, topic, partitions, options, wanted.lease_ms
-        )
+        puller: PullConsumer = PullConsumer(connections, topic, partitions, options, 0)
         await puller.open(connections.clock.monotonic_s())
         return puller
 
@@ -171,7 +178,7 @@ class Consumers:
 
 
 def _within(
-    max_bytes: int, messages: Sequence[Message], consumer_name: str, ack_ids: AckIds
+    max_bytes: int, messages: Sequence[Message], ack_id_of: Callable[[MessageId], str]
 ) -> list[ReceivedMessage]:
     """Convert the first messages that fit, and at least one.
 
@@ -181,7 +188,7 @@ def _within(
     for message in messages:
         message_id = message.message_id
         one = ReceivedMessage(
-            ack_ids.encode(consumer_name, message_id),
+            ack_id_of(message_id),
             str(message_id),
             message.data,
             message.partition_key,

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager, suppress
+from typing import Final
 
 from broker.access.context import acting_as
 from broker.access.rules import CONSUME, PRODUCE, Resource
@@ -28,11 +29,13 @@ from magnetar.argument_range import check_range
 from magnetar.client import Client
 from magnetar.concurrency.waiters import Waiters
 from magnetar.dead_letter import short_reason
-from magnetar.errors import NotOwner, OperationTimeout
+from magnetar.errors import InvalidArgument, NotOwner, OperationTimeout
 from magnetar.links.connection import Connections
 from magnetar.message_id import MessageId
 from magnetar.receiving.pull_log import Settlement
 from magnetar.topic import TopicName
+
+DISCONNECT_CHECK_S: Final = 0.5
 
 
 class Gateway:
@@ -56,6 +59,7 @@ class Gateway:
         self._requests: set[GatewayRequest] = set()
         self._request_ended = Waiters()
         self._stopping = False
+        self._reading_bytes = 0
         self.requests_total = self.failed_requests_total = 0
 
     @asynccontextmanager
@@ -94,8 +98,23 @@ class Gateway:
                 "this broker is stopping; the request may have taken effect; retry elsewhere"
                 if self._stopping
                 else f"the request for {topic} took over {self.limits.timeout_s:g} s (setting"
-                " gateway.timeout_s); it may still take effect; retry"
+                " gateway.timeout_s), and may still take effect; check the topic's backlog quota,"
+                " publish rate and bookies with `magnetar doctor`, and retry"
             ) from None
+
+    @contextmanager
+    def reading(self, size_bytes: int) -> Iterator[None]:
+        """Reserve memory while a handler reads the body of a request. Raises Overloaded."""
+        if self._reading_bytes and self._reading_bytes + size_bytes > self.limits.pending_bytes:
+            raise Overloaded(
+                f"too many large requests are arriving ({self.limits.pending_bytes:,} bytes per"
+                " broker; setting gateway.pending_bytes); retry later, or use another broker"
+            )
+        self._reading_bytes += size_bytes
+        try:
+            yield
+        finally:
+            self._reading_bytes -= size_bytes
 
     def _check_accepting(self) -> None:
         if self._stopping or not self.broker.serving:
@@ -141,6 +160,7 @@ class GatewayRequest:
         self._timeout = timeout
         self.resource = Resource.of(topic, subscription)
         self.is_polling = False
+        self._next_check: asyncio.TimerHandle | None = None
 
     def time_out_after(self, seconds: float) -> None:
         if not self._timeout.expired():
@@ -155,9 +175,9 @@ class GatewayRequest:
         return await self._gateway.producers.publish(self._topic, policies, publication)
 
     async def receive(
-        self, wanted: Reception, is_gone: Callable[[], bool] = lambda: False
+        self, wanted: Reception, is_gone: Callable[[], bool] | None = None
     ) -> Received:
-        """Lease messages. `is_gone` returns whether the client has disconnected meanwhile."""
+        """Lease messages. If a disconnect does not cancel the handler, `is_gone` must report it."""
         assert self._operation == CONSUME
         # The owner checks these too, but only after the lookup has created a missing topic.
         check_name("a subscription name", self._subscription)
@@ -166,15 +186,30 @@ class GatewayRequest:
         if wanted.dead_letter_topic:
             target = Resource.of(dead_letter_name(wanted.dead_letter_topic))
             await self._broker.permit(self._principal, PRODUCE, target)
+            if target.topic == self.resource.topic:
+                raise InvalidArgument(f"{target} cannot be its own dead-letter topic; name another")
         self.is_polling = wanted.wait_ms > 0
         self.time_out_after(self._gateway.limits.timeout_s + wanted.wait_ms / 1000)
-        with acting_as(self._principal):
-            return await self._broker.while_permitted(
-                self._principal,
-                CONSUME,
-                self.resource,
-                self._gateway.consumers.receive(self._topic, self._subscription, wanted, is_gone),
-            )
+        receiving = self._gateway.consumers.receive(
+            self._topic, self._subscription, wanted, is_gone or (lambda: False)
+        )
+        if is_gone is not None:
+            self._end_if_gone(is_gone)
+        try:
+            with acting_as(self._principal):
+                return await self._broker.while_permitted(
+                    self._principal, CONSUME, self.resource, receiving
+                )
+        finally:
+            if self._next_check is not None:
+                self._next_check.cancel()
+
+    def _end_if_gone(self, is_gone: Callable[[], bool]) -> None:
+        if is_gone():
+            self.time_out_after(0)
+        else:
+            loop = asyncio.get_running_loop()
+            self._next_check = loop.call_later(DISCONNECT_CHECK_S, self._end_if_gone, is_gone)
 
     async def acknowledge(self, ack_ids: Sequence[str]) -> None:
         """Acknowledge messages, and wait until this is durable."""

@@ -7,13 +7,14 @@ have the broker's own permissions: the gateway authorizes each request before it
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from broker.gateway.values import Overloaded, Publication, Published
+from broker.gateway.values import Overloaded, PartlyStored, Publication, Published
 from broker.settings import GatewayLimits
 from magnetar.client import Client
 from magnetar.entry import Codec
@@ -41,7 +42,7 @@ MAX_FRAMING_BYTES: Final = 4_096
 GENERATED_NAME: Final = "~" * 32
 """As long as any producer name that a broker generates."""
 TOPIC_SHARE: Final = 8
-"""One producer may use this fraction of `pending_bytes`, so a blocked topic leaves others room."""
+"""One topic may use this fraction of `pending_bytes`, so a blocked topic leaves others room."""
 
 
 @dataclass(slots=True)
@@ -76,6 +77,7 @@ class Producers:
         self._closing: set[asyncio.Task[None]] = set()
         self.pending_bytes = 0
         """The size of the messages that wait for a producer or for their receipts."""
+        self._pending_by_topic: Counter[str] = Counter()
 
     async def publish(
         self, topic: TopicName, policies: TopicPolicies, publication: Publication
@@ -89,11 +91,11 @@ class Producers:
         sizes = self._checked_sizes(topic, policies, publication)
         with self._slot(topic, publication.producer_name) as slot:
             if publication.sequence_id is None:
-                with self._reserved(sum(sizes)):
+                with self._reserved(topic.full, sum(sizes)):
                     async with slot.lock:
                         producer = await self._producer(slot, topic, policies, publication)
                 return await self._send(slot, producer, publication, sizes)
-            with self._reserved(sum(sizes)):
+            with self._reserved(topic.full, sum(sizes)):
                 await slot.lock.acquire()
             try:
                 for _ in range(FENCED_ATTEMPTS - 1):
@@ -175,28 +177,34 @@ class Producers:
         return size + OVERHEAD_BYTES
 
     @contextmanager
-    def _reserved(self, size_bytes: int) -> Iterator[None]:
-        limit = self._limits.pending_bytes
+    def _reserved(self, topic: str, size_bytes: int) -> Iterator[None]:
+        limit, of_topic = self._limits.pending_bytes, self._pending_by_topic[topic]
+        if of_topic and of_topic + size_bytes > limit // TOPIC_SHARE:
+            raise Overloaded(
+                f"{of_topic:,} bytes already wait to be stored in {topic}, which may be limited by"
+                " a publish rate or a backlog quota; retry later"
+            )
         if self.pending_bytes and self.pending_bytes + size_bytes > limit:
             raise Overloaded(
                 f"too many messages wait to be stored ({limit:,} bytes per broker; setting"
                 " gateway.pending_bytes); retry later, or use another broker"
             )
-        self.pending_bytes += size_bytes
+        self._add_pending(topic, size_bytes)
         try:
             yield
         finally:
-            self.pending_bytes -= size_bytes
+            self._add_pending(topic, -size_bytes)
+
+    def _add_pending(self, topic: str, size_bytes: int) -> None:
+        self.pending_bytes += size_bytes
+        self._pending_by_topic[topic] += size_bytes
+        if not self._pending_by_topic[topic]:
+            del self._pending_by_topic[topic]
 
     async def _send(
         self, slot: _Slot, producer: AnyProducer, publication: Publication, sizes: Sequence[int]
     ) -> list[Published]:
-        pending = producer.pending_bytes
-        if pending and pending + sum(sizes) > self._limits.pending_bytes // TOPIC_SHARE:
-            raise Overloaded(
-                f"{pending:,} bytes already wait to be stored in {producer.topic}, which may be"
-                " limited by a publish rate or a backlog quota; retry later"
-            )
+        topic = producer.topic
         first = publication.sequence_id
         stored_before = {} if first is None else producer.last_sequence_ids
         tickets: list[Ticket] = []
@@ -207,11 +215,11 @@ class Producers:
                     message = message._replace(sequence_id=first + index)
                     slot.next_sequence_id = first + index + 1
                 tickets.append(producer.send(**message._asdict()))
-                self.pending_bytes += size
-                tickets[-1].add_done_callback(partial(self._settled, size))
+                self._add_pending(topic, size)
+                tickets[-1].add_done_callback(partial(self._settled, topic, size))
         except MagnetarError as error:
             failure = error
-        results = []
+        results: dict[int, Published] = {}
         for index, ticket in enumerate(tickets):
             try:
                 found = await ticket
@@ -221,19 +229,18 @@ class Producers:
             duplicate = first is not None and first + index <= stored_before.get(
                 found.partition, -1
             )
-            results.append(Published("" if found.entry_id < 0 else str(found), duplicate))
+            results[index] = Published("" if found.entry_id < 0 else str(found), duplicate)
         if failure is None:
-            return results
+            return [*results.values()]
         if slot.producer is producer and not isinstance(failure, BacklogQuotaExceeded):
             self._retire(slot)
         if results:
-            raise type(failure)(
-                f"{failure}; {len(results)} of the {len(sizes)} messages were stored"
-            )
+            kind = PartlyStored if isinstance(failure, InvalidArgument) else type(failure)
+            raise kind(f"{failure}; only the messages with these indexes were stored: {[*results]}")
         raise failure
 
-    def _settled(self, size_bytes: int, ticket: Ticket) -> None:
-        self.pending_bytes -= size_bytes
+    def _settled(self, topic: str, size_bytes: int, ticket: Ticket) -> None:
+        self._add_pending(topic, -size_bytes)
         if ticket.error is not None:
             with suppress(MagnetarError):
                 ticket.result()  # or the producer keeps the error for a caller that may be gone
@@ -282,7 +289,7 @@ class Producers:
                 topic.full,
                 publication.producer_name,
                 send_timeout_millis=round(self._limits.timeout_s * 1000),
-                max_pending_bytes=1 << 62,  # `_send` checks the space for a whole request
+                max_pending_bytes=1 << 62,  # `_reserved` checks the space for a whole request
             )
             slot.max_message_bytes, slot.next_sequence_id = policies.max_message_size_bytes, 0
         return slot.producer

@@ -32,6 +32,10 @@ class Overloaded(MagnetarError):
     """A limit of the gateway is reached. The request had no effect, and may be retried."""
 
 
+class PartlyStored(MagnetarError):
+    """The topic stored some messages of a request and refused others. A retry would not help."""
+
+
 def check_count(what: str, count: int) -> None:
     if not 1 <= count <= MAX_MESSAGES:
         raise InvalidArgument(f"the request has {count:,} {what}; send from 1 to {MAX_MESSAGES:,}")

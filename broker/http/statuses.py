@@ -7,7 +7,7 @@ from http import HTTPStatus
 from typing import Final
 
 from broker.api import CredentialsEnded, NotPermitted
-from broker.gateway.values import Overloaded
+from broker.gateway.values import Overloaded, PartlyStored
 from magnetar.errors import (
     AlreadyExists,
     BacklogQuotaExceeded,
@@ -41,7 +41,7 @@ STATUSES: Final = (
 MESSAGING_STATUSES: Final = (
     ((Overloaded, BacklogQuotaExceeded), HTTPStatus.TOO_MANY_REQUESTS),
     ((MessageTooLarge,), HTTPStatus.REQUEST_ENTITY_TOO_LARGE),
-    ((ProducerBusy, ProducerFenced, ConsumerBusy), HTTPStatus.CONFLICT),
+    ((ProducerBusy, ProducerFenced, ConsumerBusy, PartlyStored), HTTPStatus.CONFLICT),
     ((CredentialsEnded,), HTTPStatus.UNAUTHORIZED),
     ((NotSupported,), HTTPStatus.PRECONDITION_FAILED),
 )

@@ -44,6 +44,10 @@ class Lease:
     mask: int
     ends_s: float
     append_time_ms: int
+    lease_id: int
+
+    def matches(self, lease_id: int) -> bool:
+        return lease_id in (0, self.lease_id)
 
 
 class PullSession:
@@ -197,6 +201,7 @@ class PullSession:
                 delivered_mask(delivery),
                 request.lease_s,
                 parse_prefix(delivery.entry)[0].append_time_ms,
+                request.lease_id,
             )
         return kept
 
@@ -216,9 +221,11 @@ class PullSession:
 
     # --- leases
 
-    def _lease(self, key: Key, mask: int, lease_s: float, append_time_ms: int) -> None:
+    def _lease(
+        self, key: Key, mask: int, lease_s: float, append_time_ms: int, lease_id: int
+    ) -> None:
         ends_s = self._clock.monotonic_s() + lease_s
-        self._leases.setdefault(key, []).append(Lease(mask, ends_s, append_time_ms))
+        self._leases.setdefault(key, []).append(Lease(mask, ends_s, append_time_ms, lease_id))
         self._leased(self, key, ends_s)
 
     def settled(self, positions: Sequence[MessagePosition]) -> None:
@@ -234,19 +241,25 @@ class PullSession:
             self._attached().give_back(given)
 
     def fail(
-        self, positions: Sequence[MessagePosition], delay_ms: int = 0, reason: str = ""
+        self,
+        positions: Sequence[MessagePosition],
+        delay_ms: int = 0,
+        reason: str = "",
+        lease_id: int = 0,
     ) -> None:
         """Redeliver these messages after a delay if they are leased, and count a failure."""
-        failed = self._end_leases_at(positions)
+        failed = self._end_leases_at(positions, lease_id)
         if failed:
             self._attached().negative(failed, delay_ms, reason)
 
-    def _end_leases_at(self, positions: Sequence[MessagePosition]) -> list[MessagePosition]:
+    def _end_leases_at(
+        self, positions: Sequence[MessagePosition], lease_id: int = 0
+    ) -> list[MessagePosition]:
         self.last_used_s = self._clock.monotonic_s()
         ended = []
         for position in positions:
             key = (position.ledger_id, position.entry_id)
-            mask = self._end_leases(key, bits_of(position))
+            mask = self._end_leases(key, bits_of(position), lease_id)
             if mask:
                 ended.append(position_of(key, mask))
         return ended
@@ -260,7 +273,9 @@ class PullSession:
             key, -1 if bits_of(position) == -1 else (1 << bits_of(position).bit_length()) - 1
         )
 
-    def extend(self, positions: Sequence[MessagePosition], lease_s: float) -> None:
+    def extend(
+        self, positions: Sequence[MessagePosition], lease_s: float, lease_id: int = 0
+    ) -> None:
         """Renew the leases of these messages.
 
         If any of the leases has expired, raise InvalidArgument without renewing any lease.
@@ -269,7 +284,7 @@ class PullSession:
         for position in positions:
             held = 0
             for lease in self._leases.get((position.ledger_id, position.entry_id), ()):
-                held |= lease.mask
+                held |= lease.mask if lease.matches(lease_id) else 0
             wanted = bits_of(position)
             if not held or (wanted != -1 and wanted & ~held):
                 raise InvalidArgument(
@@ -279,14 +294,16 @@ class PullSession:
         for position in positions:
             key = (position.ledger_id, position.entry_id)
             time_ms = self.append_time_ms(key)
-            self._lease(key, self._end_leases(key, bits_of(position)), lease_s, time_ms)
+            mask = self._end_leases(key, bits_of(position), lease_id)
+            self._lease(key, mask, lease_s, time_ms, lease_id)
 
-    def _end_leases(self, key: Key, mask: int) -> int:
+    def _end_leases(self, key: Key, mask: int, lease_id: int = 0) -> int:
         """End the leases of these messages. Return a bitmap of the messages that were leased."""
         ended, kept = 0, []
         for lease in self._leases.get(key, ()):
-            ended |= lease.mask & mask
-            lease.mask &= ~mask
+            if lease.matches(lease_id):
+                ended |= lease.mask & mask
+                lease.mask &= ~mask
             if lease.mask:
                 kept.append(lease)
         if kept:

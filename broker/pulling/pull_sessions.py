@@ -12,6 +12,7 @@ import heapq
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
+from itertools import starmap
 from typing import Protocol
 
 from broker.api import Delivery, OnDeliveries, OnEnded, OpenConsumer, PullRequest, Settlement
@@ -21,6 +22,7 @@ from broker.on_done import done
 from broker.pulling.pull_session import Key, PullSession
 from broker.settings import PullLimits
 from broker.subscriptions.subscription import Subscription
+from magnetar.concurrency.together import all_done
 from magnetar.errors import ConsumerBusy, InvalidArgument, MagnetarError, SubscriptionNotFound
 from magnetar.runtime.clock import Clock
 
@@ -29,6 +31,7 @@ SWEEP_S = 1.0
 """Longest interval between checks for expired leases and idle sessions."""
 
 MIN_DEADLINES = 1_000
+CONCURRENT_READS = 16
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,6 +127,7 @@ class PullSessions:
                     min(request.max_bytes or limits.response_bytes, limits.response_bytes),
                     0.0 if self._at_end(opening) else min(request.wait_s, limits.wait_s),
                     request.lease_s or limits.lease_s,
+                    lease_id=request.lease_id,
                 )
             )
         finally:
@@ -165,10 +169,11 @@ class PullSessions:
                     "cannot extend the leases: the leases have expired; the messages will be"
                     " redelivered"
                 )
-            session.extend(settlement.extend, settlement.lease_s or self.limits.lease_s)
+            lease_s = settlement.lease_s or self.limits.lease_s
+            session.extend(settlement.extend, lease_s, settlement.lease_id)
         if session is not None:
             for failed in settlement.negative:
-                session.fail(failed.positions, failed.delay_ms, failed.reason)
+                session.fail(failed.positions, failed.delay_ms, failed.reason, settlement.lease_id)
             session.give_back(settlement.unused)
         if settlement.individual or settlement.cumulative is not None:
             await done(
@@ -187,25 +192,30 @@ class PullSessions:
 
     async def _check_entries(self, settlement: Settlement) -> None:
         """Raise InvalidArgument if an id now belongs to another entry than the client received."""
-        log = self._host.log
         found = self._sessions.get((settlement.subscription, settlement.consumer_name))
-        for key, time_ms in settlement.append_times_ms.items():
-            is_leased = found is not None and found[1].append_time_ms(key) == time_ms
-            if is_leased or log.was_trimmed(key[0]):
-                continue
+        unknown = [
+            (key, time_ms)
+            for key, time_ms in settlement.append_times_ms.items()
+            if found is None or found[1].append_time_ms(key) != time_ms
+        ]
+        for at in range(0, len(unknown), CONCURRENT_READS):
             try:
-                entry = await log.entry_at(*key)
-            except MagnetarError:
+                await all_done(starmap(self._check_entry, unknown[at : at + CONCURRENT_READS]))
+            finally:
                 self._host.refuse_if_closing()
-                if log.was_trimmed(key[0]):
-                    continue
-                raise
-            self._host.refuse_if_closing()
-            if entry.append_time_ms != time_ms:
-                raise InvalidArgument(
-                    f"message {key[0]}:{key[1]} was received before the cluster was restored, and"
-                    " its id now belongs to another message; do not acknowledge it"
-                )
+
+    async def _check_entry(self, key: Key, time_ms: int) -> None:
+        try:
+            entry = await self._host.log.entry_at(*key)
+        except MagnetarError:
+            if self._host.log.was_trimmed(key[0]):
+                return
+            raise
+        if entry.append_time_ms != time_ms:
+            raise InvalidArgument(
+                f"message {key[0]}:{key[1]} was received before the cluster was restored, and its"
+                " id now belongs to another message; do not acknowledge it"
+            )
 
     def close(self) -> None:
         if self._sweeper is not None:

@@ -12,7 +12,14 @@ from google.protobuf.message import DecodeError, Message
 
 from broker.api import CredentialsEnded, NotPermitted
 from broker.gateway.gateway import Gateway, GatewayRequest
-from broker.gateway.values import Overloaded, Publication, Reception, check_count, outgoing_message
+from broker.gateway.values import (
+    Overloaded,
+    PartlyStored,
+    Publication,
+    Reception,
+    check_count,
+    outgoing_message,
+)
 from broker.request_limits import shortened
 from broker.rpc.credentials import principal_of
 from broker.rpc.operations import OPERATIONS
@@ -33,6 +40,7 @@ _CODES: Final = (
     ((errors.Unauthorized, CredentialsEnded), _Code.UNAUTHENTICATED),
     ((errors.TopicNotFound, errors.SubscriptionNotFound, errors.ResourceNotFound), _Code.NOT_FOUND),
     ((errors.ProducerBusy, errors.ProducerFenced, errors.ConsumerBusy), _Code.ABORTED),
+    ((PartlyStored,), _Code.ABORTED),
     ((errors.TopicTerminated, errors.NotSupported), _Code.FAILED_PRECONDITION),
     ((errors.MagnetarError,), _Code.UNAVAILABLE),
 )

@@ -68,6 +68,7 @@ class PullService:
             request.wait_ms / 1000,
             request.lease_ms / 1000,
             request.subscribe_only,
+            request.lease_id,
         )
         result = await self._broker.receive(
             await principal_of(self._broker.access, context), opening, pull
@@ -128,6 +129,7 @@ def _settlement(request: pb.SettleRequest) -> Settlement:
             for one in (*request.individual, request.cumulative)
             if one.append_time_ms
         },
+        request.lease_id,
     )
 
 

@@ -74,15 +74,15 @@ class NewMessage(MessageOptions):
     payload_base64: str | None = None
     properties: MapOf[str, str] | None = None
 
-    def content(self) -> bytes:
+    def content(self, index: int) -> bytes:
         if self.payload is not None and self.payload_base64 is None:
             return self.payload.encode()
         if self.payload is not None or self.payload_base64 is None:
-            raise InvalidArgument("give each message either payload or payloadBase64")
+            raise InvalidArgument(f"messages[{index}]: give either payload or payloadBase64")
         try:  # `base64` and other tools wrap their output
             return b64decode("".join(self.payload_base64.split()), validate=True)
         except (binascii.Error, ValueError) as error:
-            raise InvalidArgument(f"payloadBase64 is not standard Base64: {error}") from None
+            raise InvalidArgument(f"messages[{index}]: invalid Base64: {error}") from None
 
 
 class NewMessages(Idempotence):
@@ -194,7 +194,9 @@ async def _publish_all(
 
 async def _publish(call: MessagingCall) -> PublishResults:
     given: NewMessages = call.body
-    messages = [one.message(one.content(), one.properties) for one in given.messages]
+    messages = [
+        one.message(one.content(index), one.properties) for index, one in enumerate(given.messages)
+    ]
     return PublishResults(results=await _publish_all(call, messages, given))
 
 

@@ -5,11 +5,13 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from functools import cache, partial
 from http import HTTPStatus
 from itertools import chain
 from typing import Any, Final
+from urllib.parse import unquote
 
 from aiohttp import web
 from pydantic import TypeAdapter
@@ -80,17 +82,28 @@ class _Endpoint:
             principal, route.operation, topic_of(path), path.get("subscription", "")
         ) as authorized:
             query = _parsed_query(request, route)
-            sized = request.clone(client_max_size=gateway.limits.max_body_bytes + 1)
-            try:
-                body = await _parsed_body(sized, route, self._body, MESSAGING_ITEMS)
-            except web.HTTPRequestEntityTooLarge:
-                raise MessageTooLarge(
-                    f"the body has over {gateway.limits.max_body_bytes:,} bytes (setting"
-                    " gateway.max_body_bytes); send fewer or smaller messages"
-                ) from None
+            body = await self._messaging_body(request, gateway)
             return await self._respond(
                 MessagingCall(authorized, query, body, partial(_is_disconnected, request))
             )
+
+    async def _messaging_body(self, request: web.Request, gateway: Gateway) -> object:
+        # aiohttp would accept a truncated compressed body, and return the part that it can read.
+        if request.headers.get("Content-Encoding", "identity").lower() != "identity":
+            raise web.HTTPUnsupportedMediaType(
+                text="compressed bodies are not supported; send no header Content-Encoding"
+            )
+        max_bytes = gateway.limits.max_body_bytes
+        size_bytes = (request.content_length or max_bytes) if request.body_exists else 0
+        with suppress(web.HTTPRequestEntityTooLarge):
+            if size_bytes <= max_bytes:
+                with gateway.reading(size_bytes):
+                    sized = request.clone(client_max_size=max_bytes + 1)
+                    return await _parsed_body(sized, self.route, self._body, MESSAGING_ITEMS)
+        raise MessageTooLarge(
+            f"the body has over {max_bytes:,} bytes (setting gateway.max_body_bytes); send fewer or"
+            " smaller messages"
+        )
 
     async def _respond(self, call: Any) -> web.StreamResponse:
         return _response(self.route, self._response_type, await self.route.handler(call))
@@ -186,7 +199,15 @@ ROUTER: Final = Router(chain.from_iterable(ROUTES.values()))
 
 def _parsed_query(request: web.Request, route: Route) -> object:
     """Parse and validate the query parameters. Raises ValidationError or HTTPException."""
+    try:
+        unquote(request.rel_url.raw_query_string, errors="strict")
+    except UnicodeDecodeError:
+        raise web.HTTPBadRequest(text="the query must be percent-encoded UTF-8") from None
     given = dict(request.query)
+    if route.is_messaging and route.query is None and given:
+        raise web.HTTPBadRequest(
+            text=f"{next(iter(given))[:80]} is unknown in the query; send options in the JSON body"
+        )
     intent = Intent.READ if route.method == "GET" else Intent.CHANGE
     for name, value in request.query.items():
         if value != given[name] and intent is Intent.CHANGE:

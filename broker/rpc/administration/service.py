@@ -55,6 +55,8 @@ UNAUDITED = frozenset({"ShareSettings", "PrepareOperation", "ApplyOperation", "T
 ShareSettings logs its changes itself. PrepareOperation and ApplyOperation are steps of calls that
 are already audited. TakeOverTopic is a step of a lookup.
 """
+SECRET_FIELDS = frozenset({"magnetar.v1.PeerRequest.token"})
+"""Not marked with `debug_redact`, which the `protoc` of Debian 12 and Ubuntu 24.04 refuses."""
 SHOWN_ITEMS = 100
 """The maximum number of items of a request's list to format for the log.
 
@@ -182,7 +184,7 @@ def _shown(request: Any) -> str:
         else:
             del items[SHOWN_ITEMS:]
     for field, _ in request.ListFields():
-        if field.GetOptions().debug_redact:
+        if field.full_name in SECRET_FIELDS:
             setattr(shown, field.name, "(secret)")
     text = " ".join(str(shown).split())
     return text if len(text) <= SHOWN_CHARACTERS else f"{text[:SHOWN_CHARACTERS]}..."

@@ -103,6 +103,13 @@ class PullConsumer(Closable, Generic[Value]):
         await first.subscribe()
         await all_done(log.subscribe() for log in others)
 
+    def set_lease(self, lease_id: int, lease_ms: int) -> None:
+        """Set the id and duration of the next pulls' leases, if several clients share this puller.
+
+        :meta private:
+        """
+        self._subscribed.lease_id, self._subscribed.lease_ms = lease_id, lease_ms
+
     def _add(self, partitions: int) -> None:
         topic, options = self._topic, replace(self._options, whole_topic=partitions > 0)
         for name in [topic.with_partition(number) for number in range(partitions)] or [topic]:

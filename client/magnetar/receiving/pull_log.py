@@ -53,6 +53,7 @@ class Settlement:
     unused: list[MessageId] = field(default_factory=list)
     extend: list[MessageId] = field(default_factory=list)
     lease_ms: int = 0
+    lease_id: int = 0
     close: bool = False
 
 
@@ -65,6 +66,9 @@ class Subscribed:
     """
 
     cluster: int | None = None
+    lease_id: int = 0
+    lease_ms: int = 0
+    """Like `lease_id`, this is set by `PullConsumer.set_lease`."""
 
 
 class PullLog:
@@ -157,8 +161,9 @@ class PullLog:
                 max_messages=max_messages,
                 max_bytes=max_bytes,
                 wait_ms=left_ms,
-                lease_ms=self._lease_ms,
+                lease_ms=self._subscribed.lease_ms or self._lease_ms,
                 wait_only=wait_only,
+                lease_id=self._subscribed.lease_id,
             ).SerializeToString()
 
         self._pulled = True
@@ -242,6 +247,7 @@ class PullLog:
             individual=positions(settlement.acknowledge),
             extend=positions(settlement.extend),
             lease_ms=settlement.lease_ms,
+            lease_id=settlement.lease_id,
             close=settlement.close,
             relay=relay,
         )

@@ -233,6 +233,7 @@ class PeerRequest(_message.Message):
     service_url: _builtins.str
     admin_url: _builtins.str
     token: _builtins.str
+    """A secret, which the audit log leaves out."""
     tls_trust_certs: _builtins.str
     """This field and the next two are paths on each broker."""
     tls_certificate: _builtins.str

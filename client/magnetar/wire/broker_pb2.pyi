@@ -1546,6 +1546,7 @@ class ReceiveRequest(_message.Message):
     LEASE_MS_FIELD_NUMBER: _builtins.int
     SUBSCRIBE_ONLY_FIELD_NUMBER: _builtins.int
     WAIT_ONLY_FIELD_NUMBER: _builtins.int
+    LEASE_ID_FIELD_NUMBER: _builtins.int
     max_messages: _builtins.int
     max_bytes: _builtins.int
     """0 means the server's default. The first message is returned even if it is larger."""
@@ -1563,6 +1564,8 @@ class ReceiveRequest(_message.Message):
     """Wait for a message, but lease none, and set `available` in the reply. Older brokers ignore this
     and return messages.
     """
+    lease_id: _builtins.int
+    """Labels the leases of this request. See SettleRequest.lease_id."""
     @_builtins.property
     def consumer(self) -> Global___OpenConsumer:
         """Its consumer_name is required, and identifies the session that holds the leases."""
@@ -1577,10 +1580,11 @@ class ReceiveRequest(_message.Message):
         lease_ms: _builtins.int = ...,
         subscribe_only: _builtins.bool = ...,
         wait_only: _builtins.bool = ...,
+        lease_id: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "lease_ms", b"lease_ms", "max_bytes", b"max_bytes", "max_messages", b"max_messages", "subscribe_only", b"subscribe_only", "wait_ms", b"wait_ms", "wait_only", b"wait_only"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "lease_id", b"lease_id", "lease_ms", b"lease_ms", "max_bytes", b"max_bytes", "max_messages", b"max_messages", "subscribe_only", b"subscribe_only", "wait_ms", b"wait_ms", "wait_only", b"wait_only"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1635,6 +1639,7 @@ class SettleRequest(_message.Message):
     LEASE_MS_FIELD_NUMBER: _builtins.int
     RELAY_FIELD_NUMBER: _builtins.int
     CLOSE_FIELD_NUMBER: _builtins.int
+    LEASE_ID_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     subscription: _builtins.str
     type: Global___SubscriptionType.ValueType
@@ -1644,6 +1649,8 @@ class SettleRequest(_message.Message):
     """See OpenProducer.relay."""
     close: _builtins.bool
     """Ends the session. Leased messages that this request does not list are returned as unused."""
+    lease_id: _builtins.int
+    """If not 0, `negative` and `extend` apply only to leases with this ReceiveRequest.lease_id."""
     @_builtins.property
     def individual(self) -> _containers.RepeatedCompositeFieldContainer[Global___Position]: ...
     @_builtins.property
@@ -1668,10 +1675,11 @@ class SettleRequest(_message.Message):
         lease_ms: _builtins.int = ...,
         relay: _builtins.bool = ...,
         close: _builtins.bool = ...,
+        lease_id: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["cumulative", b"cumulative"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["close", b"close", "consumer_name", b"consumer_name", "cumulative", b"cumulative", "extend", b"extend", "individual", b"individual", "lease_ms", b"lease_ms", "negative", b"negative", "relay", b"relay", "subscription", b"subscription", "topic", b"topic", "type", b"type"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["close", b"close", "consumer_name", b"consumer_name", "cumulative", b"cumulative", "extend", b"extend", "individual", b"individual", "lease_id", b"lease_id", "lease_ms", b"lease_ms", "negative", b"negative", "relay", b"relay", "subscription", b"subscription", "topic", b"topic", "type", b"type"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

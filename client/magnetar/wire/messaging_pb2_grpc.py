@@ -95,7 +95,7 @@ class MessagingServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ExtendLease(self, request, context):
-        """Restarts leases. Fails with INVALID_ARGUMENT if one has already ended.
+        """Restarts leases. Fails with INVALID_ARGUMENT if one has ended; others may still be restarted.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -52,7 +52,7 @@ class MessagingStub:
     NegativeAcknowledge: _grpc.UnaryUnaryMultiCallable[_messaging_pb2.NegativeAcknowledgeRequest, _messaging_pb2.NegativeAcknowledgeResponse]
     """Reports that messages failed, so that they are redelivered after a delay."""
     ExtendLease: _grpc.UnaryUnaryMultiCallable[_messaging_pb2.ExtendLeaseRequest, _messaging_pb2.ExtendLeaseResponse]
-    """Restarts leases. Fails with INVALID_ARGUMENT if one has already ended."""
+    """Restarts leases. Fails with INVALID_ARGUMENT if one has ended; others may still be restarted."""
 
 @_typing.type_check_only
 class MessagingAsyncStub(MessagingStub):
@@ -70,7 +70,7 @@ class MessagingAsyncStub(MessagingStub):
     NegativeAcknowledge: _aio.UnaryUnaryMultiCallable[_messaging_pb2.NegativeAcknowledgeRequest, _messaging_pb2.NegativeAcknowledgeResponse]  # type: ignore[assignment]
     """Reports that messages failed, so that they are redelivered after a delay."""
     ExtendLease: _aio.UnaryUnaryMultiCallable[_messaging_pb2.ExtendLeaseRequest, _messaging_pb2.ExtendLeaseResponse]  # type: ignore[assignment]
-    """Restarts leases. Fails with INVALID_ARGUMENT if one has already ended."""
+    """Restarts leases. Fails with INVALID_ARGUMENT if one has ended; others may still be restarted."""
 
 class MessagingServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -115,6 +115,6 @@ class MessagingServicer(metaclass=_abc_1.ABCMeta):
         request: _messaging_pb2.ExtendLeaseRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_messaging_pb2.ExtendLeaseResponse, _abc.Awaitable[_messaging_pb2.ExtendLeaseResponse]]:
-        """Restarts leases. Fails with INVALID_ARGUMENT if one has already ended."""
+        """Restarts leases. Fails with INVALID_ARGUMENT if one has ended; others may still be restarted."""
 
 def add_MessagingServicer_to_server(servicer: MessagingServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

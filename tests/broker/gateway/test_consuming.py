@@ -99,7 +99,7 @@ async def test_a_cancelled_long_poll_takes_no_message():
 
 async def test_an_expired_lease_and_a_failure_count_towards_a_dead_letter():
     async with pair() as two:
-        await two.create()
+        await two.create(max_consumers_per_topic=1)
         await two.far.publish(b"job")
 
         [first] = await two.far.receive(lease_ms=1, max_deliveries=2)
@@ -111,6 +111,38 @@ async def test_an_expired_lease_and_a_failure_count_towards_a_dead_letter():
         [letter] = await two.far.receive(topic=f"{TOPIC}-s-dead")
         assert (first.redelivery_count, second.redelivery_count) == (0, 1)
         assert (letter.payload, letter.properties[REASON]) == (b"job", "no stock")
+
+
+async def test_a_caller_whose_lease_has_ended_cannot_touch_the_next_lease():
+    async with pair() as two:
+        await two.create()
+        await two.far.publish(b"job")
+        stale = await two.far.receive(consumer_name="one", lease_ms=1)
+        current = await two.far.receive(consumer_name="one")
+
+        await refused(two.far.settle(stale, "ExtendLease"), "INVALID_ARGUMENT", "expired")
+        await two.far.settle(stale, "NegativeAcknowledge", delay_ms=0)
+
+        for _ in range(2):
+            await two.far.settle(current, "ExtendLease")
+
+
+@PARTITIONS
+@pytest.mark.parametrize("what", ["topic", "subscription"])
+async def test_a_long_poll_does_not_undo_a_deletion(partitions, what):
+    async with pair() as two:
+        await two.create(partitions)
+        await two.far.receive(wait_ms=0)
+        poll = asyncio.create_task(two.far.receive())
+        await until(lambda: waiting_pulls(two.near, two.far) == (partitions or 1))
+        await asyncio.sleep(0.05)
+
+        if what == "topic":
+            await two.admin.topics.delete(TOPIC, force=True)
+        else:
+            await two.admin.subscriptions.delete(TOPIC, "s", force=True)
+
+        await refused(poll, "NOT_FOUND")
 
 
 async def test_an_ack_id_outlives_a_move_but_not_a_seek():
@@ -243,6 +275,7 @@ async def test_each_member_of_a_broadcast_group_acknowledges_for_itself():
         ({"type": pb.EXCLUSIVE}, "consumer name"),
         ({"type": 99}, "unknown"),
         ({"filter": "a = = 1"}, ""),
+        ({"dead_letter_topic": "orders", "max_deliveries": 1}, "its own"),
         ({"dead_letter_topic": "dead"}, "set both"),
         ({"max_deliveries": 2**32 - 1}, "number of deliveries"),
     ],

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gzip
 import json
 
 import aiohttp
@@ -20,7 +21,7 @@ pytestmark = pytest.mark.filterwarnings("ignore:Sending a large body")
 
 @pytest.fixture
 async def two():
-    async with pair(gateway=GatewayLimits(max_body_bytes=2 << 20)) as made:
+    async with pair(gateway=GatewayLimits(max_body_bytes=2 << 20, pending_bytes=3 << 20)) as made:
         await made.create()
         yield made
 
@@ -80,12 +81,15 @@ async def test_a_raw_body_is_the_payload_and_its_text_stays_out_of_the_headers(t
     assert (await rest("POST", f"{S}/receiveRaw"))[0] == 204
 
 
-async def test_a_client_that_has_left_takes_no_message(two, rest):
-    poll = asyncio.create_task(receive(rest, leaseMs=3_600_000))
+@pytest.mark.parametrize("at_once", [True, False])
+async def test_a_client_that_has_left_takes_no_message(two, rest, at_once, monkeypatch):
+    monkeypatch.setattr("broker.gateway.gateway.DISCONNECT_CHECK_S", 600 if at_once else 0.01)
+    poll = asyncio.create_task(receive(rest, waitMs=60_000, leaseMs=3_600_000))
     await until(lambda: waiting_pulls(two.near))
     poll.cancel()
     await asyncio.gather(poll, return_exceptions=True)
     await rest("GET", "/healthz")
+    await until(lambda: at_once or not waiting_pulls(two.near))
 
     await two.far.publish(b"job")
 
@@ -104,6 +108,8 @@ async def test_a_client_that_has_left_takes_no_message(two, rest):
         ("publish", {"messages": [{"payload": "x" * (2 << 20)}]}, 413, "max_body_bytes"),
         ("publish", {"messages": [{}] * 200_000}, 400, "100,000 values"),
         ("publishRaw?properties=a", None, 400, "properties"),
+        ("publishRaw?key=%ff", None, 400, "UTF-8"),
+        ("subscription/s/receive?waitMs=1", None, 400, "JSON body"),
         ("publishRaw?key=a&key=b", None, 400, "twice"),
         ("subscription/s/receive", {"waitMs": 10**15}, 400, "60,000"),
         ("subscription/s/acknowledge", {"ackIds": ["1:2:-1:0"]}, 400, "not an ack id"),
@@ -114,6 +120,24 @@ async def test_a_bad_request_gets_its_reason(two, rest, path, body, status, text
     got, reply = await rest("POST", f"{ORDERS}/{path}", body)
 
     assert (got, text in reply["reason"]) == (status, True), reply
+    assert await two.stored() == []
+
+
+async def test_an_incomplete_body_stores_nothing(two, rest):
+    cut = gzip.compress(b"%r" % [*range(10_000)])[:5_000]
+    headers = {"Content-Encoding": "gzip"}
+    assert (await rest("POST", f"{ORDERS}/publishRaw", data=cut, headers=headers))[0] == 415
+
+    gateway, address = two.far.node.gateway, two.far.node.admin_address
+    _, writer = await asyncio.open_connection(address.host, address.port)
+    writer.write(f"POST {ORDERS}/publishRaw HTTP/1.1\r\nHost: localhost\r\n".encode())
+    writer.write(b"Content-Length: 2000000\r\n\r\npart")
+    await until(lambda: gateway._reading_bytes)
+    assert (await rest("POST", f"{ORDERS}/publishRaw", data=bytes(2_000_000)))[0] == 429
+    writer.close()
+    await writer.wait_closed()
+    await until(lambda: not gateway._reading_bytes)
+
     assert await two.stored() == []
 
 

@@ -112,6 +112,9 @@ async def test_a_request_that_was_overtaken_is_not_taken_for_a_duplicate():
         late = two.far.publish(b"4", producer_name="till", sequence_id=4)
 
         await refused(late, "INVALID_ARGUMENT", "sequence id 4")
+        messages = b"4", {"deliver_after_ms": 3_600_000}, b"6"
+        mixed = two.far.publish(*messages, producer_name="till", sequence_id=4)
+        await refused(mixed, "ABORTED", "were stored: [1, 2]")
 
 
 async def test_an_idempotent_publish_needs_deduplication():
