@@ -65,6 +65,18 @@ PROMISES: dict[str, dict[str, str]] = {
         ),
         "The result is certain": CERTAIN,
     },
+    "cookbook/http.md": {
+        "stores only what is missing": (
+            "broker/gateway/publishing::a_retry_at_any_broker_stores_nothing_twice"
+            " broker/gateway/publishing::a_longer_retry_stores_only_the_new_messages"
+        ),
+        "An invalid request stores nothing": (
+            "broker/gateway/publishing::an_invalid_request_does_not_even_create_the_topic"
+        ),
+        "the other site refuses it": (
+            "broker/peers/failover::the_gateway_follows_a_failover_and_loses_no_leased_message"
+        ),
+    },
     "cookbook/filters.md": {
         "unwanted messages never cross the network": (
             "broker/dispatch/filters::only_matching_messages_cross_over_with_their_ids"

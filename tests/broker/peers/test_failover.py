@@ -5,7 +5,10 @@ from __future__ import annotations
 import asyncio
 import socket
 
+import grpc
 import pytest
+
+from tests.broker.gateway.world import Caller, refused
 import typer
 
 from broker.administration.failover import Failover
@@ -102,6 +105,26 @@ async def test_a_standby_refuses_producers_but_writes_its_dead_letters():
         for _ in range(2):
             consumer.negative_acknowledge(await consumer.receive(20_000), 0)
         assert (await dead.receive(20_000)).data == b"poison"
+
+
+async def test_the_gateway_follows_a_failover_and_loses_no_leased_message():
+    async with (
+        sites("east", "west") as (east, west),
+        grpc.aio.insecure_channel(str(east.node.address)) as to_east,
+        grpc.aio.insecure_channel(str(west.node.address)) as to_west,
+    ):
+        await replicate(east)
+        old, new = Caller(east.node, to_east), Caller(west.node, to_west)
+        await new.receive(wait_ms=0)
+        await old.publish(b"before")
+        leased = await old.receive()
+
+        await fail_over(east, "west")
+
+        await refused(old.publish(b"late"), "UNAVAILABLE", "publish to west")
+        await refused(new.settle(leased), "INVALID_ARGUMENT", "not an ack id")
+        await new.publish(b"after")
+        assert [one.payload for one in await new.receive_all(2)] == [b"before", b"after"]
 
 
 async def test_a_planned_failover_that_cannot_end_stops_nobody():

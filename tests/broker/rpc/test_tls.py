@@ -9,6 +9,10 @@ from pathlib import Path
 
 import aiohttp
 import pytest
+from broker.access.rules import CONSUME, PRODUCE
+from broker.api import SYSTEM
+from broker.gateway.values import Publication, Reception
+from magnetar.outgoing_message import OutgoingMessage
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from broker.ownership.ownership import ProbeResult
@@ -105,6 +109,22 @@ async def test_an_owner_without_the_clients_kind_of_port_is_reached_by_relay(
         await producer.send(b"x")
 
         assert first._grpc.counters.relays == 1
+
+
+async def test_the_gateway_reaches_an_owner_that_requires_tls(
+    made: Machine, authority: Authority
+) -> None:
+    tls = authority.issue_for_servers("brokers", ec.generate_private_key(ec.SECP256R1()))
+    async with made.broker("b1", tls=tls) as first, made.broker("b2", tls=tls) as owner:
+        topic = await topic_of(owner, "t", first)
+
+        async with first.gateway.request(SYSTEM, PRODUCE, topic) as request:
+            await request.publish(Publication([OutgoingMessage(b"x")]))
+        async with first.gateway.request(SYSTEM, CONSUME, topic, "s") as request:
+            [got] = (await request.receive(Reception(wait_ms=WAIT_MS))).messages
+            await request.acknowledge([got.ack_id])
+
+        assert got.payload == b"x"
 
 
 async def test_brokers_present_their_client_certificate_to_each_other(
