@@ -22,7 +22,7 @@ from magnetar.runtime.clock import Clock
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import to_exception
 from magnetar.wire.frames import decode_multiplex
-from magnetar.wire.multiplex import MAX_STREAMS, Multiplexer, Substream
+from magnetar.wire.multiplex import CLIENT_FRAME_BYTES, MAX_STREAMS, Multiplexer, Substream
 
 STREAMS_PER_CALL: Final = MAX_STREAMS // 4
 """Well below the broker's limit, because the broker applies a frame's opens before its closes."""
@@ -78,7 +78,7 @@ class _Call:
         self.presented = presented
         self.responsive = True
         """False once a stream was closed without any frame from the broker since it was opened."""
-        self._multiplexer = Multiplexer()
+        self._multiplexer = Multiplexer(CLIENT_FRAME_BYTES)
         self._multiplexer.next_frame().keep_alive_ms = calls.keep_alive_ms
         self._last_stream_id = 0
         self._error: MagnetarError | None = None

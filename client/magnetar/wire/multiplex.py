@@ -29,6 +29,12 @@ FRAME_BYTES: Final = 256 << 10
 
 With 1 MiB, a broker needed more CPU to send a backlog than with a call per stream.
 """
+CLIENT_FRAME_BYTES: Final = 1 << 20
+"""The size to which a client's frames grow if it has several streams.
+
+The broker passes one frame at a time to its bookies. With `FRAME_BYTES`, many busy producers caused
+more syncs than with a call each, and lost a fifth of their rate.
+"""
 SMALL_PAYLOAD_BYTES: Final = 4 << 10
 FRAME_PAYLOADS: Final = 48
 """The max number of payloads in one frame.
@@ -216,11 +222,13 @@ class _QueuedFrame:
 class Multiplexer:
     """The open streams and the unsent frames of one side of a Multiplex call.
 
-    While more than `FRAME_BYTES` are queued, writers wait and take turns. Only one small payload
+    While more than a full frame is queued, writers wait and take turns. Only one small payload
     per stream may pass them.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, max_frame_bytes: int = FRAME_BYTES) -> None:
+        self._max_frame_bytes = max_frame_bytes
+        self._frame_bytes = FRAME_BYTES
         self.streams: dict[int, Substream] = {}
         self.create_future = asyncio.get_running_loop().create_future
         self._queue: deque[_QueuedFrame] = deque()
@@ -242,6 +250,7 @@ class Multiplexer:
                 " another call"
             )
         stream = self.streams[stream_id] = Substream(self, stream_id)
+        self._frame_bytes = min(len(self.streams) * FRAME_BYTES, self._max_frame_bytes)
         return stream
 
     def remove(self, stream: Substream) -> None:
@@ -261,14 +270,14 @@ class Multiplexer:
 
     @property
     def is_full(self) -> bool:
-        return self.queued_bytes > FRAME_BYTES or bool(self._waiting)
+        return self.queued_bytes > self._frame_bytes or bool(self._waiting)
 
     def put(self, stream_id: int, payload: bytes) -> int:
         """Queue a payload, and return the number of its frame, counting from 1."""
         size_bytes = len(payload) + PAYLOAD_OVERHEAD_BYTES
         last = self._queue[-1] if self._queue else self._queue_frame()
         if (count := len(last.payloads)) and (
-            count >= FRAME_PAYLOADS or last.size_bytes + size_bytes > FRAME_BYTES
+            count >= FRAME_PAYLOADS or last.size_bytes + size_bytes > self._frame_bytes
         ):
             last = self._queue_frame()
         last.stream_ids.append(stream_id)
@@ -291,7 +300,7 @@ class Multiplexer:
             if not queued.done():
                 stream.put(payload)
                 queued.set_result(None)
-                if self.queued_bytes > FRAME_BYTES:
+                if self.queued_bytes > self._frame_bytes:
                     return
 
     async def flushed(self) -> None:
