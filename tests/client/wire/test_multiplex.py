@@ -13,7 +13,13 @@ from hypothesis import strategies as st
 from magnetar.errors import InvalidFrame
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.frames import decode_multiplex, decode_single, encode_multiplex, encode_single
-from magnetar.wire.multiplex import FRAME_BYTES, MAX_STREAMS, WINDOW_BYTES, Multiplexer
+from magnetar.wire.multiplex import (
+    CLIENT_FRAME_BYTES,
+    FRAME_BYTES,
+    MAX_STREAMS,
+    WINDOW_BYTES,
+    Multiplexer,
+)
 from tests.ledger.cluster import until
 
 
@@ -250,3 +256,20 @@ async def test_queued_payloads_are_still_sent_after_all_streams_have_ended():
 
         await one.flushed()
         assert [*receiver._received] == [b"last receipt"]
+
+
+@pytest.mark.parametrize("streams, frames", [(1, 6), (2, 3), (12, 2)])
+async def test_a_clients_frames_grow_with_its_streams(streams, frames):
+    side, written = Multiplexer(CLIENT_FRAME_BYTES), []
+    stream, *_ = [side.add(stream_id) for stream_id in range(streams)]
+    for _ in range(12):
+        stream.put(bytes(120 << 10))
+
+    async def write(frame):
+        written.append(frame)
+
+    sending = asyncio.create_task(side.send_forever(write))
+    await side.flushed()
+    sending.cancel()
+
+    assert len(written) == frames
