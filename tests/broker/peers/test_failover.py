@@ -7,8 +7,6 @@ import socket
 
 import grpc
 import pytest
-
-from tests.broker.gateway.world import Caller, refused
 import typer
 
 from broker.administration.failover import Failover
@@ -17,6 +15,7 @@ from magnetar import Client, DeadLetterPolicy, InitialPosition
 from magnetar.cli.admin import clusters
 from magnetar.cli.formats import Format
 from magnetar.errors import ConnectionFailed, InvalidArgument, NotOwner
+from tests.broker.gateway.world import Caller, refused
 from tests.broker.peers.sites import eventually, sites, stored
 
 NAMESPACE = "public/default"

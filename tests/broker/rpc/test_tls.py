@@ -9,12 +9,11 @@ from pathlib import Path
 
 import aiohttp
 import pytest
+from cryptography.hazmat.primitives.asymmetric import ec
+
 from broker.access.rules import CONSUME, PRODUCE
 from broker.api import SYSTEM
 from broker.gateway.values import Publication, Reception
-from magnetar.outgoing_message import OutgoingMessage
-from cryptography.hazmat.primitives.asymmetric import ec
-
 from broker.ownership.ownership import ProbeResult
 from broker.rpc.peer_channels import tls_channels
 from broker.rpc.probe import GrpcProbe
@@ -22,6 +21,7 @@ from magnetar import Client, ConsumerType, DeadLetterPolicy, InitialPosition
 from magnetar.enums import TlsMode
 from magnetar.errors import ConnectionFailed
 from magnetar.links.connection import Owner
+from magnetar.outgoing_message import OutgoingMessage
 from magnetar.runtime.tls import Tls, TlsSettings
 from tests.broker.machine import Machine, machine
 from tests.broker.tls_clients import client, get, topic_of
