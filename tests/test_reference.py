@@ -122,4 +122,4 @@ def test_the_schema_compiles_with_its_folder_as_the_only_include_path(tmp_path: 
     assert {"magnetar/wire/admin.proto", "magnetar/wire/broker.proto"} <= {
         one.name for one in files
     }
-    assert {one.options.go_package for one in files} == {"magnetar/wire"}
+    assert {one.options.go_package for one in files} == {"magnetar/wire", "magnetar/messaging"}

@@ -93,13 +93,13 @@ class Consumers:
         try:
             # The owner serves one consumer's requests in turn, so concurrent ones need their own.
             if (puller := self._pullers.take(key)) is not None:
-                puller.set_lease(lease_id, wanted.lease_ms)
+                puller._set_lease(lease_id, wanted.lease_ms)
                 # Create what was deleted before this request, but not what is deleted during it.
                 with suppress(SubscriptionNotFound, TopicNotFound, InvalidArgument):
                     messages = await puller.pull(count, 0, max_bytes)
             if puller is None or messages is None:
                 puller = await self._open(topic, subscription, wanted)
-                puller.set_lease(lease_id, wanted.lease_ms)
+                puller._set_lease(lease_id, wanted.lease_ms)
             if messages is None or (not messages and wanted.wait_ms):
                 messages = await puller.pull(count, wanted.wait_ms, max_bytes)
         except EndOfTopic:

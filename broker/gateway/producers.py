@@ -206,7 +206,7 @@ class Producers:
     ) -> list[Published]:
         topic = producer.topic
         first = publication.sequence_id
-        stored_before = {} if first is None else producer.last_sequence_ids
+        stored_before = {} if first is None else producer._last_sequence_ids
         tickets: list[Ticket] = []
         failure: MagnetarError | None = None
         try:

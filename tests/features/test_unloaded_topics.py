@@ -29,7 +29,9 @@ def brokers_of(cluster) -> list:
 
 def metric(cluster, name: str) -> float:
     def families(broker):
-        return BrokerMetrics(lambda: SimpleNamespace(broker=broker, handlers=[]), []).collect()
+        unused = SimpleNamespace(requests_total=0, failed_requests_total=0)
+        served = SimpleNamespace(broker=broker, handlers=[], gateway=unused)
+        return BrokerMetrics(lambda: served, []).collect()
 
     found = [family for broker in brokers_of(cluster) for family in families(broker)]
     return sum(one.value for family in found for one in family.samples if one.name == name)

@@ -103,11 +103,8 @@ class PullConsumer(Closable, Generic[Value]):
         await first.subscribe()
         await all_done(log.subscribe() for log in others)
 
-    def set_lease(self, lease_id: int, lease_ms: int) -> None:
-        """Set the id and duration of the next pulls' leases, if several clients share this puller.
-
-        :meta private:
-        """
+    def _set_lease(self, lease_id: int, lease_ms: int) -> None:
+        """Set the id and duration of the next leases, if several clients share this puller."""
         self._subscribed.lease_id, self._subscribed.lease_ms = lease_id, lease_ms
 
     def _add(self, partitions: int) -> None:

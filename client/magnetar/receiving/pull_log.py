@@ -68,7 +68,7 @@ class Subscribed:
     cluster: int | None = None
     lease_id: int = 0
     lease_ms: int = 0
-    """Like `lease_id`, this is set by `PullConsumer.set_lease`."""
+    """Like `lease_id`, this is set by `PullConsumer._set_lease`."""
 
 
 class PullLog:

@@ -162,11 +162,8 @@ class PartitionedProducer(Closable, Generic[Content]):
         return max((one.last_sequence_id for one in self._producers), default=-1)
 
     @property
-    def last_sequence_ids(self) -> dict[int, int]:
-        """`last_sequence_id` by partition.
-
-        :meta private:
-        """
+    def _last_sequence_ids(self) -> dict[int, int]:
+        """`last_sequence_id` by partition."""
         return {number: one.last_sequence_id for number, one in enumerate(self._producers)}
 
     @property

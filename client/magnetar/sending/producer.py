@@ -129,11 +129,8 @@ class Producer(KeptLink, Closable, Generic[Content]):
         return self._core.last_sequence_id
 
     @property
-    def last_sequence_ids(self) -> dict[int, int]:
-        """`last_sequence_id` by partition.
-
-        :meta private:
-        """
+    def _last_sequence_ids(self) -> dict[int, int]:
+        """`last_sequence_id` by partition."""
         return {self._partition: self.last_sequence_id}
 
     @property

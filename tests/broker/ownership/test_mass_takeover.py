@@ -82,7 +82,14 @@ async def test_the_survivors_share_the_topics_of_an_owner_that_is_still_register
     monkeypatch.setattr(Balancer, "take_over", troubled)
     if trouble != "hangs":
         monkeypatch.setattr("broker.ownership.ownership.DELEGATION_TIMEOUT_S", 60)
-    async with EmbeddedCluster(tmp_path) as cluster, client_of(cluster) as client:
+    async with (
+        EmbeddedCluster(tmp_path) as cluster,
+        # Without the last broker, which could take a topic when a slow lookup is retried there.
+        Client(
+            "magnetar://" + ",".join(map(cluster.address_of, names[:-1])),
+            operation_timeout_seconds=60,
+        ) as client,
+    ):
         for name in survivors:
             await cluster.kill(name)
         topics = [f"topic-{number}" for number in range(TOPICS // 2)]

@@ -63,7 +63,7 @@ class Cluster:
 
     def discarded(self) -> dict[tuple[str, ...], float]:
         """Return the samples of the broker's counter of discarded messages."""
-        served = SimpleNamespace(broker=self.node.broker, handlers=[])
+        served = SimpleNamespace(broker=self.node.broker, handlers=[], gateway=self.node.gateway)
         return {
             tuple(sample.labels.values()): sample.value
             for family in BrokerMetrics(lambda: served, []).collect()
