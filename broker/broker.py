@@ -308,7 +308,7 @@ class Broker:
         The coroutine relays the client's stream to the topic's owner. The owner cannot recheck the
         credentials itself, because it never receives them.
         """
-        await self._reauthorizer.during(principal, "cluster.get", Resource(), relaying)
+        await self.while_permitted(principal, "cluster.get", Resource(), relaying)
 
     async def while_permitted(
         self,

@@ -151,13 +151,7 @@ class Consumers:
             filter=wanted.filter,
             tags=wanted.tags or "*",
         )
-
-        async def partitions() -> int:
-            if topic.partition >= 0 or not topic.persistent:
-                return 0
-            deadline_s = connections.clock.monotonic_s() + connections.settings.operation_timeout_s
-            return await connections.partitions_of(topic.full, deadline_s)
-
+        partitions = partial(connections.count_partitions, topic)
         puller: PullConsumer = PullConsumer(connections, topic, partitions, options, 0)
         await puller.open(connections.clock.monotonic_s())
         return puller

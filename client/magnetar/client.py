@@ -723,10 +723,7 @@ class Client(Handling, Closable):
         A missing topic is normally created. If `must_exist` is true, TopicNotFound is raised
         instead.
         """
-        if name.partition >= 0 or not name.persistent:
-            return 0
-        deadline_s = self._clock.monotonic_s() + self._settings.operation_timeout_s
-        return await self._connections.partitions_of(name.full, deadline_s, must_exist=must_exist)
+        return await self._connections.count_partitions(name, must_exist=must_exist)
 
     def _queue(self, name: TopicName, size: int | None, schema: Schema | None) -> ReceiveQueue:
         check_size(size)

@@ -12,6 +12,7 @@ from broker.api import Principal
 from broker.broker import Broker
 from broker.gateway.gateway import GatewayRequest
 from broker.http.credentials import MESSAGING
+from broker.http.rest.path_parts import topic_of
 
 JSON: Final = "application/json"
 TEXT: Final = "text/plain"
@@ -36,7 +37,7 @@ class Call:
     @property
     def topic(self) -> str:
         """The full name of the topic in the path."""
-        return f"{self.path['domain']}://{self.namespace}/{self.path['topic']}"
+        return topic_of(self.path)
 
 
 @dataclass(frozen=True, slots=True)

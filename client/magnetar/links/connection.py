@@ -55,6 +55,7 @@ from magnetar.links.stream import (
 )
 from magnetar.links.trust import ClientTls
 from magnetar.runtime.clock import Clock
+from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import RETRYABLE, to_exception
 from magnetar.wire.listener_name import LISTENER_HEADER
@@ -436,6 +437,13 @@ class Connections:
         if reply.partitions:
             raise InvalidArgument(f"{reply.topic} is partitioned; specify one of its partitions")
         return _owner(via, reply)
+
+    async def count_partitions(self, name: TopicName, *, must_exist: bool = False) -> int:
+        """Like `partitions_of`, with the operation timeout, and no lookup if the name says 0."""
+        if name.partition >= 0 or not name.persistent:
+            return 0
+        deadline_s = self.clock.monotonic_s() + self.settings.operation_timeout_s
+        return await self.partitions_of(name.full, deadline_s, must_exist=must_exist)
 
     async def partitions_of(
         self, topic: str, deadline_s: float, *, must_exist: bool = False
