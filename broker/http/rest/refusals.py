@@ -45,8 +45,6 @@ def refusal(error: Exception, route: Route) -> web.Response:
         )
     if isinstance(error, web.HTTPException):
         return refused(error.status, error.text or error.reason)
-    if isinstance(error, web.RequestPayloadError | ConnectionResetError):
-        return refused(HTTPStatus.BAD_REQUEST, f"the body cannot be read: {error}")
     if isinstance(error, TimeoutError):
         return refused(
             HTTPStatus.SERVICE_UNAVAILABLE, f"{what} took too long; whether it was done is unknown"

@@ -229,7 +229,10 @@ async def _parsed_body(
     """
     if request.method == "GET":
         return None
-    content = await request.read()
+    try:
+        content = await request.read()
+    except (web.RequestPayloadError, ConnectionResetError) as error:
+        raise web.HTTPBadRequest(text=f"the body cannot be read: {error}") from None
     if route.body is bytes:
         return content
     if expected is None:
