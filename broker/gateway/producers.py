@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import AsyncExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
@@ -90,22 +90,10 @@ class Producers:
             )
         sizes = self._checked_sizes(topic, policies, publication)
         with self._slot(topic, publication.producer_name) as slot:
-            if publication.sequence_id is None:
-                with self._reserved(topic.full, sum(sizes)):
-                    async with slot.lock:
-                        producer = await self._producer(slot, topic, policies, publication)
-                return await self._send(slot, producer, publication, sizes)
-            with self._reserved(topic.full, sum(sizes)):
-                await slot.lock.acquire()
-            try:
-                for _ in range(FENCED_ATTEMPTS - 1):
-                    with suppress(ProducerFenced):
-                        producer = await self._producer(slot, topic, policies, publication)
-                        return await self._send(slot, producer, publication, sizes)
-                producer = await self._producer(slot, topic, policies, publication)
-                return await self._send(slot, producer, publication, sizes)
-            finally:
-                slot.lock.release()
+            for _ in range(FENCED_ATTEMPTS - 1 if publication.producer_name else 0):
+                with suppress(ProducerFenced):
+                    return await self._attempt(slot, topic, policies, publication, sizes)
+            return await self._attempt(slot, topic, policies, publication, sizes)
 
     async def close(self) -> None:
         """Close all producers. Messages that are still pending may or may not be stored."""
@@ -121,6 +109,23 @@ class Producers:
                     await client.close()
 
     # --- sending
+
+    async def _attempt(
+        self,
+        slot: _Slot,
+        topic: TopicName,
+        policies: TopicPolicies,
+        publication: Publication,
+        sizes: Sequence[int],
+    ) -> list[Published]:
+        async with AsyncExitStack() as locked:
+            with self._reserved(topic.full, sum(sizes)):
+                await locked.enter_async_context(slot.lock)
+                producer = await self._producer(slot, topic, policies, publication)
+            # A named request keeps the lock, or its own retry would fence its producer.
+            if not publication.producer_name:
+                await locked.aclose()
+            return await self._send(slot, producer, publication, sizes)
 
     def _checked_sizes(
         self, topic: TopicName, policies: TopicPolicies, publication: Publication
