@@ -9,7 +9,7 @@ Modules, in reading order:
 
 - `values`: the requests and results, independent of any protocol.
 - `gateway`: limits, times out and authorizes requests.
-- `producers`: one producer per topic, shared by all callers.
+- `producers`: the producers, which callers share.
 - `consumers`: pull consumers that act on behalf of each caller.
 - `ack_ids`: the text that identifies a delivery.
 """

@@ -19,7 +19,7 @@ from broker.gateway.values import (
     DEFAULT_RECEIVE_BYTES,
     Received,
     ReceivedMessage,
-    Reception,
+    ReceiveOptions,
     check_count,
 )
 from magnetar.concurrency.together import all_done
@@ -79,7 +79,11 @@ class Consumers:
         self._logs: _Pool[PullLog] = _Pool(max_consumers)
 
     async def receive(
-        self, topic: TopicName, subscription: str, wanted: Reception, is_gone: Callable[[], bool]
+        self,
+        topic: TopicName,
+        subscription: str,
+        wanted: ReceiveOptions,
+        is_gone: Callable[[], bool],
     ) -> Received:
         """Lease messages. If `is_gone` says that the client has left, return them as unused."""
         key = (
@@ -106,7 +110,7 @@ class Consumers:
             return Received(end_of_topic=True)
         holder = LeaseHolder(puller.consumer_name, lease_id)
         ack_id_of = partial(AckIds(self._cluster_id, topic, subscription).encode, holder)
-        kept = [] if is_gone() else _within(max_bytes, messages, ack_id_of)
+        kept = [] if is_gone() else _first_that_fit(max_bytes, messages, ack_id_of)
         if unused := messages[len(kept) :]:
             await puller.give_back(unused)
         self._pullers.put(key, puller)
@@ -138,7 +142,9 @@ class Consumers:
     async def close(self) -> None:
         await self._connections.close()
 
-    async def _open(self, topic: TopicName, subscription: str, wanted: Reception) -> PullConsumer:
+    async def _open(
+        self, topic: TopicName, subscription: str, wanted: ReceiveOptions
+    ) -> PullConsumer:
         connections, policy = self._connections, None
         if wanted.max_deliveries:
             policy = DeadLetterPolicy(wanted.max_deliveries, wanted.dead_letter_topic or None)
@@ -171,7 +177,7 @@ class Consumers:
         self._logs.put(key, log)
 
 
-def _within(
+def _first_that_fit(
     max_bytes: int, messages: Sequence[Message], ack_id_of: Callable[[MessageId], str]
 ) -> list[ReceivedMessage]:
     """Convert the first messages that fit, and at least one.

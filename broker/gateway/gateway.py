@@ -17,10 +17,10 @@ from broker.gateway.values import (
     DEFAULT_REDELIVERY_DELAY_MS,
     MAX_UINT32,
     Overloaded,
-    Publication,
     Published,
+    PublishRequest,
     Received,
-    Reception,
+    ReceiveOptions,
 )
 from broker.selector.message_filter import parse_filter
 from broker.state.subscription_name import check_name
@@ -166,16 +166,16 @@ class GatewayRequest:
         if not self._timeout.expired():
             self._timeout.reschedule(asyncio.get_running_loop().time() + seconds)
 
-    async def publish(self, publication: Publication) -> list[Published]:
+    async def publish(self, request: PublishRequest) -> list[Published]:
         """Publish messages in their order, and wait until all are durable."""
         assert self._operation == PRODUCE
         if standby := await self._broker.standby(self._topic.full):
             raise NotOwner(f"{self._topic.full}: {standby}")
         policies = await self._broker.resolver.resolve(self._topic)
-        return await self._gateway.producers.publish(self._topic, policies, publication)
+        return await self._gateway.producers.publish(self._topic, policies, request)
 
     async def receive(
-        self, wanted: Reception, is_gone: Callable[[], bool] | None = None
+        self, wanted: ReceiveOptions, is_gone: Callable[[], bool] | None = None
     ) -> Received:
         """Lease messages. If a disconnect does not cancel the handler, `is_gone` must report it."""
         assert self._operation == CONSUME

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from broker.gateway.values import Overloaded, PartlyStored, Publication, Published
+from broker.gateway.values import Overloaded, PartlyStored, Published, PublishRequest
 from broker.settings import GatewayLimits
 from magnetar.client import Client
 from magnetar.entry import Codec
@@ -42,7 +42,7 @@ MAX_FRAMING_BYTES: Final = 4_096
 GENERATED_NAME: Final = "~" * 32
 """As long as any producer name that a broker generates."""
 TOPIC_SHARE: Final = 8
-"""One topic may use this fraction of `pending_bytes`, so a blocked topic leaves others room."""
+"""One topic may use `pending_bytes` divided by this, so a blocked topic leaves room for others."""
 
 
 @dataclass(slots=True)
@@ -80,20 +80,20 @@ class Producers:
         self._pending_by_topic: Counter[str] = Counter()
 
     async def publish(
-        self, topic: TopicName, policies: TopicPolicies, publication: Publication
+        self, topic: TopicName, policies: TopicPolicies, request: PublishRequest
     ) -> list[Published]:
         """Publish the messages, and wait until all are durable. If one is invalid, send none."""
-        if publication.producer_name and not policies.deduplication:
+        if request.producer_name and not policies.deduplication:
             raise NotSupported(
                 f"{topic.full} cannot recognise a retry, because its policy deduplication is off;"
                 " turn it on, or publish without a producer name"
             )
-        sizes = self._checked_sizes(topic, policies, publication)
-        with self._slot(topic, publication.producer_name) as slot:
-            for _ in range(FENCED_ATTEMPTS - 1 if publication.producer_name else 0):
+        sizes = self._checked_sizes(topic, policies, request)
+        with self._slot(topic, request.producer_name) as slot:
+            for _ in range(FENCED_ATTEMPTS - 1 if request.producer_name else 0):
                 with suppress(ProducerFenced):
-                    return await self._attempt(slot, topic, policies, publication, sizes)
-            return await self._attempt(slot, topic, policies, publication, sizes)
+                    return await self._attempt(slot, topic, policies, request, sizes)
+            return await self._attempt(slot, topic, policies, request, sizes)
 
     async def close(self) -> None:
         """Close all producers. Messages that are still pending may or may not be stored."""
@@ -115,31 +115,31 @@ class Producers:
         slot: _Slot,
         topic: TopicName,
         policies: TopicPolicies,
-        publication: Publication,
+        request: PublishRequest,
         sizes: Sequence[int],
     ) -> list[Published]:
         async with AsyncExitStack() as locked:
             with self._reserved(topic.full, sum(sizes)):
                 await locked.enter_async_context(slot.lock)
-                producer = await self._producer(slot, topic, policies, publication)
+                producer = await self._producer(slot, topic, policies, request)
             # A named request keeps the lock, or its own retry would fence its producer.
-            if not publication.producer_name:
+            if not request.producer_name:
                 await locked.aclose()
-            return await self._send(slot, producer, publication, sizes)
+            return await self._send(slot, producer, request, sizes)
 
     def _checked_sizes(
-        self, topic: TopicName, policies: TopicPolicies, publication: Publication
+        self, topic: TopicName, policies: TopicPolicies, request: PublishRequest
     ) -> list[int]:
         """Return the queue space of each message. Raise the error that the topic would return.
 
         The topic refuses a whole batch, which may also hold the messages of other callers.
         """
         sizes = []
-        for index, message in enumerate(publication.messages):
+        for index, message in enumerate(request.messages):
             try:
-                sizes.append(self._checked_size(topic, policies, publication, message))
+                sizes.append(self._checked_size(topic, policies, request, message))
             except (InvalidArgument, NotSupported) as error:
-                if len(publication.messages) == 1:
+                if len(request.messages) == 1:
                     raise
                 raise type(error)(f"messages[{index}]: {error}; nothing was stored") from None
         return sizes
@@ -148,7 +148,7 @@ class Producers:
         self,
         topic: TopicName,
         policies: TopicPolicies,
-        publication: Publication,
+        request: PublishRequest,
         message: OutgoingMessage,
     ) -> int:
         options = options_of(
@@ -172,7 +172,7 @@ class Producers:
         if max_bytes - MAX_FRAMING_BYTES < size <= max_bytes:
             batch = Batch(0, 0.0)
             batch.payloads, batch.options = [message.content], [(0, options)]
-            name = publication.producer_name or GENERATED_NAME
+            name = request.producer_name or GENERATED_NAME
             stored = len(batch.encode(name, Codec.NONE, self._clock, counts_delays=True))
         if stored > max_bytes:
             raise MessageTooLarge(
@@ -207,15 +207,15 @@ class Producers:
             del self._pending_by_topic[topic]
 
     async def _send(
-        self, slot: _Slot, producer: AnyProducer, publication: Publication, sizes: Sequence[int]
+        self, slot: _Slot, producer: AnyProducer, request: PublishRequest, sizes: Sequence[int]
     ) -> list[Published]:
         topic = producer.topic
-        first = publication.sequence_id
+        first = request.sequence_id
         stored_before = {} if first is None else producer._last_sequence_ids
         tickets: list[Ticket] = []
         failure: MagnetarError | None = None
         try:
-            for index, (message, size) in enumerate(zip(publication.messages, sizes, strict=True)):
+            for index, (message, size) in enumerate(zip(request.messages, sizes, strict=True)):
                 if first is not None:
                     message = message._replace(sequence_id=first + index)
                     slot.next_sequence_id = first + index + 1
@@ -238,7 +238,7 @@ class Producers:
         if failure is None:
             return [*results.values()]
         if slot.producer is producer and not isinstance(failure, BacklogQuotaExceeded):
-            self._retire(slot)
+            self._close_producer(slot)
         if results:
             kind = PartlyStored if isinstance(failure, InvalidArgument) else type(failure)
             raise kind(f"{failure}; only the messages with these indexes were stored: {[*results]}")
@@ -274,32 +274,32 @@ class Producers:
                     f"limit of producers reached ({self._limits.max_producers:,} per broker;"
                     " setting gateway.max_producers); retry later, or use another broker"
                 )
-            self._retire(self._slots.pop(idle))
+            self._close_producer(self._slots.pop(idle))
         return _Slot()
 
     async def _producer(
-        self, slot: _Slot, topic: TopicName, policies: TopicPolicies, publication: Publication
+        self, slot: _Slot, topic: TopicName, policies: TopicPolicies, request: PublishRequest
     ) -> AnyProducer:
         """Return the slot's producer, or a new one. The caller holds the slot's lock."""
-        first = publication.sequence_id
+        first = request.sequence_id
         if slot.producer is not None and (
             slot.producer.closed
             or slot.max_message_bytes != policies.max_message_size_bytes
             or (first is not None and first < slot.next_sequence_id)  # only a new one can resend
         ):
-            self._retire(slot)
+            self._close_producer(slot)
         if slot.producer is None:
             self._client = self._client or self._new_client()
             slot.producer = await self._client.create_producer(
                 topic.full,
-                publication.producer_name,
+                request.producer_name,
                 send_timeout_millis=round(self._limits.timeout_s * 1000),
                 max_pending_bytes=1 << 62,  # `_reserved` checks the space for a whole request
             )
             slot.max_message_bytes, slot.next_sequence_id = policies.max_message_size_bytes, 0
         return slot.producer
 
-    def _retire(self, slot: _Slot) -> None:
+    def _close_producer(self, slot: _Slot) -> None:
         """Close the slot's producer in the background, after its pending messages."""
         producer, slot.producer = slot.producer, None
         if producer is not None:
@@ -314,7 +314,7 @@ class Producers:
             used_before_s = self._clock.monotonic_s() - idle_s
             for key, slot in list(self._slots.items()):
                 if slot.last_used_s <= used_before_s and slot.is_idle:
-                    self._retire(self._slots.pop(key))
+                    self._close_producer(self._slots.pop(key))
 
 
 async def _close(producer: AnyProducer) -> None:

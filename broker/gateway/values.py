@@ -73,7 +73,7 @@ def _duration(what: str, milliseconds: int) -> timedelta | None:
 
 
 @dataclass(frozen=True, slots=True)
-class Publication:
+class PublishRequest:
     """Messages to publish. With a producer name and a sequence id, a retry is idempotent."""
 
     messages: Sequence[OutgoingMessage]
@@ -110,7 +110,7 @@ class Published:
 
 
 @dataclass(frozen=True, slots=True)
-class Reception:
+class ReceiveOptions:
     """The options of a receive request. A limit or lease of 0 means the default."""
 
     max_messages: int = 0

@@ -36,7 +36,7 @@ BROKER_METRICS: Final = MetricTable(
             "failed_topics_total": "Topics closed because their data could not be written."
             " They open again at the next request.",
             "gateway_requests_total": "Requests to publish or consume over HTTP or plain gRPC.",
-            "gateway_failed_requests_total": "Those of these requests that returned an error.",
+            "gateway_failed_requests_total": "Gateway requests that returned an error.",
             "admin_calls_total": "Administration calls.",
             "admin_failed_calls_total": "Administration calls that returned an error.",
         },

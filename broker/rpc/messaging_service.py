@@ -15,8 +15,8 @@ from broker.gateway.gateway import Gateway, GatewayRequest
 from broker.gateway.values import (
     Overloaded,
     PartlyStored,
-    Publication,
-    Reception,
+    PublishRequest,
+    ReceiveOptions,
     check_count,
     outgoing_message,
 )
@@ -118,7 +118,7 @@ async def _publish(request: GatewayRequest, given: pb.PublishRequest) -> pb.Publ
         for one in given.messages
     ]
     sequence_id = given.sequence_id if given.HasField("sequence_id") else None
-    results = await request.publish(Publication(messages, given.producer_name, sequence_id))
+    results = await request.publish(PublishRequest(messages, given.producer_name, sequence_id))
     return pb.PublishResponse(
         results=[
             pb.PublishResult(message_id=one.message_id, duplicate=one.duplicate) for one in results
@@ -133,7 +133,7 @@ async def _receive(request: GatewayRequest, given: pb.ReceiveRequest) -> pb.Rece
             " use a value from messaging.proto"
         )
     received = await request.receive(
-        Reception(
+        ReceiveOptions(
             given.max_messages,
             given.max_bytes,
             given.wait_ms,

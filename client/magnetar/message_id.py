@@ -18,7 +18,7 @@ class _FromCluster:
     """Hidden attributes of a received message's id, which do not affect comparisons.
 
     `_cluster` identifies the cluster that delivered the message. `_epoch` is the consumer's epoch
-    at delivery, which changes with each seek.
+    at delivery, which changes with each seek. `_appended_ms` is when its entry was stored.
     """
 
     __slots__ = ("_appended_ms", "_cluster", "_epoch")

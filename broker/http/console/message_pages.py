@@ -6,7 +6,7 @@ from typing import Final
 
 from broker.access.rules import PRODUCE, SEARCH
 from broker.administration.search.values import SearchQuery
-from broker.gateway.values import Publication
+from broker.gateway.values import PublishRequest
 from broker.http.console.formats import parse_time
 from broker.http.console.listing import Listing
 from broker.http.console.page import TOPIC, Action, Call, Done, Page, Values, url
@@ -91,7 +91,7 @@ async def _publish(call: Call) -> Done:
         deliver_at=parse_time(call.text("due"), call.broker.clock.wall_ms(), ahead=True) or None,
     )
     async with call.gateway.request(call.principal, PRODUCE, call.topic) as request:
-        message_id = (await request.publish(Publication([message])))[0].message_id
+        message_id = (await request.publish(PublishRequest([message])))[0].message_id
     page = url("publish", topic=call.topic)
     if await call.may("messages.trace"):
         page = url("trace", topic=call.topic, id=message_id)

@@ -62,7 +62,7 @@ class MessageOptions(_Model):
         )
 
 
-class Idempotence(_Model):
+class DeduplicationOptions(_Model):
     producer_name: str = ""
     sequence_id: Count | None = None
 
@@ -85,13 +85,13 @@ class NewMessage(MessageOptions):
             raise InvalidArgument(f"messages[{index}]: invalid Base64: {error}") from None
 
 
-class NewMessages(Idempotence):
+class NewMessages(DeduplicationOptions):
     """From 1 to 1,000 messages. With `producerName` and `sequenceId`, a retry stores none twice."""
 
     messages: ListOf[NewMessage]
 
 
-class RawOptions(MessageOptions, Idempotence):
+class RawOptions(MessageOptions, DeduplicationOptions):
     """The options of a message whose payload is the body. `properties` is a JSON object."""
 
     properties: Json[MapOf[str, str]] | None = None
@@ -123,8 +123,8 @@ class ReceiveOne(_Model):
     max_deliveries: Count = 0
     dead_letter_topic: str = ""
 
-    def reception(self, max_messages: int = 1, max_bytes: int = 0) -> values.Reception:
-        return values.Reception(
+    def options(self, max_messages: int = 1, max_bytes: int = 0) -> values.ReceiveOptions:
+        return values.ReceiveOptions(
             max_messages,
             max_bytes,
             self.wait_ms,
@@ -183,12 +183,12 @@ class Leases(AckIds):
 
 
 async def _publish_all(
-    call: MessagingCall, messages: list[OutgoingMessage], given: Idempotence
+    call: MessagingCall, messages: list[OutgoingMessage], given: DeduplicationOptions
 ) -> list[PublishResult]:
-    publication = values.Publication(messages, given.producer_name, given.sequence_id)
+    request = values.PublishRequest(messages, given.producer_name, given.sequence_id)
     return [
         PublishResult(message_id=one.message_id, duplicate=one.duplicate)
-        for one in await call.gateway.publish(publication)
+        for one in await call.gateway.publish(request)
     ]
 
 
@@ -228,7 +228,7 @@ def _leased(message: values.ReceivedMessage) -> LeasedMessage:
 
 async def _receive(call: MessagingCall) -> LeasedMessages:
     given: ReceiveMany = call.body or ReceiveMany()
-    wanted = given.reception(given.max_messages, given.max_bytes)
+    wanted = given.options(given.max_messages, given.max_bytes)
     received = await call.gateway.receive(wanted, call.is_disconnected)
     return LeasedMessages(
         messages=list(map(_leased, received.messages)), end_of_topic=received.end_of_topic
@@ -237,7 +237,7 @@ async def _receive(call: MessagingCall) -> LeasedMessages:
 
 async def _receive_raw(call: MessagingCall) -> web.Response:
     given: ReceiveOne = call.query
-    received = await call.gateway.receive(given.reception(), call.is_disconnected)
+    received = await call.gateway.receive(given.options(), call.is_disconnected)
     if not received.messages:
         ended = {"X-Magnetar-End-Of-Topic": "true"} if received.end_of_topic else {}
         return web.Response(status=HTTPStatus.NO_CONTENT, headers=ended)

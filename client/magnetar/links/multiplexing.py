@@ -1,8 +1,7 @@
 """Lets the producers and consumers of one broker share a Multiplex call.
 
-The broker authenticates each stream with the credentials of its call. After the credentials have
-changed, new streams therefore use a new call. A call ends with its last stream, unless it is kept
-open for further requests.
+A stream without credentials of its own has those of its call. After the credentials have changed,
+new streams therefore use a new call. A call ends with its last stream, unless `keep_open` is set.
 """
 
 from __future__ import annotations

@@ -59,10 +59,10 @@ class Settlement:
 
 @dataclass(slots=True)
 class Subscribed:
-    """Remembers the cluster from which a pull consumer last pulled.
+    """The state that all partitions of a pull consumer share.
 
-    With this, the consumer can tell the broker whether it is reconnecting or has failed over from
-    another cluster. `cluster` is the number that `Sites.cluster_of` assigns.
+    `cluster` identifies the cluster of the last pull, as in `Sites.cluster_of`. With it, the
+    consumer tells the broker whether it is reconnecting or has failed over from another cluster.
     """
 
     cluster: int | None = None

@@ -32,8 +32,7 @@ With 1 MiB, a broker needed more CPU to send a backlog than with a call per stre
 CLIENT_FRAME_BYTES: Final = 1 << 20
 """The size to which a client's frames grow if it has several streams.
 
-The broker passes one frame at a time to its bookies. With `FRAME_BYTES`, many busy producers caused
-more syncs than with a call each, and lost a fifth of their rate.
+With `FRAME_BYTES`, twelve busy producers published a fifth less than with a call each.
 """
 SMALL_PAYLOAD_BYTES: Final = 4 << 10
 FRAME_PAYLOADS: Final = 48

@@ -11,6 +11,7 @@ from broker.settings import GatewayLimits
 from magnetar import CompressionType, InitialPosition
 from magnetar.dead_letter import REASON
 from magnetar.errors import InvalidArgument, SubscriptionNotFound, TopicNotFound
+from magnetar.receiving.pull import PullConsumer
 from magnetar.wire import messaging_pb2 as pb
 from magnetar.wire.multiplex import MULTIPLEX_FEATURE
 from tests.broker.gateway.world import TOPIC, WAIT_MS, pair, refused, until, waiting_pulls
@@ -82,6 +83,19 @@ async def test_concurrent_long_polls_each_get_a_message(partitions):
 
         got = [one.payload for (one,) in await asyncio.gather(*polls)]
         assert sorted(got) == [b"%d" % number for number in range(5)]
+
+
+async def test_a_cached_consumer_finds_new_partitions(monkeypatch):
+    monkeypatch.setattr(PullConsumer._refresh_partitions, "__defaults__", (0,))
+    async with pair() as two:
+        await two.create(1)
+        await two.far.receive(wait_ms=0)
+        await two.admin.topics.grow(TOPIC, 3)
+        await two.near.publish(b"new", topic=f"{TOPIC}-partition-2")
+
+        await two.near.settle(got := await two.far.receive())
+
+        assert ([one.payload for one in got], await two.backlog()) == ([b"new"], 0)
 
 
 async def test_a_cancelled_long_poll_takes_no_message():

@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from broker.access.rules import CONSUME, PRODUCE
 from broker.api import SYSTEM
-from broker.gateway.values import Publication, Reception
+from broker.gateway.values import PublishRequest, ReceiveOptions
 from broker.ownership.ownership import ProbeResult
 from broker.rpc.peer_channels import tls_channels
 from broker.rpc.probe import GrpcProbe
@@ -119,9 +119,9 @@ async def test_the_gateway_reaches_an_owner_that_requires_tls(
         topic = await topic_of(owner, "t", first)
 
         async with first.gateway.request(SYSTEM, PRODUCE, topic) as request:
-            await request.publish(Publication([OutgoingMessage(b"x")]))
+            await request.publish(PublishRequest([OutgoingMessage(b"x")]))
         async with first.gateway.request(SYSTEM, CONSUME, topic, "s") as request:
-            [got] = (await request.receive(Reception(wait_ms=WAIT_MS))).messages
+            [got] = (await request.receive(ReceiveOptions(wait_ms=WAIT_MS))).messages
             await request.acknowledge([got.ack_id])
 
         assert got.payload == b"x"
