@@ -18,6 +18,7 @@ from magnetar.errors import (
 )
 from magnetar.identity import Credentials
 from magnetar.runtime.network import Address
+from metadata.layouts import Layout
 
 REDRIVE_TIMEOUT_S = 30.0
 WHOLE_ENTRY = -1
@@ -317,6 +318,12 @@ class Access:
     reports that number to later producers with the same name, so that they can route messages in
     the same way.
     """
+    layout: Layout | None = None
+    """The layout by which the producer routes, or None if it chooses partitions itself."""
+    keeps_partition: bool = False
+    """True if the producer has a layout, but would use this partition after a shrink, too."""
+    topic_created_ms: int = 0
+    """The partition's creation time from the previous connection of a producer with a layout."""
 
 
 SHARED_ACCESS = Access()
@@ -374,7 +381,7 @@ class OpenConsumer:
     """The client's connection, as in `Principal.peer`. The broker sets this field."""
     joining: Joining = Joining.NEW
     whole_topic: bool = False
-    """True if the consumer subscribes to all partitions of a topic.
+    """True if the consumer or reader takes all partitions of a topic, and follows resizes.
 
     The `topic` field still names only one partition.
     """
@@ -385,6 +392,8 @@ class OpenConsumer:
 
     The broker sets this field if this request created the subscription.
     """
+    layout_epoch: int = 0
+    """The layout epoch that a reconnecting reader of a whole topic has been reading."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -499,7 +508,14 @@ class Repositioned:
     epoch: int
 
 
-Notification = ConsumerEvent | HeldUp | Withdrawn | Repositioned
+@dataclass(frozen=True, slots=True)
+class EpochReached:
+    """A notification to a reader that it was sent all messages before this layout epoch."""
+
+    layout_epoch: int
+
+
+Notification = ConsumerEvent | HeldUp | Withdrawn | Repositioned | EpochReached
 
 
 @dataclass(frozen=True, slots=True)
@@ -520,6 +536,8 @@ class LookupResult:
     """
     here: bool = False
     """True if this broker is the owner. The client should keep using the same address."""
+    layout: Layout | None = None
+    """The layout of a resized topic. `partitions` then includes the partitions that drain."""
 
 
 def found_here(address: Address, topic: str, unreachable_address: str) -> LookupResult:

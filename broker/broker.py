@@ -94,6 +94,9 @@ class Broker:
         self.registry = parts.registry
         self.lifecycle = parts.topic_lifecycle
         self.topic_subscriptions = parts.topic_subscriptions
+        self.epoch_progress = parts.epoch_progress
+        self.topic_scanner = parts.topic_scanner
+        self.format_level = parts.site.level
         self.balancer = parts.balancer
         self.inventory = parts.inventory
         self.history = parts.history
@@ -205,6 +208,7 @@ class Broker:
         session = await opened.publishing.open_producer(
             producer_name, producer_epoch, reply, ended, access
         )
+        session.host = principal.host
         self._reauthorizer.add(principal, PRODUCE, Resource.of(name), session)
         return session
 

@@ -12,6 +12,7 @@ from broker.api import Principal
 from broker.balance.arrivals import Arrivals
 from broker.balance.balancer import Balancer
 from broker.balance.peer import delegate_takeover
+from broker.catalog.epoch_progress import EpochProgress
 from broker.catalog.topic_catalog import TopicCatalog
 from broker.catalog.topic_deletion import TopicDeletion
 from broker.catalog.topic_lifecycle import TopicLifecycle
@@ -79,6 +80,7 @@ class BrokerParts:
         self.topic_records = TopicRepository(store, self._common_level, limits.topic_page_ledgers)
         self.catalog = TopicCatalog(store, context.resolver, clock)
         self.topic_subscriptions = TopicSubscriptions(store, self.catalog, self._common_level)
+        self.epoch_progress = EpochProgress(store, self.topic_subscriptions, clock, context.random)
         self.topic_watches = TopicWatches(self.catalog, context.resolver, clock, limits)
         self.membership = Membership(
             store,
@@ -107,6 +109,7 @@ class BrokerParts:
             ForwardCounters(),
             settings.queues,
             partial(_permit_dead_letters, context.access),
+            self.catalog.is_resized,
         )
         self.site = Site(
             context.peers,
@@ -116,6 +119,7 @@ class BrokerParts:
             self._common_level,
             self.catalog.existing,
             DeletionMarks(context.store).get,
+            self.epoch_progress.until_reached,
             context.dialer,
         )
         shared = TopicContext(

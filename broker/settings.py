@@ -703,11 +703,19 @@ class BrokerLimits:
     takeover_pause_s: float = setting(
         5.0, 0.1, 3_600, "Minimum time between two takeovers of the same topic."
     )
+    partition_removal_delay_s: float = setting(
+        300.0,
+        0,
+        30 * 86_400,
+        "How long a partition that a resize has removed is kept after its last use, even if it is"
+        " empty. Keep it above the producers' send timeout.",
+    )
     topic_scan_interval_s: float = setting(
         300.0,
         1,
         30 * 86_400,
-        "Pause between two scans that apply retention and expiry to unloaded topics.",
+        "Pause between two scans that apply retention and expiry to unloaded topics, and delete"
+        " drained partitions.",
     )
     topic_scan_reads_per_second: float = setting(
         50.0, 0.1, 100_000, "Topic records read per second by the scan of unloaded topics."

@@ -60,7 +60,9 @@ class TopicLocator:
             return found_here(address, name.full, unreachable_address)
         record = await self._record(name, create, must_exist)
         if isinstance(record, PartitionedTopicRecord):
-            return LookupResult(str(address), name.full, partitions=record.partitions)
+            return LookupResult(
+                str(address), name.full, partitions=record.partitions, layout=record.layout
+            )
         decision = await self.ownership.for_lookup(name.full, record.owner, unreachable_address)
         if decision.verdict is Verdict.HERE:
             if load or decision.former is not None:

@@ -52,7 +52,9 @@ EVEN_PLACEMENT: Final = 9
 """The format version from which an unowned topic is assigned to a broker by a BLAKE2 hash instead
 of CRC32.
 """
-LEVEL: Final = VERIFIED_REPLICATION
+RESIZING: Final = 10
+"""The format version that adds the layouts of resized topics."""
+LEVEL: Final = RESIZING
 """The newest format version that this release can read."""
 
 NO_BOUND: Final = 1 << 30

@@ -15,6 +15,7 @@ from enum import StrEnum
 from magnetar.errors import NotFound
 from metadata import paths
 from metadata.cas import create_settled, delete_settled, put_settled
+from metadata.layouts import Layout, decode_layout, encode_layout
 from metadata.records import Json, RecordReader, encode_record
 from metadata.store import MetadataStore, child_names
 from metadata.subscriptions import SubscriptionRecord, read_subscription, subscription_fields
@@ -36,6 +37,12 @@ class OperationKind(StrEnum):
     EXPIRE = "expire"
     TRUNCATE = "truncate"
     TERMINATE = "terminate"
+    RESIZE = "resize"
+    REMOVE_PARTITIONS = "remove_partitions"
+
+
+_CHANGE_PARTITIONS = (OperationKind.RESIZE, OperationKind.REMOVE_PARTITIONS)
+"""These share the lock of TERMINATE, so that a terminated topic gets no writable partition."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,14 +64,23 @@ class Operation:
     """
     record: SubscriptionRecord | None = None
     """The subscription that a SUBSCRIBE operation stores."""
+    layout: Layout | None = None
+    """The layout that RESIZE sets, or under which REMOVE_PARTITIONS was decided."""
 
     @property
     def key(self) -> str:
         """The key under which the operation is stored. It acts as a lock: operations with the same
         key run one after the other.
         """
-        scope = "" if self.subscription else self.kind.value
-        return paths.key_of(self.topic, str(self.topic_created_ms), self.subscription, scope)
+        if self.subscription:
+            return subscription_key(self.topic, self.topic_created_ms, self.subscription)
+        kind = OperationKind.TERMINATE if self.kind in _CHANGE_PARTITIONS else self.kind
+        return paths.key_of(self.topic, str(self.topic_created_ms), "", kind.value)
+
+
+def subscription_key(topic: str, topic_created_ms: int, subscription: str) -> str:
+    """Return the key of the operations on a subscription."""
+    return paths.key_of(topic, str(topic_created_ms), subscription, "")
 
 
 def encode_operation(operation: Operation) -> bytes:
@@ -81,6 +97,8 @@ def encode_operation(operation: Operation) -> bytes:
         fields["targets"] = [dict(targets) for targets in operation.targets]
     if operation.record is not None:
         fields["record"] = subscription_fields(operation.record)
+    if operation.layout is not None:
+        fields["layout"] = encode_layout(operation.layout)
     return encode_record(fields)
 
 
@@ -103,6 +121,7 @@ def decode_operation(value: bytes) -> Operation:
         reader.text("incarnation"),
         None if targets is None else tuple(targets),
         None if record is None else read_subscription(RecordReader.nested("subscription", record)),
+        decode_layout(reader.take("layout")),
     )
 
 

@@ -1,8 +1,8 @@
 """Stores how many partitions each partitioned topic has.
 
 Partitioned and non-partitioned topics keep their records in the same folders, so a name cannot be
-used for both kinds at once. Each partition is a topic with its own record. The number of partitions
-only grows.
+used for both kinds at once. Each partition is a topic with its own record. A resized topic also
+has a layout; see `metadata.layouts`.
 
 A separate index lists the partitioned topics, so that listing them need not read every topic's
 record. The index entry is written both before and after the record is created. The entry is deleted
@@ -21,7 +21,8 @@ from typing import Any, Final
 from magnetar.errors import AlreadyExists, BadVersion, InvalidArgument, NotFound
 from metadata import paths
 from metadata.cas import create_settled, delete_settled, put_settled
-from metadata.records import RecordReader, encode_record
+from metadata.layouts import Layout, decode_layout, encode_layout
+from metadata.records import Json, RecordReader, encode_record
 from metadata.store import Cancel, MetadataStore
 from metadata.topic_nodes import TopicNodes, TopicVersion
 from metadata.topics import TOPIC_FORMAT_VERSION, TopicRecord, decode_topic, names_in_buckets
@@ -40,10 +41,19 @@ class PartitionedTopicRecord:
 
     name: str
     partitions: int
+    """The number of partitions that can be read, including those that drain after a shrink."""
     created_ms: int = 0
     deleting: bool = False
     properties: tuple[tuple[str, str], ...] = ()
     unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
+    layout: Layout | None = field(default=None, kw_only=True)
+    undeleted_partitions: int = field(default=0, kw_only=True)
+    """The number of empty partitions after the last readable one that may still have a record."""
+
+    @property
+    def current_layout(self) -> Layout:
+        """The topic's layout, which is epoch 0 with all partitions if it was never resized."""
+        return self.layout or Layout(self.partitions)
 
 
 AnyTopicRecord = TopicRecord | PartitionedTopicRecord
@@ -57,17 +67,28 @@ def check_partitions(partitions: int) -> None:
         )
 
 
+def check_growth(name: str, current: int, partitions: int) -> None:
+    """Raise InvalidArgument if a topic would have fewer partitions than it has now."""
+    if current > partitions:
+        raise InvalidArgument(
+            f"partitions cannot be removed by growing: topic {name} already has {current}"
+            " partitions; use resize"
+        )
+
+
 def encode_partitioned_topic(record: PartitionedTopicRecord) -> bytes:
-    return encode_record(
-        {
-            "name": record.name,
-            "partitions": record.partitions,
-            "created_ms": record.created_ms,
-            "deleting": record.deleting,
-            "properties": dict(record.properties),
-        },
-        record.unknown_fields,
-    )
+    fields: dict[str, Json] = {
+        "name": record.name,
+        "partitions": record.partitions,
+        "created_ms": record.created_ms,
+        "deleting": record.deleting,
+        "properties": dict(record.properties),
+    }
+    if record.layout is not None:
+        fields["layout"] = encode_layout(record.layout)
+    if record.undeleted_partitions:
+        fields["undeleted_partitions"] = record.undeleted_partitions
+    return encode_record(fields, record.unknown_fields)
 
 
 def decode_any_topic(value: bytes) -> AnyTopicRecord:
@@ -81,6 +102,8 @@ def decode_any_topic(value: bytes) -> AnyTopicRecord:
         return decode_topic(value)
     if not isinstance(partitions, int) or isinstance(partitions, bool) or partitions < 1:
         raise reader.malformed("partitions")
+    layout = decode_layout(reader.take("layout"))
+    undeleted = reader.number("undeleted_partitions", 0)
     return PartitionedTopicRecord(
         reader.text("name"),
         partitions,
@@ -88,6 +111,8 @@ def decode_any_topic(value: bytes) -> AnyTopicRecord:
         reader.flag("deleting"),
         reader.properties(),
         reader.rest(),
+        layout=layout,
+        undeleted_partitions=undeleted,
     )
 
 
@@ -142,21 +167,27 @@ class PartitionedTopicRepository:
         def grown(record: PartitionedTopicRecord) -> PartitionedTopicRecord:
             if record.deleting:
                 raise NotFound(f"{name} is being deleted")
-            if record.partitions > partitions:
-                raise InvalidArgument(
-                    f"partitions cannot be removed: topic {name} already has {record.partitions}"
-                    " partitions"
-                )
+            if record.layout is not None:
+                raise BadVersion(f"{name} was resized during the request; try again")
+            check_growth(name, record.partitions, partitions)
             return replace(record, partitions=partitions)
 
-        return await self._change(name, grown)
+        return await self.change(name, grown)
 
     async def mark_deleting(self, name: str) -> PartitionedTopicRecord:
         """Mark a topic as being deleted, so that no partition can be created any more.
 
         Raises NotFound or BadVersion.
         """
-        return await self._change(name, lambda record: replace(record, deleting=True))
+        return await self.change(
+            name,
+            lambda record: replace(
+                record,
+                deleting=True,
+                partitions=record.partitions + record.undeleted_partitions,
+                undeleted_partitions=0,
+            ),
+        )
 
     async def delete(self, name: str) -> None:
         """Delete the record of a topic after `mark_deleting`. The caller must delete the partitions
@@ -202,9 +233,10 @@ class PartitionedTopicRepository:
         except NotFound:
             return None
 
-    async def _change(
+    async def change(
         self, name: str, change: Callable[[PartitionedTopicRecord], PartitionedTopicRecord]
     ) -> PartitionedTopicRecord:
+        """Apply a pure function to the record, and store it. Raises NotFound or BadVersion."""
         for _ in range(MAX_CONFLICTS):
             record, version = await self.get(name)
             wanted = change(record)

@@ -12,6 +12,7 @@ from typing import Any, Final
 from magnetar.errors import AlreadyClosed, InvalidArgument, InvalidFrame, MetadataError, NotFound
 from magnetar.ids import BrokerId, LedgerId
 from metadata import paths
+from metadata.layouts import Marks, decode_mark, encode_mark
 from metadata.ledger_pages import (
     PAGE_LEDGERS,
     LedgerPages,
@@ -112,6 +113,8 @@ class TopicRecord:
     unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
     unloaded: UnloadedState | None = field(default=None, kw_only=True)
     """The topic's size and backlogs, if the last owner has unloaded it cleanly."""
+    layout_marks: Marks = field(default=(), kw_only=True)
+    """In a partition of a resized topic, the ordinals at which the layout epochs begin."""
 
     @property
     def has_schedule(self) -> bool:
@@ -161,6 +164,8 @@ def encode_topic(record: TopicRecord) -> bytes:
         fields["doomed_ledgers"] = [*record.doomed_ledgers]
     if record.unloaded is not None:
         fields["unloaded"] = encode_unloaded(record.unloaded)
+    if record.layout_marks:
+        fields["layout_marks"] = [encode_mark(mark) for mark in record.layout_marks]
     fields |= _encode_schedule(record)
     if not record.pages:
         return encode_record(fields, record.unknown_fields)
@@ -199,6 +204,7 @@ def decode_topic(value: bytes) -> TopicRecord:
             f"{name} is partitioned; use one of its partitions, such as {name}-partition-0"
         )
     owner, unloaded = _decode_owner(reader.take("owner")), decode_unloaded(reader.take("unloaded"))
+    marks = tuple(map(decode_mark, reader.items("layout_marks")))
     return TopicRecord(
         reader.text("name"),
         owner,
@@ -219,6 +225,7 @@ def decode_topic(value: bytes) -> TopicRecord:
         tuple(_decode_page_name(part) for part in reader.items("pages")),
         reader.rest(),
         unloaded=unloaded if unloaded and owner and unloaded.epoch == owner.epoch else None,
+        layout_marks=marks,
     )
 
 

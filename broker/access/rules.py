@@ -54,6 +54,7 @@ PROTECTED_POLICIES: Final = RATE_POLICIES | ISOLATION_POLICIES | LIMIT_POLICIES
 DELETES_POLICIES: Final = frozenset({"topics.delete", "namespaces.delete"})
 METRICS: Final = "cluster.metrics"
 SHARE_SETTINGS: Final = "clusters.share_settings"
+SHARE_LAYOUT: Final = "topics.share_layout"
 PEER_OPERATIONS: Final = frozenset(
     {
         REPLICATE,
@@ -62,6 +63,7 @@ PEER_OPERATIONS: Final = frozenset(
         "topics.get",
         "topics.create",
         "topics.grow",
+        SHARE_LAYOUT,
         "topics.list",
         STATS,
     }
@@ -108,6 +110,8 @@ RULES: Final[Mapping[str, Need]] = {
     STATS: Need.USE,
     "topics.create": Need.TENANT,
     "topics.grow": Need.TENANT,
+    "topics.resize": Need.TENANT,
+    SHARE_LAYOUT: Need.CLUSTER,
     "topics.delete": Need.TENANT,
     "topics.redrive": Need.CONSUME,
     "topics.terminate": Need.TENANT,

@@ -15,6 +15,7 @@ Modules, in reading order:
 - `partitioned_operations`: changes all partitions of a topic with a two-phase commit
 - `local_operations`, `operation_values`: each partition's side of that commit, and its messages
 - `subscribing`: keeps a subscription the same on all partitions
+- `resizing`: adds and removes partitions, and deletes those that have drained
 - `patterns`: records subscriptions that select topics by a name pattern
 - `stats`, `merging`: statistics, and their sums over partitions
 - `stored_messages`: reads messages without consuming them

@@ -25,6 +25,7 @@ from broker.administration.operation_values import PeerAdministration
 from broker.administration.partitioned_operations import PartitionedOperations
 from broker.administration.patterns import Patterns
 from broker.administration.requests import Administration, AdministrationApi
+from broker.administration.resizing import Resizing
 from broker.administration.routed import RoutedAdministration
 from broker.administration.routed_trace import RoutedTrace
 from broker.administration.routing import Routing
@@ -75,7 +76,8 @@ def administration_of(
     routing = Routing(broker, here, peer, clock, catalog.partitions_of)
     operations = PartitionedOperations(broker, store, routing)
     subscribing = Subscribing(operations, broker.topic_subscriptions)
-    topics = RoutedAdministration(catalog, routing, operations, subscribing)
+    resizing = Resizing(broker, store, routing, operations, subscribing)
+    topics = RoutedAdministration(catalog, routing, operations, subscribing, resizing)
     broker.topic_subscriptions.subscribe = subscribing.join
     broker.spawn(operations.resume_forever(), "unfinished operations")
 

@@ -40,6 +40,9 @@ class AdministeredCatalog:
         """
         return await self._catalog.partitions_of(name)
 
+    async def is_resized(self, name: TopicName) -> bool:
+        return await self._catalog.is_resized(name)
+
     async def created_ms(self, name: TopicName) -> int:
         """Return the topic's creation time. Raises TopicNotFound."""
         return (await self._catalog.existing(name)).created_ms
@@ -95,8 +98,15 @@ class AdministeredCatalog:
         properties = dict(record.properties)
         if isinstance(record, PartitionedTopicRecord):
             terminated = await self._all_terminated(name, record.partitions)
+            layout = record.current_layout
             return TopicInfo(
-                name.full, record.partitions, record.created_ms, terminated, properties=properties
+                name.full,
+                layout.partitions,
+                record.created_ms,
+                terminated,
+                properties=properties,
+                draining_partitions=record.partitions - layout.partitions,
+                layout_epoch=layout.epoch,
             )
         return TopicInfo(
             name.full,

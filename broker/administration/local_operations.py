@@ -14,7 +14,12 @@ from broker.administration.local_subscriptions import (
     refuse_if_consumed,
     select,
 )
-from broker.administration.operation_values import PartitionSubscription, Prepared, Proposal
+from broker.administration.operation_values import (
+    PartitionSubscription,
+    Prepared,
+    Proposal,
+    Removal,
+)
 from broker.api import InitialPosition
 from broker.broker import Broker
 from broker.state.subscription_name import group_of, member_of
@@ -59,6 +64,9 @@ class LocalOperations:
                 ) is not None:
                     raise refusal
                 return Prepared({"": 0})
+            case OperationKind.RESIZE:
+                found.layout.check_resize(proposal.amount)
+                return Prepared()
         selected = _select_or_empty(found, proposal.subscription)
         if not selected.subscriptions:
             return Prepared()
@@ -94,8 +102,26 @@ class LocalOperations:
             targets = operation.targets[number] if number < len(operation.targets) else {}
             return await self._apply(found, operation, targets)
 
+    async def reached_epoch(self, topic: str, subscription: str, peer: str) -> int:
+        return (await self._broker.existing_topic(topic)).layout.reached_epoch(subscription, peer)
+
+    async def _remove(self, partition: Topic) -> Removal:
+        """Seal a draining partition, or delete it once its topic no longer counts it."""
+        name = TopicName.parse(partition.name)
+        base = await self._broker.topic_subscriptions.base_of(name)
+        if base is None or name.partition < base.partitions:
+            return Removal.SEALED if await partition.layout.seal() else Removal.KEPT
+        await self._broker.lifecycle.delete_drained(partition)
+        return Removal.DELETED
+
     async def _apply(self, topic: Topic, operation: Operation, targets: Targets) -> int:
         match operation.kind:
+            case OperationKind.RESIZE:
+                assert operation.layout is not None
+                await topic.layout.follow(operation.layout)
+                return 0
+            case OperationKind.REMOVE_PARTITIONS:
+                return await self._remove(topic)
             case OperationKind.SUBSCRIBE:
                 subscriptions = self._broker.topic_subscriptions
                 base = await subscriptions.base_of(TopicName.parse(topic.name))

@@ -6,6 +6,7 @@ The coordinating broker exchanges them with the owner of each partition.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from enum import IntEnum
 from typing import Protocol
 
 from broker.administration.inspection import Inspection
@@ -33,6 +34,7 @@ class Proposal:
     - To skip messages: the number of messages.
     - To expire messages: their minimum age in ms.
     - To delete a subscription: the number of consumers that may still be connected.
+    - To resize the topic: the new size, if this is a shrink that waits for clients.
     """
     initial: InitialPosition = InitialPosition.LATEST
     time_ms: int = 0
@@ -70,6 +72,14 @@ class Prepared:
     """The number of stored messages that a new subscription will not receive."""
 
 
+class Removal(IntEnum):
+    """What the apply step of a removal has done with a partition."""
+
+    KEPT = 0
+    SEALED = 1
+    DELETED = 2
+
+
 class PartitionOperations(Protocol):
     """The prepare and apply steps of a topic-wide operation, at one partition's owner."""
 
@@ -83,8 +93,11 @@ class PartitionOperations(Protocol):
         """Apply a prepared operation to one partition, and return the number of discarded messages.
 
         `key` is the operation's key in the metadata store. The call is safe to repeat, because it
-        never affects messages that were published after `prepare`.
+        never affects messages that were published after `prepare`. A removal returns a `Removal`.
         """
+
+    async def reached_epoch(self, topic: str, subscription: str, peer: str) -> int:
+        """Return the layout epoch that a subscription or else a peer has reached in a partition."""
 
 
 class PeerAdministration(Admin):

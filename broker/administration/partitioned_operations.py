@@ -18,6 +18,7 @@ import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Final, NamedTuple
 from weakref import WeakValueDictionary
 
@@ -30,6 +31,7 @@ from broker.state.subscription_name import SEPARATOR, group_of
 from magnetar.errors import AlreadyExists, ConnectionFailed, MagnetarError, SubscriptionNotFound
 from magnetar.links.backoff import Backoff
 from magnetar.topic import TopicName
+from metadata.layouts import Layout
 from metadata.operations import Operation, OperationKind, OperationRepository
 from metadata.partitioned_topics import PartitionedTopicRecord
 from metadata.store import MetadataStore
@@ -53,10 +55,13 @@ class Plan(NamedTuple):
 
     partitions: Sequence[Prepared]
     record: SubscriptionRecord | None = None
+    layout: Layout | None = None
 
 
 Planner = Callable[[PartitionedTopicRecord, Proposal], Awaitable[Plan | None]]
 """A function that checks the partitions and returns a plan, or None if there is nothing to do."""
+Finisher = Callable[[PartitionedTopicRecord, Operation], Awaitable[None]]
+"""A function that does the apply step of a committed operation. It must be safe to repeat."""
 
 
 class PartitionedOperations:
@@ -69,6 +74,8 @@ class PartitionedOperations:
         self._operations = OperationRepository(store)
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._needs_resume = asyncio.Event()
+        self.finishers: dict[OperationKind, Finisher] = {}
+        """The kinds of operation that do more than call `apply` once at each partition."""
 
     async def topic(self, topic: str) -> PartitionedTopicRecord | None:
         """Return the metadata record of a partitioned topic, or None if `topic` is not one.
@@ -153,7 +160,10 @@ class PartitionedOperations:
             await self._operations.delete(operation)
             return 0
         decided = replace(
-            operation, targets=tuple(one.targets for one in plan.partitions), record=plan.record
+            operation,
+            targets=tuple(one.targets for one in plan.partitions),
+            record=plan.record,
+            layout=plan.layout,
         )
         await self._operations.replace(operation, decided)
         return await self._finish(decided) + sum(one.skipped_messages for one in plan.partitions)
@@ -174,8 +184,11 @@ class PartitionedOperations:
             topic = await self._subscriptions.base_of(TopicName.parse(operation.topic))
             discarded = 0
             if topic is not None and topic.created_ms == operation.topic_created_ms:
-                await self._store_subscription(topic, operation)
-                discarded = await self._apply(operation)
+                if (finisher := self.finishers.get(operation.kind)) is not None:
+                    await finisher(topic, operation)
+                else:
+                    await self._store_subscription(topic, operation)
+                    discarded = await self._apply(operation)
             await self._operations.delete(operation)
         except MagnetarError as error:
             raise ConnectionFailed(
@@ -203,10 +216,7 @@ class PartitionedOperations:
                 await records.delete(topic, f"{group}{SEPARATOR}{member}" if member else group)
 
     async def _apply(self, operation: Operation) -> int:
-        async def apply(owner: Owner, name: str) -> int:
-            with acting_as(SYSTEM):
-                return await owner.operations.apply(name, operation.key, operation.id)
-
+        apply = partial(apply_at, operation)
         return sum(
             await self._routing.at_partitions(
                 operation.topic, apply, None if _creates_partitions(operation.kind) else int
@@ -283,6 +293,12 @@ class PartitionedOperations:
             await self._operations.replace(found, mine)
         await self._finish(mine)
         return True
+
+
+async def apply_at(operation: Operation, owner: Owner, partition: str) -> int:
+    """Apply a committed operation to one partition."""
+    with acting_as(SYSTEM):
+        return await owner.operations.apply(partition, operation.key, operation.id)
 
 
 def _creates_partitions(kind: OperationKind | None) -> bool:

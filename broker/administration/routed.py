@@ -10,6 +10,7 @@ from broker.administration.listing import joined
 from broker.administration.merging import sum_of_topics
 from broker.administration.operation_values import Proposal
 from broker.administration.partitioned_operations import PartitionedOperations
+from broker.administration.resizing import Resizing
 from broker.administration.routed_schedule import RoutedSchedule
 from broker.administration.routed_subscriptions import RoutedSubscriptions
 from broker.administration.routing import Routing
@@ -34,11 +35,12 @@ class RoutedAdministration:
         routing: Routing,
         operations: PartitionedOperations,
         subscribing: Subscribing,
+        resizing: Resizing,
     ) -> None:
-        self.topics = RoutedTopics(catalog, routing, operations, subscribing)
+        self.topics = RoutedTopics(catalog, routing, operations, subscribing, resizing)
         self.subscriptions = RoutedSubscriptions(routing, operations, subscribing)
         self.messages = RoutedMessages(routing)
-        self.schedule = RoutedSchedule(routing)
+        self.schedule = RoutedSchedule(routing, catalog)
 
 
 class RoutedTopics:
@@ -50,8 +52,10 @@ class RoutedTopics:
         routing: Routing,
         operations: PartitionedOperations,
         subscribing: Subscribing,
+        resizing: Resizing,
     ) -> None:
         self._catalog = catalog
+        self.resizing = resizing
         self._operations = operations
         self._subscribing = subscribing
         self._routing = routing
@@ -68,12 +72,20 @@ class RoutedTopics:
         Raises InvalidArgument if the topic has more partitions already, or is not partitioned.
         """
         name = TopicName.parse(topic)
+        if name.persistent and await self._catalog.is_resized(name):
+            await self.resizing.resize(topic, partitions, only_grow=True)
+            return await self.get(topic)
         if 0 < await self._catalog.partitions_of(name) < partitions:
             if (whole := await self._operations.topic(topic)) is not None:
                 await self._subscribing.before_growth(whole)
             else:
                 _refuse_growth_during_upgrade(await self.stats(topic))
         return await self._catalog.grow(topic, partitions)
+
+    async def resize(self, topic: str, partitions: int) -> TopicInfo:
+        """Add or remove partitions, and keep each key in order; see `Resizing.resize`."""
+        await self.resizing.resize(topic, partitions)
+        return await self.get(topic)
 
     async def list(
         self, namespace: str, pattern: str = "", *, page_size: int = 0, page: str = ""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from broker.administration.catalog import AdministeredCatalog
 from broker.administration.limits import PAGE_ITEMS
 from broker.administration.routing import Routing
 from magnetar.admin.schedule_values import ScheduledMessage, ScheduleOutcome, SchedulePage
@@ -18,7 +19,8 @@ class RoutedSchedule:
     The page tokens of a partitioned topic have the form PARTITION/PAGE.
     """
 
-    def __init__(self, routing: Routing) -> None:
+    def __init__(self, routing: Routing, catalog: AdministeredCatalog) -> None:
+        self._catalog = catalog
         self._routing = routing
 
     async def list(
@@ -55,7 +57,8 @@ class RoutedSchedule:
         )
 
     async def cancel(self, topic: str, scheduled_id: ScheduledId) -> ScheduleOutcome:
-        name = await self._partition(topic, scheduled_id)
+        if (name := await self._partition(topic, scheduled_id)) is None:
+            return ScheduleOutcome.UNKNOWN
         return await self._routing.at_owner(
             name, lambda owner, full: owner.schedule.cancel(full, scheduled_id)
         )
@@ -63,15 +66,20 @@ class RoutedSchedule:
     async def move(
         self, topic: str, scheduled_id: ScheduledId, deliver_at_ms: int
     ) -> ScheduleOutcome:
-        name = await self._partition(topic, scheduled_id)
+        if (name := await self._partition(topic, scheduled_id)) is None:
+            return ScheduleOutcome.UNKNOWN
         return await self._routing.at_owner(
             name, lambda owner, full: owner.schedule.move(full, scheduled_id, deliver_at_ms)
         )
 
-    async def _partition(self, topic: str, scheduled_id: ScheduledId) -> TopicName:
+    async def _partition(self, topic: str, scheduled_id: ScheduledId) -> TopicName | None:
+        """Return the message's partition, or None if a resize has removed and deleted it."""
         for name in await self._routing.names(topic):
             if name.partition == scheduled_id.partition:
                 return name
+        name = TopicName.parse(topic)
+        if name.partition < 0 <= scheduled_id.partition and await self._catalog.is_resized(name):
+            return None
         raise InvalidArgument(f"delayed message {scheduled_id} is not in any partition of {topic}")
 
 

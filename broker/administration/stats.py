@@ -74,7 +74,14 @@ async def topic_stats(topic: Topic, owner: str, now_s: float) -> TopicStats:
         standby=topic.standby,
         replication=topic.replication.peers(),
         origins=topic.replication.origins(),
+        draining=_draining(topic),
     )
+
+
+def _draining(topic: Topic) -> str:
+    if not topic.is_draining:
+        return ""
+    return topic.layout.kept_because() or "it is empty, and is deleted after the later partitions"
 
 
 def unloaded_stats(topic: str, state: UnloadedState) -> TopicStats:

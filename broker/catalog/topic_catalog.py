@@ -25,6 +25,7 @@ from magnetar.errors import (
     InvalidArgument,
     MetadataError,
     NotFound,
+    PartitionNotFound,
     ResourceExists,
     TopicNotFound,
 )
@@ -95,6 +96,13 @@ class TopicCatalog:
             return 0
         record = await self._existing(name)
         return record.partitions if isinstance(record, PartitionedTopicRecord) else 0
+
+    async def is_resized(self, name: TopicName) -> bool:
+        """Return whether a topic, given its name or a partition's, exists and was ever resized."""
+        with contextlib.suppress(NotFound):
+            record = await self._partitioned.read(name.base.full)
+            return isinstance(record, PartitionedTopicRecord) and record.layout is not None
+        return False
 
     async def create_topic(
         self, name: TopicName, partitions: int = 0, properties: Mapping[str, str] | None = None
@@ -215,15 +223,20 @@ class TopicCatalog:
         invalid pattern raises InvalidArgument.
         """
         wanted = TopicPattern(pattern) if pattern else None
-        found = await self.partitions_by_topic(tenant, namespace)
+        found = await self.partitions_by_topic(tenant, namespace, draining=False)
         return [
             CatalogTopic(name, found[name])
             for name in sorted(found)
             if wanted is None or wanted.matches(name)
         ]
 
-    async def partitions_by_topic(self, tenant: str, namespace: str) -> dict[str, int]:
-        """Return the number of partitions of each topic in a namespace. A plain topic has 0."""
+    async def partitions_by_topic(
+        self, tenant: str, namespace: str, *, draining: bool = True
+    ) -> dict[str, int]:
+        """Return the number of partitions of each topic in a namespace. A plain topic has 0.
+
+        `draining` says whether the partitions that drain after a shrink are counted.
+        """
         # The order matters: a partitioned topic enters the index before its name is listed.
         names = await self._topics.list(tenant, namespace)
         partitioned = await self._partitioned.list(tenant, namespace)
@@ -235,7 +248,7 @@ class TopicCatalog:
                 found[name] = 0
         for record in partitioned.values():
             if record is not None and not record.deleting:
-                found[record.name] = record.partitions
+                found[record.name] = (record if draining else record.current_layout).partitions
         return found
 
     async def find(self, name: TopicName) -> CatalogTopic | None:
@@ -338,7 +351,7 @@ class TopicCatalog:
         if record.deleting:
             raise TopicNotFound(f"{base.full} is being deleted")
         if number >= record.partitions:
-            raise TopicNotFound(
+            raise PartitionNotFound(
                 f"partition {number} is out of range: {base.full} has {record.partitions}"
                 " partitions, numbered from 0"
             )
@@ -348,5 +361,6 @@ class TopicCatalog:
             record = await self._partitioned.read(name.full)
             if isinstance(record, PartitionedTopicRecord):
                 deleting = ", being deleted" if record.deleting else ""
-                return f"{name.full} exists, with {record.partitions} partitions{deleting}"
+                partitions = record.current_layout.partitions
+                return f"{name.full} exists, with {partitions} partitions{deleting}"
         return f"{name.full} exists, without partitions"

@@ -18,8 +18,10 @@ from magnetar.errors import (
     InvalidArgument,
     LedgerError,
     OperationTimeout,
+    PartitionNotFound,
     ResourceInUse,
     StorageError,
+    TopicNotFound,
 )
 from magnetar.topic import TopicName
 
@@ -85,15 +87,22 @@ class TopicLifecycle:
             )
         if not force:
             _refuse_if_used(found)
-        task = self._registry.end(found, self._delete(found))
+        await self._end(found, TopicNotFound)
+
+    async def delete_drained(self, partition: Topic) -> None:
+        """Delete a sealed partition that its topic no longer counts."""
+        await self._end(partition, PartitionNotFound)
+
+    async def _end(self, topic: Topic, error: type[TopicNotFound]) -> None:
+        task = self._registry.end(topic, self._delete(topic, error))
         if task is None:
-            found.refuse_if_closing()
+            topic.refuse_if_closing()
         else:
             await asyncio.shield(task)
 
-    async def _delete(self, topic: Topic) -> None:
+    async def _delete(self, topic: Topic, error: type[TopicNotFound]) -> None:
         mine = topic.log.managed.owner
-        await topic.mark_deleted()
+        await topic.mark_deleted(error)
         await self._deletion.complete(topic.name, mine)
 
     async def _existing(self, topic: str) -> Topic:

@@ -17,7 +17,7 @@ from broker.subscriptions import broadcast_groups
 from broker.subscriptions.agreement import agreed_settings, settings_of
 from broker.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
-from magnetar.errors import TopicNotFound
+from magnetar.errors import PartitionNotFound, TopicNotFound
 from magnetar.topic import TopicName
 from metadata import paths
 from metadata.levels import TOPIC_SUBSCRIPTIONS
@@ -70,10 +70,16 @@ class TopicSubscriptions:
         return None
 
     async def load(self, topic: Topic) -> None:
-        """Give a newly loaded partition the subscriptions of its partitioned topic."""
+        """Give a newly loaded partition the layout and the subscriptions of its topic."""
         name = TopicName.parse(topic.name)
         if name.partition < 0 or (base := await self.base_of(name)) is None:
             return
+        if base.layout is not None and name.partition >= base.partitions and not topic.terminated:
+            # A broker with outdated metadata has just created it. No consumer would read it.
+            raise PartitionNotFound(f"{topic.name} was removed")
+        await topic.layout.load(base.layout)
+        # It may have been removed and added again since a subscription was recorded (Z6).
+        may_be_new = base.layout is not None and not topic.log.end_ordinal
         keys = await self.records.keys(base)
         present = {paths.key_of(one.name): one for one in topic.durable_subscriptions()}
         for key in keys:
@@ -81,7 +87,7 @@ class TopicSubscriptions:
                 self._link(present[key], base)
                 continue
             record = await self.records.find(base, key)
-            if record is not None and name.partition >= record.partitions:
+            if record is not None and (may_be_new or name.partition >= record.partitions):
                 await self.adopt(topic, base, record, None)
         topic.replication.subscriptions.topic_deletions = partial(self.records.deletions, base)
         if topic.replication.routes:

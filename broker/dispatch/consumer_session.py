@@ -42,6 +42,9 @@ class ConsumerHost(Protocol):
     def backlog_messages(self) -> int: ...
 
     @property
+    def waits_for_other_partitions(self) -> bool: ...
+
+    @property
     def max_deliveries(self) -> int: ...
 
     def acknowledge(
@@ -71,6 +74,8 @@ class ConsumerHost(Protocol):
     ) -> int: ...
 
     async def last_message(self) -> MessagePosition | None: ...
+
+    def read_epoch(self, layout_epoch: int) -> None: ...
 
     async def unsubscribe(self, session: ConsumerSession) -> None: ...
 
@@ -106,6 +111,7 @@ class ConsumerSession:
         "end_notified",
         "exact",
         "held",
+        "host",
         "lost_access",
         "missed_messages",
         "name",
@@ -115,6 +121,7 @@ class ConsumerSession:
         "return_token",
         "skipped_messages",
         "unacknowledged",
+        "whole_topic",
     )
 
     def __init__(
@@ -131,6 +138,8 @@ class ConsumerSession:
         self._subscription = subscription
         self.consumer_id = consumer_id
         self.name = name
+        self.host = ""
+        self.whole_topic = False
         self._deliver = deliver
         self._ended = ended
         self._on_event = on_event
@@ -278,6 +287,16 @@ class ConsumerSession:
         return await self._subscription.seek(
             position, initial_position, publish_time_ms, inclusive=inclusive
         )
+
+    @property
+    def expects_messages(self) -> bool:
+        """Whether the subscription has a backlog that does not wait for other partitions."""
+        return bool(self.backlog_messages) and not self._subscription.waits_for_other_partitions
+
+    def read_epoch(self, layout_epoch: int) -> None:
+        """Let a reader continue with this layout epoch; see `EpochReached`."""
+        if not self.closed:
+            self._subscription.read_epoch(layout_epoch)
 
     async def last_message(self) -> MessagePosition | None:
         """Return the position of the topic's newest message, or None if it is empty."""

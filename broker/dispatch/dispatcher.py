@@ -23,6 +23,7 @@ from broker.dispatch.plain_turn import PlainTurn
 from broker.dispatch.sender import Sender, SenderHost
 from broker.dispatch.throttle import DispatchThrottle
 from broker.dispatch.waiting import Waiting
+from broker.log.epoch_gate import EpochGate
 from broker.log.filtered_log import FilteredLog, FilterHost
 from broker.log.log_reader import LogReader
 from broker.log.topic_log import TopicLog
@@ -68,13 +69,11 @@ class Dispatcher:
         self._limits = limits
         self._clock = clock
         self.consumers: list[ConsumerSession] = []
-        self.reader = FilteredLog(
-            LogReader(
-                log, limits, clock, self.schedule, lambda: host.cursor.floor, self._notify_held_up
-            ),
-            host,
-            self.schedule,
+        reader = LogReader(
+            log, limits, clock, self.schedule, lambda: host.cursor.floor, self._notify_held_up
         )
+        self.reader = FilteredLog(reader, host, self.schedule)
+        self.epoch_gate = EpochGate(log, reader)
         self.in_flight = InFlightEntries(self._on_capacity)
         self.waiting = Waiting()
         self._cache = EntryCache(
@@ -203,7 +202,9 @@ class Dispatcher:
             self.order.leave(consumer)
         if not self.mode.waits_for_absent:
             self.sender.leave(consumer)
-        self.paused = self.paused or not self.consumers
+        if not self.consumers:
+            self.paused = True
+            self.epoch_gate.close()
         self.schedule()
 
     def remove_absent(
@@ -266,6 +267,7 @@ class Dispatcher:
     def close(self) -> None:
         self.paused = True
         self.throttle.close()
+        self.epoch_gate.close()
         self.reader.close()
         self.outcomes.close()
         self._clear()

@@ -52,6 +52,7 @@ class Code(StrEnum):
     LEDGERS_UNCLAIMED = auto()
     BROKER_DRAINING = auto()
     NOT_CHECKED = auto()
+    PARTITIONS_DRAINING = auto()
     TERMINATED = auto()
     STANDBY = auto()
     PRODUCERS_WAITING = auto()

@@ -100,6 +100,8 @@ class _Rules:
             return self._not_acknowledging(text, STALLED_S)
         if self._age_s < STALLED_S:
             return None
+        if (text := self._reason(("resized",))) and "no_permits" not in self._reasons:
+            return self._not_acknowledging(text, STALLED_S)
         if stats.unacknowledged_messages == stats.backlog_messages:
             held = counted(stats.unacknowledged_messages, "message")
             return self._not_acknowledging(f"its consumers hold {held}", LAGGING_S)

@@ -124,6 +124,15 @@ def _of_state(stats: TopicStats, now_ms: int) -> Iterator[Finding]:
             "raise the quota, or make producers wait instead",
             magnetar("admin policies set", "backlog_quota_policy=producer_hold", topic=name),
         )
+    if draining := [one for one in stats.partitions or (stats,) if one.draining]:
+        yield Finding(
+            NOTE,
+            Code.PARTITIONS_DRAINING,
+            f"a resize has removed {short_name(draining[-1].topic)}, but {draining[-1].draining}",
+            "the partition stays readable, and is deleted when nothing needs it",
+            "let the subscriptions catch up, and wait for retention",
+            show,
+        )
     if stats.terminated:
         yield Finding(
             NOTE,

@@ -222,10 +222,18 @@ class TopicDeadLetters:
             return
         for queue in self._queues.of(subscription).values():
             _renew_roles(queue, host)
-        for other in self._former(subscription, host.dead_letter_target):
-            pieces = other.take_all()
-            if pieces:
-                self._queue(subscription).add(pieces)
+        target = host.dead_letter_target
+        removed = [
+            queue
+            for queue in self._queues.of(subscription).values()
+            if queue.partition_missing and is_partition_of(queue.target, target)
+        ]
+        for other in (*self._former(subscription, target), *removed):
+            if pieces := other.take_all():
+                queue = self._queue(subscription)
+                if queue.routes is not None:
+                    queue.routes.forget_count()
+                queue.add(pieces)
 
 
 def _renew_roles(queue: ForwardQueue, host: DeadLetterSource) -> None:

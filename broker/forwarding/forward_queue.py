@@ -38,6 +38,7 @@ from magnetar.errors import (
     MagnetarError,
     MessageTooLarge,
     NotSupported,
+    PartitionNotFound,
     ResourceNotFound,
     TopicNotFound,
     TopicTerminated,
@@ -46,6 +47,7 @@ from magnetar.errors import (
 from magnetar.links.backoff import Backoff
 from magnetar.runtime.clock import Clock
 from magnetar.sending.producer_core import paced_size
+from magnetar.topic import TopicName
 from tenants.policies import MAX_MESSAGE_SIZE_BYTES
 
 MAX_PRODUCER_NAME_BYTES = 512
@@ -103,6 +105,10 @@ class EntrySource(Protocol):
     async def entry_at(self, ledger_id: int, entry_id: int) -> StoredEntry: ...
 
 
+async def _never_resized(_topic: TopicName) -> bool:
+    return False
+
+
 @dataclass(frozen=True, slots=True)
 class ForwardContext:
     """The resources that all `ForwardQueue` objects of a broker share."""
@@ -115,6 +121,7 @@ class ForwardContext:
     limits: QueueLimits
     permit: Callable[[tuple[str, ...], str], Awaitable[None]]
     """Checks that the given roles may publish to a topic, and raises Unauthorized otherwise."""
+    is_resized: Callable[[TopicName], Awaitable[bool]] = _never_resized
 
 
 class ForwardQueue:
@@ -157,6 +164,8 @@ class ForwardQueue:
         self._closed = False
         self._target_gone = False
         """Whether the target topic is gone or off limits, so the last batch cannot be confirmed."""
+        self.partition_missing = False
+        """Whether the last attempt failed because the target is a partition that was removed."""
         self.problem: str | None = None
         """The reason why the last attempt failed, or None."""
         self.problem_aside: str | None = None
@@ -257,14 +266,14 @@ class ForwardQueue:
             problem = f"cannot publish to {self.target}: {error}"
             if problem != self.problem:
                 _log.warning("%s, %s: %s", self._host.topic_name, self._host.name, problem)
-            self.problem = problem
+            self.problem, self.partition_missing = problem, isinstance(error, PartitionNotFound)
             self.on_failure()
             await self._clock.sleep(self._backoff.next_s())
         except BaseException:
             self._discard_producer()
             raise
         else:
-            self.problem = None
+            self.problem, self.partition_missing = None, False
             self._backoff.reset()
 
     def _discard_producer(self) -> None:

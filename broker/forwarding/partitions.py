@@ -14,7 +14,7 @@ from magnetar.murmur3 import murmur3_32
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
 
-PARTITIONS_CACHE_S = 60.0
+PARTITIONS_CACHE_S = 5.0
 """The time for which a target's number of partitions is cached."""
 
 
@@ -83,6 +83,9 @@ class PartitionRoutes:
             self._count = await self._forwarder.partitions(self._topic.full)
             self._known_until_s = now_s + PARTITIONS_CACHE_S
         return self._count
+
+    def forget_count(self) -> None:
+        self._known_until_s = 0.0
 
     def split(
         self, view: EntryView, entry: StoredEntry, mask: int, partitions: int

@@ -134,6 +134,7 @@ class Redrive:
         self._queued_messages = 0
         self._queued_bytes = 0
         self._chosen = 0
+        self._resized: dict[TopicName, bool] = {}
         self._partitions: dict[str, int] = {}
         self._permitted = Recent(clock, PERMITTED_S, MAX_PERMITTED)
         self._used: set[str] = set()
@@ -288,7 +289,7 @@ class Redrive:
             return ""
         await self._check_permission(to)  # the target may come from an untrusted message
         if name.partition >= 0:
-            if self._request.to or not await self._is_gone(name):
+            if self._request.to or not await self._keys_moved(name):
                 return name.full
             name = name.base
         partitions = await self._partitions_of(name.full)
@@ -296,8 +297,13 @@ class Redrive:
             return name.full
         return name.with_partition(partition_of(view, entry, index, partitions)).full
 
-    async def _is_gone(self, partition: TopicName) -> bool:
-        """Return whether this partition no longer exists because its topic was re-created."""
+    async def _keys_moved(self, partition: TopicName) -> bool:
+        """Return whether the topic was resized, or was re-created without this partition."""
+        topic = partition.base
+        if topic not in self._resized:
+            self._resized[topic] = await self._host.forward_queues.context.is_resized(topic)
+        if self._resized[topic]:
+            return True
         try:
             return partition.partition >= await self._partitions_of(partition.base.full)
         except TopicNotFound:

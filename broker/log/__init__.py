@@ -7,6 +7,7 @@ Every message has an *ordinal*, which is its number within the topic, like Kafka
 - `log_index`: estimates where in a ledger a message is stored, to compute backlog sizes.
 - `tail_cache`: caches the newest entries.
 - `log_reader`: reads ahead for one subscription.
+- `epoch_gate`: stops a reader where a resized topic's next layout epoch begins.
 - `filtered_log`: applies a subscription's filter.
 - `cut_entry`: removes from an entry the messages that a consumer must not receive.
 - `holes`: finds where a range of lost entries ends.

@@ -17,6 +17,7 @@ from magnetar.runtime.clock import Clock
 
 LOST_RETRY_S = 10.0
 """The interval at which a lost entry is read again and the loss is reported to consumers."""
+NO_LIMIT = 1 << 63
 
 
 class LogReader:
@@ -52,6 +53,9 @@ class LogReader:
         self._entry_id = -1
         self._task: asyncio.Task[None] | None = None
         self.problem: str | None = None
+        self.limit = NO_LIMIT
+        """`next` returns no entry from this ordinal on."""
+        self._refused_ordinal = -1
 
     def seek(self, after: Position) -> None:
         """Continue reading after this position."""
@@ -68,8 +72,15 @@ class LogReader:
             last.entry_id,
         )
 
+    @property
+    def stopped_at(self) -> int | None:
+        """The next ordinal if all entries before `limit` have been returned, and otherwise None."""
+        ordinal = self._log.end_ordinal if self.at_end else self._refused_ordinal
+        return ordinal if ordinal >= self.limit else None
+
     def close(self) -> None:
         """Stop reading and drop what was read ahead."""
+        self._refused_ordinal = -1
         if self._task is not None:
             self._task.cancel()
             self._task = None
@@ -79,6 +90,9 @@ class LogReader:
     def next(self) -> StoredEntry | None:
         """Return the next entry and advance, or return None if the entry is not in memory."""
         if self._buffer:
+            if self._buffer[0].first_ordinal >= self.limit:
+                self._refused_ordinal = self._buffer[0].first_ordinal
+                return None
             entry = self._buffer.popleft()
             self._buffered_bytes -= len(entry.body)
             if self._task is None and self._buffered_bytes < self._limits.read_ahead_bytes // 2:
@@ -89,6 +103,9 @@ class LogReader:
             if cached is None:
                 if self._task is None:
                     self._read_after(self._ledger_id, self._entry_id)
+                return None
+            if cached.first_ordinal >= self.limit:
+                self._refused_ordinal = cached.first_ordinal
                 return None
             entry = cached
         self._ledger_id, self._entry_id = entry.ledger_id, entry.entry_id

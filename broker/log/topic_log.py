@@ -26,6 +26,7 @@ from magnetar.errors import (
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Buffer
+from metadata.layouts import Marks
 
 OnStored = Callable[[StoredEntry | MagnetarError], None]
 
@@ -86,6 +87,11 @@ class TopicLog:
     def last_position(self) -> Position:
         """The position of the last confirmed entry, or (-1, -1) if there is none."""
         return self.managed.last_confirmed
+
+    @property
+    def layout_marks(self) -> Marks:
+        """The ordinals at which the layout epochs of a resized topic begin in this partition."""
+        return self.managed.record.layout_marks
 
     @property
     def pending_entries(self) -> int:

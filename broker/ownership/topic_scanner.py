@@ -73,6 +73,8 @@ class TopicScanner:
         self._visited: OrderedDict[str, tuple[int, int]] = OrderedDict()
         self.visits = 0
         """The number of topics loaded only for maintenance."""
+        self.remove_drained: Visit | None = None
+        """Deletes a shrunk topic's drained partitions. `broker.administration` sets it."""
 
     async def run(self, finish_partitioned: Visit | None) -> None:
         """Scan periodically until cancelled."""
@@ -96,7 +98,7 @@ class TopicScanner:
             try:
                 record = await self._topics.peek(name.full)
             except InvalidArgument:
-                await self._finish_if_ending(name, finish_partitioned, is_stuck=name.full in seen)
+                await self._check_partitioned(name, finish_partitioned, is_stuck=name.full in seen)
                 continue  # its partitions are listed separately
             except MagnetarError as error:
                 _log.info("%s was not checked; trying again in the next scan: %s", name, error)
@@ -107,23 +109,27 @@ class TopicScanner:
             except MagnetarError as error:
                 _log.info("%s was not loaded; trying again in the next scan: %s", name, error)
 
-    async def _finish_if_ending(
+    async def _check_partitioned(
         self, name: TopicName, finish: Visit | None, *, is_stuck: bool
     ) -> None:
-        """Note whether a partitioned topic is being deleted, and resume a stuck deletion.
+        """Delete a partitioned topic's drained partitions, or resume its stuck deletion.
 
         `is_stuck` means that the previous scan also found the topic being deleted.
         """
         try:
             record = await self._partitioned.read(name.full)
-            if not isinstance(record, PartitionedTopicRecord) or not record.deleting:
+            if not isinstance(record, PartitionedTopicRecord):
+                return
+            if not record.deleting:
+                if self.remove_drained and record.current_layout.partitions < record.partitions:
+                    await self.remove_drained(name.full)
                 return
             self._ending.add(name.full)
             if is_stuck and finish is not None:
                 _log.info("resuming the deletion of %s", name)
                 await finish(name.full)
         except MagnetarError as error:
-            _log.info("the deletion of %s was postponed: %s", name, error)
+            _log.info("deleting %s or its partitions was postponed: %s", name, error)
 
     async def _mine(self) -> AsyncIterator[TopicName]:
         """Yield the topics that this broker must check for maintenance.

@@ -15,12 +15,15 @@ from magnetar import request_id
 from magnetar.entry import EntryHeader
 from magnetar.errors import AlreadyClosed, MagnetarError
 from magnetar.runtime.network import Buffer
+from metadata.layouts import Layout
 
 _log = logging.getLogger(__name__)
 
 
 class PublishHost(Protocol):
     """The members of `Publishing` that `ProducerSession` uses."""
+
+    layout: Layout
 
     @property
     def name(self) -> str: ...
@@ -60,12 +63,18 @@ class ProducerSession:
         "closed",
         "grant",
         "held",
+        "host",
+        "keeps_partition",
         "last_sequence_id",
+        "layout",
         "max_message_size_bytes",
         "on_held_up",
+        "on_outdated",
         "on_pace",
+        "outdated",
         "producer_epoch",
         "source",
+        "topic_created_ms",
     )
 
     def __init__(
@@ -107,6 +116,29 @@ class ProducerSession:
         store such a batch. Storing a later batch would then put the producer's messages out of
         order.
         """
+        self.host = ""
+        self.topic_created_ms = 0
+        self.layout: Layout | None = None
+        """The layout by which the producer routes, or None if it chooses partitions itself."""
+        self.keeps_partition = False
+        self.outdated = False
+        """Whether new batches are refused, because the topic has had another layout (Z1)."""
+        self.on_outdated: Callable[[], None] = lambda: None
+
+    def set_layout(self, layout: Layout | None) -> None:
+        """Accept batches again, if this is the topic's layout."""
+        self.layout, self.outdated = layout, False
+        self.check_layout()
+
+    def check_layout(self) -> None:
+        """Refuse new batches from now on, if the topic's layout is not the producer's."""
+        mine, current = self.layout, self._host.layout
+        if mine is None or self.outdated:
+            return
+        # Epochs of different sites can be equal. In epoch 0, `grow` changes the size.
+        if mine.epoch != current.epoch or (mine.epoch and mine.partitions != current.partitions):
+            self.outdated = True
+            self.on_outdated()
 
     @property
     def topic(self) -> str:

@@ -48,15 +48,21 @@ from magnetar.errors import (
     ConnectionFailed,
     InvalidArgument,
     InvalidFrame,
+    LayoutChanged,
     MagnetarError,
     MessageTooLarge,
     NotSupported,
+    PartitionNotFound,
     ProducerBusy,
     ProducerFenced,
 )
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Buffer
+from metadata.layouts import Layout
 from tenants.policies import TopicPolicies
+
+NEVER_RESIZED = Layout(0)
+STORED_POLL_S = 0.002
 
 
 @dataclass(slots=True)
@@ -138,6 +144,7 @@ class Publishing:
         self._clock = clock
         self._counters = counters
         self.producers: dict[str, ProducerSession] = {}
+        self.layout = NEVER_RESIZED
         self.admission = ProducerAdmission(state.access, state.write, self._end_fenced)
         self.opening = 0
         """The number of producers that are opening or waiting for exclusive access."""
@@ -190,6 +197,12 @@ class Publishing:
             for session in self.producers.values():
                 session.on_pace()
 
+    def set_layout(self, layout: Layout) -> None:
+        """Refuse new batches from the producers that route by another layout."""
+        self.layout = layout
+        for session in self.producers.values():
+            session.check_layout()
+
     def loaded(self) -> None:
         """Start admitting producers after recovery."""
         self.admission.loaded(self._limits.exclusive_return_s)
@@ -228,6 +241,9 @@ class Publishing:
                 f"{self.name} is not persistent, so it cannot have an exclusive producer; use a"
                 " persistent topic, or a shared producer"
             )
+        created_ms = self._log.managed.record.created_ms
+        if self.layout.epoch and access.topic_created_ms not in (0, created_ms):
+            raise PartitionNotFound(f"{self.name} was removed, and has been added again")
         begins = not epoch  # a reconnecting producer still needs its receipts
         if begins:
             self._host.publish_gate.check_open()
@@ -266,6 +282,9 @@ class Publishing:
                     ended,
                     self._host.policies.max_message_size_bytes,
                 )
+                session.topic_created_ms = created_ms
+                session.keeps_partition = access.keeps_partition
+                session.set_layout(access.layout)
             except BaseException:
                 self.admission.leave(grant, permanently=not access.topic_epoch)
                 raise
@@ -481,7 +500,7 @@ class Publishing:
         except InvalidArgument as error:
             self._refuse(session, receipt, error)
             return
-        if self._host.publish_gate.refuses(partial(self._refuse, session, receipt)):
+        if self._refuses(session, receipt):
             return
         self._host.storing(source.name, batch)
         in_flight = source.push(header.first_sequence_id, header.last_sequence_id, header.count)
@@ -503,7 +522,7 @@ class Publishing:
                 batch,
                 header,
                 self._host.policies.deduplication,
-                partial(self._host.publish_gate.refuses, partial(self._refuse, session, receipt)),
+                partial(self._refuses, session, receipt),
             )
         except (InvalidArgument, NotSupported) as error:
             self._refuse(session, receipt, error)
@@ -511,6 +530,13 @@ class Publishing:
         self._storage.appended()
         if verdict is Verdict.KNOWN:
             self._counters.duplicate_batches += 1
+
+    def _refuses(self, session: ProducerSession, receipt: Receipt) -> bool:
+        """Return whether a batch is refused. Call this only for one that is no duplicate (Z1)."""
+        if session.outdated:
+            session.settle(receipt, error=LayoutChanged(f"{self.name} was resized"))
+            return True
+        return self._host.publish_gate.refuses(partial(self._refuse, session, receipt))
 
     def _refuse(self, session: ProducerSession, receipt: Receipt, error: MagnetarError) -> None:
         self._counters.refused_batches += 1
@@ -549,6 +575,12 @@ class Publishing:
         meters.batch_bytes.observe(size_bytes)
         meters.publish_seconds.observe(self._clock.monotonic_s() - began_s)
         self.release_if_below_limit()
+
+    async def until_stored(self, ordinal: int) -> None:
+        """Wait until the messages before `ordinal` are stored. Raises NotOwner."""
+        while self._log.end_ordinal < ordinal:
+            self._host.refuse_if_closing()
+            await self._clock.sleep(STORED_POLL_S)
 
     async def drained(self) -> None:
         """Wait until all appended batches are stored. Raises NotOwner if the topic closes first."""

@@ -179,7 +179,7 @@ class PullSession:
         try:
             consumer.add_permits(request.max_messages)
             left_s = deadline_s - self._clock.monotonic_s()
-            min_wait_s = READING_S if consumer.backlog_messages else 0.0
+            min_wait_s = READING_S if consumer.expects_messages else 0.0
             try:
                 async with asyncio.timeout(max(left_s, min_wait_s)):
                     await self._arrived

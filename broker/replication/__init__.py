@@ -20,6 +20,7 @@ Modules, in reading order:
 - `comparison`: finds the messages that a peer lacks when a link opens
 - `holdings`: the summary in which a peer reports which messages it has
 - `sender`: sends frames over one link
+- `layout_order`: holds a link back at each resize, until the peer has followed it
 - `selection`: chooses the messages to send
 - `cursor_changes`: finds the acknowledgements to send
 - `receiver`: stores the messages that peers send

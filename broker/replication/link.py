@@ -7,6 +7,7 @@ from typing import NamedTuple, Protocol
 
 from magnetar.errors import NotSupported
 from magnetar.wire import broker_pb2 as pb
+from metadata.layouts import Layout
 
 
 class Link(Protocol):
@@ -30,6 +31,8 @@ class TopicShape(NamedTuple):
     name: str
     partitions: int
     properties: Mapping[str, str]
+    layout: Layout | None = None
+    """The layout of a resized topic. `partitions` then includes the partitions that drain."""
 
 
 class Dialer(Protocol):
@@ -38,6 +41,12 @@ class Dialer(Protocol):
     async def create_topic(self, peer: str, shape: TopicShape) -> None:
         """Make sure that the peer has the topic, with at least the partition count given in
         `shape`.
+        """
+
+    async def share_layout(self, peer: str, shape: TopicShape) -> None:
+        """Make the peer start a layout epoch, unless its layout covers that of `shape` (Z4).
+
+        Raises NotSupported if the peer cannot resize topics.
         """
 
     async def open(self, opening: pb.OpenReplication) -> tuple[OutboundLink, pb.ReplicateReply]:
@@ -53,6 +62,9 @@ class Dialer(Protocol):
         `created_ms` is the topic's creation time. It distinguishes topics that had the same name.
         """
 
+    async def may_send(self, peer: str, topic: str) -> bool:
+        """Return whether the peer has messages of this topic, and replicates it to this cluster."""
+
 
 class NoDialer:
     """The default `Dialer`, for a broker without a network. Every method raises NotSupported."""
@@ -60,8 +72,14 @@ class NoDialer:
     async def create_topic(self, peer: str, shape: TopicShape) -> None:
         raise NotSupported("this broker cannot connect to other clusters")
 
+    async def share_layout(self, peer: str, shape: TopicShape) -> None:
+        raise NotSupported("this broker cannot connect to other clusters")
+
     async def open(self, opening: pb.OpenReplication) -> tuple[OutboundLink, pb.ReplicateReply]:
         raise NotSupported("this broker cannot connect to other clusters")
 
     async def has_deleted(self, peer: str, topic: str, created_ms: int) -> bool:
+        raise NotSupported("this broker cannot connect to other clusters")
+
+    async def may_send(self, peer: str, topic: str) -> bool:
         raise NotSupported("this broker cannot connect to other clusters")

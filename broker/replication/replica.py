@@ -11,6 +11,7 @@ from random import Random
 from typing import Final, Protocol
 
 from broker.api import SubscriptionKind
+from broker.log.epoch_gate import UntilReached
 from broker.log.topic_log import TopicLog
 from broker.meters import Meters
 from broker.on_done import OnDone, done
@@ -48,6 +49,7 @@ class Site:
     level: Callable[[], int]
     topic_record: Callable[[TopicName], Awaitable[AnyTopicRecord]]
     deletion_mark: Callable[[str], Awaitable[DeletionMark]]
+    until_reached: UntilReached
     dialer: Dialer = field(default_factory=NoDialer)
     discarded: Counter[tuple[str, str]] = field(default_factory=Counter)
     """The number of messages discarded without being replicated, by namespace label and peer.
@@ -76,6 +78,9 @@ class ReplicatedTopic(Protocol):
 
     @property
     def name(self) -> str: ...
+
+    @property
+    def is_draining(self) -> bool: ...
 
     def refuse_if_closing(self) -> None: ...
 

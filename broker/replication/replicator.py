@@ -10,7 +10,8 @@ from typing import Final
 
 from broker.replication.comparison import Comparison
 from broker.replication.cursor_changes import CursorChanges
-from broker.replication.link import OutboundLink, TopicShape
+from broker.replication.layout_order import shape_of
+from broker.replication.link import OutboundLink
 from broker.replication.replica import Replica
 from broker.replication.routes import Route
 from broker.replication.selection import Selection
@@ -24,11 +25,15 @@ from broker.traffic import TrafficCounter
 from magnetar.admin.inspection_values import PeerTrace
 from magnetar.admin.topic_values import ReplicationStats
 from magnetar.entry import ScheduleMark, SchedulePlace
-from magnetar.errors import ConnectionFailed, MagnetarError, NotOwner, TopicNotFound
+from magnetar.errors import (
+    ConnectionFailed,
+    MagnetarError,
+    NotOwner,
+    PartitionNotFound,
+    TopicNotFound,
+)
 from magnetar.links.backoff import Backoff
-from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
-from metadata.partitioned_topics import PartitionedTopicRecord
 from tenants.policies import ReplicationStart
 
 SCAN_PAGE_MESSAGES: Final = 1_000
@@ -66,6 +71,8 @@ class Replicator:
         has been checked.
         """
         self._has_missed = False
+        self.removed_at_peer_ms = 0
+        """When the peer last reported that it has deleted this draining partition, or 0."""
         self._task = asyncio.get_running_loop().create_task(
             self._run(), name=f"replication to {route.peer}"
         )
@@ -109,7 +116,15 @@ class Replicator:
         await self._inspect_backlog()
         await self.check_missed()
         comparison = Comparison(replica, self._route, self._senders)
-        link, reply = await self._open()
+        began_ms = replica.clock.wall_ms()
+        try:
+            link, reply = await self._open()
+        except PartitionNotFound:
+            if not self._is_drained:
+                raise
+            self.removed_at_peer_ms, self._problem = began_ms, ""
+            return
+        self.removed_at_peer_ms = 0
         try:
             first_kept = await replica.first_ordinal()
             await self._continue_from(comparison.cursor_after(reply, first_kept))
@@ -134,6 +149,8 @@ class Replicator:
         opening = pb.OpenReplication(
             topic=name, sender=site.peers.own_name, receiver=self._peer, ring=self._route.ring
         )
+        if self._is_drained:
+            return await site.dialer.open(opening)
         if self.cursor.topic_created_ms and not self.backlog_messages:
             try:
                 return await site.dialer.open(opening)
@@ -142,8 +159,13 @@ class Replicator:
                     self._peer, name, self.cursor.topic_created_ms
                 ):
                     raise
-        await site.dialer.create_topic(self._peer, await self._shape())
+        await site.dialer.create_topic(self._peer, await shape_of(self._replica))
         return await site.dialer.open(opening)
+
+    @property
+    def _is_drained(self) -> bool:
+        """Whether a resize has removed this partition, and the peer has all its messages."""
+        return self._replica.topic.is_draining and not self.backlog_messages
 
     async def _continue_from(self, cursor: PeerCursor) -> None:
         before = self.cursor
@@ -155,12 +177,6 @@ class Replicator:
             self._count_discarded(cursor.dropped_messages - before.dropped_messages)
             await self._replica.record_durably(cursor)
             await self.check_missed()
-
-    async def _shape(self) -> TopicShape:
-        base = TopicName.parse(self._replica.topic.name).base
-        record = await self._replica.site.topic_record(base)
-        partitions = record.partitions if isinstance(record, PartitionedTopicRecord) else 0
-        return TopicShape(base.full, partitions, dict(record.properties))
 
     def _confirmed(self, pending: PendingFrame) -> None:
         for on_confirmed in pending.on_confirmed:
@@ -304,6 +320,9 @@ class Replicator:
         return PeerTrace(peer, "confirmed")
 
     def stats(self) -> ReplicationStats:
+        if self.removed_at_peer_ms and self._is_drained:
+            dropped = self.cursor.dropped_messages
+            return ReplicationStats(self._peer, connected=True, dropped_messages=dropped)
         log, clock, sender = self._replica.log, self._replica.clock, self.sender
         first, logged = self.cursor.confirmed.ordinal, self._logged_messages()
         messages, lags = logged + self._delayed_messages(), self.changes.lags()

@@ -8,11 +8,18 @@ from typing import Final
 from broker.peers.links import PeerLinks
 from broker.replication.link import OutboundLink, TopicShape
 from magnetar.admin.transport import invoke
-from magnetar.errors import InvalidArgument, ResourceExists, ResourceNotFound, TopicNotFound
+from magnetar.errors import (
+    InvalidArgument,
+    NotSupported,
+    ResourceExists,
+    ResourceNotFound,
+    TopicNotFound,
+)
 from magnetar.links.stream import SERVICE
 from magnetar.wire import admin_pb2
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import to_exception
+from metadata.layouts import Layout
 
 REPLICATE: Final = SERVICE + "Replicate"
 OPEN_S: Final = 12.0
@@ -30,12 +37,13 @@ class SdkDialer:
 
     async def create_topic(self, peer: str, shape: TopicShape) -> None:
         topics = self._links.admin(peer).topics
+        active = shape.layout.partitions if shape.layout else shape.partitions
         try:
             found = await topics.get(shape.name)
         except TopicNotFound:
             try:
                 with suppress(ResourceExists):
-                    await topics.create(*shape)
+                    await topics.create(shape.name, active, shape.properties)
             except (ResourceNotFound, TopicNotFound) as error:
                 raise TopicNotFound(
                     f"cannot create the topic in cluster {peer}: the namespace does not exist"
@@ -50,8 +58,23 @@ class SdkDialer:
                 f" clusters ({shape.partitions or 'no'} partitions here,"
                 f" {found.partitions or 'none'} in cluster {peer}); delete the topic in one cluster"
             )
-        if found.partitions < shape.partitions:
-            await topics.grow(shape.name, shape.partitions)
+        if found.partitions + found.draining_partitions >= shape.partitions:
+            return
+        if shape.layout is not None or found.layout_epoch:
+            with suppress(NotSupported):
+                return await self.share_layout(peer, shape)
+        await topics.grow(shape.name, shape.partitions)
+
+    async def share_layout(self, peer: str, shape: TopicShape) -> None:
+        layout = shape.layout or Layout(shape.partitions)
+        request = admin_pb2.ShareLayoutRequest(
+            topic=shape.name,
+            partitions=layout.partitions,
+            decided_ms=layout.decided_ms,
+            readable_partitions=shape.partitions,
+            versions=dict(layout.versions),
+        )
+        await invoke(self._links.transport(peer), "ShareLayout", request, admin_pb2.DoneReply)
 
     async def has_deleted(self, peer: str, topic: str, created_ms: int) -> bool:
         request = admin_pb2.ShareSettingsRequest(
@@ -61,6 +84,14 @@ class SdkDialer:
             self._links.transport(peer), "ShareSettings", request, admin_pb2.ShareSettingsReply
         )
         return not reply.HasField("deleted_created_ms") or reply.deleted_created_ms >= created_ms
+
+    async def may_send(self, peer: str, topic: str) -> bool:
+        try:
+            stats = await self._links.admin(peer).topics.stats(topic)
+        except TopicNotFound:
+            return False
+        is_sender = any(link.cluster == self._links.own_name for link in stats.replication)
+        return is_sender and bool(stats.entries or stats.scheduled_messages)
 
     async def open(self, opening: pb.OpenReplication) -> tuple[OutboundLink, pb.ReplicateReply]:
         reply = pb.ReplicateReply()

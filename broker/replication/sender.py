@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 from broker.log.log_reader import LogReader
 from broker.rates.rate import Limit, Rate
 from broker.replication.cursor_changes import CursorChanges, OnConfirmed
+from broker.replication.layout_order import LayoutOrder
 from broker.replication.link import Link
 from broker.replication.replica import Replica, until_first_ends
 from broker.replication.routes import Route
@@ -98,6 +99,7 @@ class Sender:
         self._reader = LogReader(
             replica.log, replica.site.limits, replica.clock, self.wake, lambda: self._cursor.ordinal
         )
+        self._order = LayoutOrder(replica, route, self._reader, self.wake)
         self._records: deque[LogEntry] = deque()
         self._sent = self._cursor._replace(ordinal=-1)
         self._rate = Rate(self._limit(), self._clock.monotonic_s())
@@ -117,7 +119,11 @@ class Sender:
             return f"{self._route.peer} has not confirmed what was sent {waited_s:.0f} s ago"
         if self._throttled_s() and not self._has_sent(self._replica.end):
             return f"replication is limited to {self._rate.limit}"
-        return self._reader.problem or ""
+        return self._reader.problem or self._order.waiting
+
+    def marks_changed(self) -> None:
+        self._order.refresh()
+        self.wake()
 
     def subscriptions_changed(self) -> None:
         self._changes_due = True
@@ -131,6 +137,7 @@ class Sender:
             await until_first_ends(self._listen(link), self._send(link), self._send_heartbeats())
         finally:
             self._reader.close()
+            self._order.close()
 
     async def _listen(self, link: Link) -> None:
         confirmed = 0
@@ -185,6 +192,7 @@ class Sender:
             if self._has_capacity() and await self._send_frame(link):
                 await yield_to_loop()
                 continue
+            self._order.check(self._cursor.ordinal)
             wait_s = self._throttled_s()
             timer = asyncio.get_running_loop().call_later(wait_s, self.wake) if wait_s else None
             await self._work.wait()

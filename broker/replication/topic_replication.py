@@ -199,6 +199,11 @@ class TopicReplication:
             for replicator in self._replicators.values():
                 replicator.messages_stored()
 
+    def marks_changed(self) -> None:
+        for replicator in self._replicators.values():
+            if replicator.sender is not None:
+                replicator.sender.marks_changed()
+
     def subscribed(self, subscription: Subscription, *, requested: bool) -> None:
         if requested or (self._topic.policies.replicate_subscriptions and self._replicators):
             self.subscriptions.share(subscription)
@@ -224,6 +229,26 @@ class TopicReplication:
         """
         started = {route: one.cursor.confirmed.ordinal for route, one in self._replicators.items()}
         return {route.peer: started.get(route, 0) for route in self.routes}
+
+    def unfinished_peers(self) -> list[str]:
+        """Return the peers that may lack messages or acknowledgements of this topic."""
+        return [
+            one.cluster
+            for one in self.peers()
+            if not one.connected or one.backlog_messages or one.pending_acknowledgements
+        ]
+
+    async def reason_to_remember(self) -> str:
+        """Return why a peer could send messages again if this topic were deleted, or ""."""
+        site = self._replica.site
+        others = {*self._state.complete_until_ms, *(route.peer for route in self.routes)}
+        for peer in sorted(others.intersection(site.peers.names)):
+            try:
+                if await site.dialer.may_send(peer, self._topic.name):
+                    return f"it still has messages in cluster {peer}"
+            except MagnetarError as error:
+                return f"cluster {peer} cannot be asked for its messages: {error}"
+        return ""
 
     def give_up_below(self, ordinal: int) -> None:
         for replicator in self._replicators.values():
@@ -302,4 +327,10 @@ class TopicReplication:
         return tuple(map(at, self.routes))
 
     def origins(self) -> tuple[OriginStats, ...]:
-        return tuple(OriginStats(*one) for one in sorted(self._state.complete_until_ms.items()))
+        times_ms = dict(self._state.complete_until_ms)
+        for route, replicator in self._replicators.items():
+            if replicator.removed_at_peer_ms and self._topic.is_draining:
+                times_ms[route.peer] = max(
+                    times_ms.get(route.peer, 0), replicator.removed_at_peer_ms
+                )
+        return tuple(OriginStats(*one) for one in sorted(times_ms.items()))

@@ -107,6 +107,8 @@ class ConsumerStream:
         if request.HasField("begin"):
             session.begin(positions_of(request.begin.positions))
             self._writer.put(done_frame(request.begin.request_id, None))
+        if request.layout_epoch:
+            session.read_epoch(request.layout_epoch)
         if request.HasField("seek"):
             await self._seek(session, request.seek)
         if request.last_message_id_request:

@@ -5,7 +5,16 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from broker.access.rules import CONSUME, LOOKUP, PRODUCE, REPLICATE, SEARCH, SHARE_SETTINGS, WATCH
+from broker.access.rules import (
+    CONSUME,
+    LOOKUP,
+    PRODUCE,
+    REPLICATE,
+    SEARCH,
+    SHARE_LAYOUT,
+    SHARE_SETTINGS,
+    WATCH,
+)
 
 OPERATIONS: Final[Mapping[str, str]] = {
     "Hello": "cluster.health",
@@ -50,6 +59,8 @@ OPERATIONS: Final[Mapping[str, str]] = {
     "EffectivePolicies": "policies.get",
     "CreateTopic": "topics.create",
     "GrowTopic": "topics.grow",
+    "ResizeTopic": "topics.resize",
+    "ShareLayout": SHARE_LAYOUT,
     "ListTopics": "topics.list",
     "GetTopic": "topics.get",
     "TopicStats": "topics.stats",
@@ -66,6 +77,7 @@ OPERATIONS: Final[Mapping[str, str]] = {
     "Unsubscribe": "subscriptions.delete",
     "PrepareOperation": "topics.operate",
     "ApplyOperation": "topics.operate",
+    "GetReachedEpoch": "topics.operate",
     "SeekSubscription": "subscriptions.seek",
     "SkipMessages": "subscriptions.skip",
     "ReplicateSubscription": "subscriptions.replicate",

@@ -10,7 +10,7 @@ from broker.api import Principal, Receipt
 from broker.broker import Broker
 from broker.publishing.producer_session import ProducerSession
 from broker.request_limits import check_producer_properties
-from broker.rpc.stream_codec import access_of, error_of, produce_request, receipts_frame
+from broker.rpc.stream_codec import access_of, error_of, layout_of, produce_request, receipts_frame
 from broker.rpc.stream_writer import Context, StreamWriter
 from magnetar import request_id
 from magnetar.errors import InvalidFrame, MagnetarError, TopicMoved
@@ -71,12 +71,16 @@ class ProducerStream:
                 keep_alive_ms=keep_alive_ms,
                 counts_delays=True,
                 first_partitions=session.source.partitions,
+                topic_created_ms=session.topic_created_ms,
             )
             self._send_pace(session, opened)
+            session.on_outdated = self._outdated
+            if session.outdated:
+                self._outdated()
             if isinstance(frames, Substream):
                 frames.set_handler(partial(self._publish_at_once, session))
             async for frame in frames:
-                batches, closing = _batches_and_close(frame)
+                batches, closing = _read_frame(session, frame)
                 if batches and not closing and session.congested:
                     await session.ready()
                 for batch in batches:
@@ -105,6 +109,9 @@ class ProducerStream:
     def _waiting(self) -> None:
         self._waits = True
         self._writer.put(pb.ProduceReply(waiting=True).SerializeToString())
+
+    def _outdated(self) -> None:
+        self._writer.put(pb.ProduceReply(layout_changed=True).SerializeToString())
 
     def _held_up(self, reason: str) -> None:
         self._writer.put(pb.ProduceReply(held_up=reason).SerializeToString())
@@ -144,10 +151,14 @@ class ProducerStream:
             self._writer.finish(pb.ProduceReply(error=error_of(error)).SerializeToString())
 
 
-def _batches_and_close(frame: bytes) -> tuple[Sequence[Buffer], bool]:
+def _read_frame(session: ProducerSession, frame: bytes) -> tuple[Sequence[Buffer], bool]:
+    """Apply a frame's settings. Return its batches, and whether it closes the producer."""
     if (batches := decode_batches(frame)) is not None:
         return batches, False
     request = produce_request(frame)
     if request.HasField("open"):
         raise InvalidFrame("a stream can open only one producer")
+    if request.HasField("layout"):
+        session.set_layout(layout_of(request.layout))
+    session.keeps_partition |= request.keeps_partition
     return request.batches, request.close

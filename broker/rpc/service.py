@@ -27,7 +27,7 @@ from broker.rpc.redrive_service import RedriveService
 from broker.rpc.relay import SERVICE, Relay
 from broker.rpc.renewal_service import RenewalService
 from broker.rpc.replication_stream import ReplicationStream
-from broker.rpc.stream_codec import consume_request, error_of, produce_request
+from broker.rpc.stream_codec import consume_request, error_of, layout_message, produce_request
 from broker.rpc.stream_writer import Context
 from broker.rpc.topic_watch_stream import TopicWatchStream
 from magnetar import __version__
@@ -150,6 +150,7 @@ class BrokerService:
             here=found.here,
             cluster_id=self._cluster_id,
             standby=standby,
+            layout=layout_message(found.layout),
         ).SerializeToString()
 
     def _check_listener(self, name: str) -> None:

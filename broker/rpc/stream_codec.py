@@ -13,6 +13,7 @@ from broker.api import (
     ChecksumMismatch,
     ConsumerEvent,
     Delivery,
+    EpochReached,
     HeldUp,
     HoldFailedKeys,
     InitialPosition,
@@ -31,6 +32,7 @@ from magnetar.errors import InvalidFrame, MagnetarError, NotSupported
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import to_error
 from magnetar.wire.frames import Delivered, encode_deliveries
+from metadata.layouts import Layout
 
 MAX_INDEX_BITMAP_BYTES = 1 << 17
 
@@ -63,7 +65,25 @@ def access_of(opening: pb.OpenProducer, waiting: Callable[[], None]) -> Access:
         raise NotSupported(
             f"this broker does not support access mode {opening.access_mode}"
         ) from error
-    return Access(mode, opening.topic_epoch, waiting, opening.partitions)
+    return Access(
+        mode,
+        opening.topic_epoch,
+        waiting,
+        opening.partitions,
+        layout_of(opening.layout) if opening.HasField("layout") else None,
+        opening.keeps_partition,
+        opening.topic_created_ms,
+    )
+
+
+def layout_of(layout: pb.Layout) -> Layout:
+    return Layout(layout.partitions, layout.epoch)
+
+
+def layout_message(layout: Layout | None) -> pb.Layout | None:
+    if layout is None:
+        return None
+    return pb.Layout(epoch=layout.epoch, partitions=layout.partitions, changing=layout.changing)
 
 
 def consume_request(frame: bytes) -> pb.ConsumeRequest:
@@ -130,6 +150,7 @@ def open_consumer_of(request: pb.OpenConsumer) -> OpenConsumer:
         joining=_joining_of(request),
         whole_topic=request.whole_topic,
         subscribed_ms=request.subscribed_ms,
+        layout_epoch=request.layout_epoch,
     )
 
 
@@ -189,6 +210,8 @@ def event_frame(event: Notification) -> bytes:
             ).SerializeToString()
         case Repositioned(epoch):
             return pb.ConsumeReply(epoch=epoch).SerializeToString()
+        case EpochReached(epoch):
+            return pb.ConsumeReply(next_layout_epoch=epoch).SerializeToString()
         case ConsumerEvent.END_OF_TOPIC:
             return pb.ConsumeReply(end_of_topic=True).SerializeToString()
         case ConsumerEvent.ACKNOWLEDGE_AT_ONCE:

@@ -113,6 +113,17 @@ class SeeksCounted:
 
 
 @dataclass(frozen=True, slots=True)
+class EpochPassed:
+    """A record that a subscription has finished all earlier layout epochs, in all partitions.
+
+    A `CursorReset` cancels it.
+    """
+
+    name: str
+    layout_epoch: int
+
+
+@dataclass(frozen=True, slots=True)
 class RedeliveryCount:
     """The redelivery count of some messages of one log entry.
 
@@ -318,6 +329,7 @@ StateRecord = (
     | Suspected
     | ConsumersCounted
     | SeeksCounted
+    | EpochPassed
     | ScheduleProgress
     | ScheduleSourcesAdvanced
     | TopicEpoch
@@ -350,6 +362,7 @@ class _Kind(IntEnum):
     SOURCES_WITH_DETAILS = 46
     SCHEDULE_SOURCES_WITH_DETAILS = 47
     # 48 to 58 are in `replication_records`.
+    EPOCH_PASSED = 59
 
 
 def encode(record: StateRecord) -> bytes:
@@ -386,9 +399,9 @@ def encode(record: StateRecord) -> bytes:
         case ConsumersCounted():
             out = _write_counted(record)
         case SeeksCounted():
-            out = Writer(_Kind.SEEKS_COUNTED)
-            out.text(record.name)
-            out.number(record.epoch)
+            out = _write_number(_Kind.SEEKS_COUNTED, record.name, record.epoch)
+        case EpochPassed():
+            out = _write_number(_Kind.EPOCH_PASSED, record.name, record.layout_epoch)
         case ForwardPlanned():
             out = _write_planned(record)
         case SourcesAdvanced():
@@ -435,6 +448,13 @@ def _write_progress(record: ScheduleProgress) -> Writer:
         record.fired_sequence + 1,
     ):
         out.number(value)
+    return out
+
+
+def _write_number(kind: _Kind, name: str, number: int) -> Writer:
+    out = Writer(kind)
+    out.text(name)
+    out.number(number)
     return out
 
 
@@ -637,6 +657,7 @@ _READERS: dict[int, Callable[[Reader], StateRecord]] = {
     _Kind.FAILED: _read_failed,
     _Kind.SUSPECTED: _read_suspected,
     _Kind.SEEKS_COUNTED: lambda data: SeeksCounted(data.text(), data.number()),
+    _Kind.EPOCH_PASSED: lambda data: EpochPassed(data.text(), data.number()),
     _Kind.CONSUMERS_COUNTED: lambda data: ConsumersCounted(
         data.text(), SubscriptionKind(data.number()), data.number()
     ),

@@ -33,6 +33,7 @@ from broker.dispatch.mode import Mode
 from broker.dispatch.outcomes import Failure
 from broker.dispatch.subscription_stats import Block
 from broker.dispatch.waiting import Wait
+from broker.log.epoch_gate import EpochWait
 from broker.log.stored_entry import StoredEntry
 from broker.log.topic_log import TopicLog
 from broker.meters import Meters
@@ -45,6 +46,7 @@ from broker.state.state_records import (
     Acknowledged,
     ConsumersCounted,
     CursorReset,
+    EpochPassed,
     FilterSet,
     ForwardPlanned,
     OptionsSet,
@@ -61,6 +63,7 @@ from broker.subscriptions.agreement import agreed_settings, settings_of
 from broker.subscriptions.backlog_expiry import BacklogExpiry
 from broker.subscriptions.bounds import BoundMonitor
 from broker.subscriptions.dead_letter_recovery import DeadLetterRecovery
+from broker.subscriptions.epoch_order import EpochOrder
 from broker.subscriptions.expected_consumers import ExpectedConsumers
 from broker.subscriptions.subscription_filter import SubscriptionFilter
 from broker.subscriptions.subscription_options import SubscriptionOptions, holds
@@ -105,6 +108,8 @@ class SubscriptionHost(Protocol):
         """
 
     async def delete_subscription(self, name: str) -> None: ...
+
+    async def until_reached(self, wait: EpochWait) -> None: ...
 
     def acknowledged(self, subscription: Subscription) -> None:
         """Handle acknowledgements of this subscription that have become durable."""
@@ -180,6 +185,7 @@ class Subscription:
         self.dead_letter_recovery = DeadLetterRecovery(
             self, self.dispatcher.outcomes, log, limits, clock
         )
+        self.epoch_order = EpochOrder(self, host.until_reached)
         self.absences = Absences(self)
         self.expected = ExpectedConsumers(self)
         self.delete_record: Callable[[], Awaitable[None]] | None = None
@@ -234,6 +240,17 @@ class Subscription:
     def in_use(self) -> bool:
         """Whether a consumer is connected or expected back."""
         return bool(self.consumers or self.expected)
+
+    @property
+    def spans_partitions(self) -> bool:
+        """Whether the subscription or reader belongs to a partitioned topic as a whole."""
+        if self.name:
+            return self.delete_record is not None
+        return any(one.whole_topic for one in self.consumers)
+
+    @property
+    def waits_for_other_partitions(self) -> bool:
+        return self.epoch_order.is_blocked
 
     @property
     def settings(self) -> SubscriptionSettings:
@@ -316,6 +333,12 @@ class Subscription:
     def may_dispatch(self) -> bool:
         return not self._recalled and self.dispatch_blocked() is None
 
+    def read_epoch(self, layout_epoch: int) -> None:
+        """Let a reader continue with this layout epoch. A subscription ignores the request."""
+        if layout_epoch and not self.name:
+            self.epoch_order.set_epoch(layout_epoch)
+            self.wake()
+
     def recall(self) -> None:
         """Stop dispatch permanently, because the topic is about to move to another broker.
 
@@ -347,6 +370,7 @@ class Subscription:
     def turn_ended(self) -> None:
         """Check the limits after a dispatch turn, and announce the end of a terminated topic."""
         self._bound_monitor.check()
+        self.epoch_order.check()
         if self._host.terminated:
             self._notify_end()
 
@@ -410,7 +434,10 @@ class Subscription:
                 on_event,
                 self._limits.frame_bytes,
             )
+            session.host, session.whole_topic = request.host, request.whole_topic
             self.absences.admit(session, request, self._log.epoch)
+            self.epoch_order.refresh()
+            self.read_epoch(request.layout_epoch)
             if request.joining is Joining.RECONNECTING:
                 self.expected.settle()
             self.expected.store_soon()
@@ -659,6 +686,7 @@ class Subscription:
     def position_moved(self) -> None:
         """Notify the topic that acknowledgements have become durable."""
         self._host.acknowledged(self)
+        self.epoch_order.check()
 
     # --- state
 
@@ -674,6 +702,7 @@ class Subscription:
             | Suspected
             | ConsumersCounted
             | SeeksCounted
+            | EpochPassed
         ),
     ) -> None:
         """Apply the next record of the state ledger."""
@@ -687,6 +716,9 @@ class Subscription:
                 self.start = min(self.start, record.floor)
                 self.counts.clear()
                 self.forward_plans.clear()
+                self.epoch_order.set_epoch(0)
+            case EpochPassed():
+                self.epoch_order.set_epoch(record.layout_epoch)
             case ForwardPlanned():
                 self.forward_plans[record.target] = record
             case FilterSet():
@@ -725,6 +757,7 @@ class Subscription:
         records += self.filter.snapshot()
         records += self.options.snapshot()
         records += self.expected.snapshot()
+        records += self.epoch_order.snapshot()
         records += self.forward_plans.values()
         chunks = self.cursor.chunks()
         for start in range(0, len(chunks), 256):
@@ -861,6 +894,7 @@ class Subscription:
         self.absences.expire_all()
         self.dispatcher.paused = True
         self.dispatcher.restart(after)
+        self.epoch_order.set_epoch(0)
         self.cursor.reset(floor)
         self.counts.clear()
         self.forward_plans.clear()

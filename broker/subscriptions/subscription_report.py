@@ -87,6 +87,8 @@ def _blocked(subscription: Subscription, held: int, draining: int) -> Iterator[B
         yield Blocked(Block.REASONS_BOUND, Block.REASONS_BOUND.value)
     if dispatcher.switching:
         yield Blocked(Block.SWITCHING, Block.SWITCHING.value)
+    if subscription.consumers and (earlier := subscription.epoch_order.waiting_for):
+        yield Blocked(Block.RESIZED, f"{Block.RESIZED.value}: {earlier}")
     if not dispatcher.delivered_everything and subscription.consumers:
         yield from _capacity_reasons(subscription)
     if limit := dispatcher.throttled_by:

@@ -4,6 +4,7 @@
 - `context`: the objects that all topics of a broker share.
 - `factory`: creates `Topic` objects.
 - `topic_state`: stores and recovers the state of subscriptions and producers.
+- `partition_layout`: marks where a resize takes effect, and drains a removed partition.
 - `retention`: deletes consumed ledgers.
 - `backlog_quota`: limits the backlog.
 - `expiry_timer`: moves messages to the dead-letter topic as soon as they expire.

@@ -28,6 +28,7 @@ from broker.dispatch.subscription_stats import Block
 from broker.dispatch.throttle import topic_limit
 from broker.forwarding.dead_letters import TopicDeadLetters
 from broker.forwarding.topic_queues import TopicQueues
+from broker.log.epoch_gate import EpochWait
 from broker.log.topic_log import TopicLog
 from broker.meters import Meters
 from broker.on_done import done
@@ -57,6 +58,7 @@ from broker.topic.context import TopicContext
 from broker.topic.dead_letter_detection import has_dead_letters, is_dead_letter_batch
 from broker.topic.expiry_timer import ExpiryTimer
 from broker.topic.memory_keeper import MemoryKeeper
+from broker.topic.partition_layout import PartitionLayout
 from broker.topic.retention import Retention
 from broker.topic.topic_state import TopicState
 from broker.topic.truncation import close_ledgers, truncate
@@ -111,6 +113,7 @@ class Topic:
         self._limits = limits
         self._clock = clock
         self._session_gate = context.gate
+        self._site = context.site
         self._counters = counters
         self._on_closed = on_closed
         self.dispatch_rate = RateQueue(topic_limit(policies), clock)
@@ -136,6 +139,7 @@ class Topic:
         self.publishing = Publishing(self, log, self.state, self.schedule, limits, clock, counters)
         self.forward_queues = TopicQueues(self, log, context.forwarding)
         self.dead_letters = TopicDeadLetters(self, self.forward_queues)
+        self.layout = PartitionLayout(self, limits, clock)
         self.pulls = PullSessions(self, clock, limits.pull)
         self.memory: MemoryKeeper | None = None
         """Enforces the memory limits of a non-persistent topic. It is None for a persistent
@@ -201,6 +205,11 @@ class Topic:
     def needs_owner(self) -> bool:
         """Whether the topic must stay loaded, here or at another broker."""
         return self.in_use or self.replication.active
+
+    @property
+    def is_draining(self) -> bool:
+        """Whether this is a partition that a resize has removed."""
+        return self.layout.is_draining
 
     @property
     def is_forwarding(self) -> bool:
@@ -590,6 +599,10 @@ class Topic:
         self._consumer_ids += 1
         return self._consumer_ids
 
+    async def until_reached(self, wait: EpochWait) -> None:
+        """Wait until a subscription has reached a layout epoch in all partitions of the topic."""
+        await self._site.until_reached(wait)
+
     def wake_dispatch(self) -> None:
         """Wake the dispatcher of every subscription that has consumers."""
         self._notify_scheduled = False
@@ -677,6 +690,7 @@ class Topic:
         await self.replication.maintain()
         await self.quota.maintain()
         await self.retention.apply()
+        await self.layout.maintain()
         await self.schedule.maintain()
         if self.state.compaction_is_due:
             await self.state.compact()
@@ -736,14 +750,14 @@ class Topic:
             self.replication.give_up_below,
         )
 
-    async def mark_deleted(self) -> None:
+    async def mark_deleted(self, error: type[TopicNotFound] = TopicNotFound) -> None:
         """Mark the topic as deleted in its record, and disconnect all producers and consumers.
 
         Raises LedgerFenced if another broker has taken the topic, which is then closed here.
         """
         await self.log.managed.mark_deleting()
         if not self.closed:
-            self._end_sessions(TopicNotFound(f"{self._name} was deleted"))
+            self._end_sessions(error(f"{self._name} was deleted"))
 
     def fail(self, error: MagnetarError) -> None:
         """Close at once, because the log or the state ledger failed."""

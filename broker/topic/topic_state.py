@@ -21,6 +21,7 @@ from broker.state.state_records import (
     Checkpoint,
     ConsumersCounted,
     CursorReset,
+    EpochPassed,
     FilterSet,
     ForwardPlanned,
     LogLength,
@@ -178,6 +179,7 @@ class TopicState:
                 | OptionsSet()
                 | ConsumersCounted()
                 | SeeksCounted()
+                | EpochPassed()
                 | ForwardPlanned()
                 | Suspected()
             ):

@@ -183,6 +183,14 @@ class TopicNotFound(MagnetarError):
     """The topic does not exist and was not created automatically."""
 
 
+class PartitionNotFound(TopicNotFound):
+    """The topic exists, but has no partition with this number, for example after a shrink."""
+
+
+class LayoutChanged(MagnetarError):
+    """A batch was not stored, because the topic was resized. Producers handle this error."""
+
+
 class SubscriptionNotFound(MagnetarError):
     """The subscription does not exist."""
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidTopicName
@@ -135,3 +136,14 @@ def is_reply_topic(name: TopicName) -> bool:
     """Return whether the name belongs to a reply topic, where a client receives its replies."""
     generated = re.fullmatch(f"{REPLY_PREFIX}[0-9a-f]{{32}}", name.local)
     return not name.persistent and generated is not None
+
+
+class TopicLayout(NamedTuple):
+    """The partitions of a topic. All numbers are 0 if the topic is not partitioned."""
+
+    partitions: int = 0
+    """The number of partitions that producers use."""
+    readable_partitions: int = 0
+    """The number that consumers use, which includes those that drain after a shrink."""
+    epoch: int = 0
+    changing: bool = False

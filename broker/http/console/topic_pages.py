@@ -98,6 +98,7 @@ async def _topic(call: Call) -> Values:
     producers = {one.name: one for one in stats.producers}
     return {
         "stats": stats,
+        "size": sum(not one.draining for one in stats.partitions),
         "own_subscriptions": {
             one.name
             for one in stats.subscriptions
@@ -188,6 +189,12 @@ async def _create(call: Call) -> Done:
     return Done(url("topic", topic=made.name), f"Created the topic {short_name(made.name)}.")
 
 
+async def _resize(call: Call) -> Done:
+    topic = await call.administration.topics.topics.resize(call.topic, call.number("partitions", 0))
+    size = counted(topic.partitions, "partition")
+    return Done(url("topic", topic=topic.name), f"{short_name(topic.name)} now has {size}.")
+
+
 async def _ask_to_delete(call: Call) -> Question:
     stats = await call.administration.topics.topics.stats(call.topic)
     stored = counted(stats.messages, "message") if stats.messages >= 0 else "all its messages"
@@ -213,5 +220,6 @@ PAGES: Final = (
 )
 ACTIONS: Final = (
     Action("create-topic", "topics.create", _create, NAMESPACE),
+    Action("resize-topic", "topics.resize", _resize, TOPIC),
     Action("delete-topic", "topics.delete", _delete, TOPIC, _ask_to_delete),
 )

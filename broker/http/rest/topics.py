@@ -135,11 +135,15 @@ async def _partitions(call: Call) -> PartitionedTopic:
     made = await call.broker.lookup(
         call.principal, call.topic, create=call.query.check_allow_auto_creation
     )
-    return PartitionedTopic(partitions=made.partitions)
+    return PartitionedTopic(partitions=(made.layout or made).partitions)
 
 
 async def _properties(call: Call) -> Mapping[str, str]:
     return (await call.administration.topics.topics.get(call.topic)).properties
+
+
+async def _resize(call: Call) -> None:
+    await call.administration.topics.topics.resize(call.topic, call.body)
 
 
 async def _grow(call: Call) -> None:
@@ -327,10 +331,18 @@ ROUTES: Final = (
         "POST",
         f"{TOPIC}/partitions",
         "topics.grow",
-        "Increase the number of partitions of a topic",
+        "Increase the number of partitions of a topic; use resize to keep keys in order",
         _grow,
         body=Partitions,
         bad_value=HTTPStatus.CONFLICT,
+    ),
+    Route(
+        "POST",
+        f"{TOPIC}/resize",
+        "topics.resize",
+        "Add or remove partitions, and keep each key in order",
+        _resize,
+        body=Partitions,
     ),
     Route(
         "DELETE",

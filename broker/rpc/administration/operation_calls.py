@@ -54,6 +54,11 @@ class OperationCalls:
     async def ApplyOperation(self, request: pb.ApplyOperationRequest, reply: pb.CountReply) -> None:
         reply.count = await self._here.apply(request.topic, request.key, request.operation_id)
 
+    async def GetReachedEpoch(self, request: pb.ReachedEpochRequest, reply: pb.CountReply) -> None:
+        reply.count = await self._here.reached_epoch(
+            request.topic, request.subscription, request.peer
+        )
+
 
 class RemoteOperations:
     """Implements `PartitionOperations` by calling another broker over gRPC."""
@@ -92,6 +97,10 @@ class RemoteOperations:
     async def apply(self, topic: str, key: str, operation_id: str) -> int:
         request = pb.ApplyOperationRequest(topic=topic, key=key, operation_id=operation_id)
         return (await invoke(self._transport, "ApplyOperation", request, pb.CountReply)).count
+
+    async def reached_epoch(self, topic: str, subscription: str, peer: str) -> int:
+        request = pb.ReachedEpochRequest(topic=topic, subscription=subscription, peer=peer)
+        return (await invoke(self._transport, "GetReachedEpoch", request, pb.CountReply)).count
 
 
 def _settings_message(settings: SubscriptionSettings) -> pb.SubscriptionSettings:

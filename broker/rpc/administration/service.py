@@ -49,7 +49,9 @@ CALL_GROUPS = (
 
 SHOWN_CHARACTERS = 500
 """Requests are truncated to this length in the log."""
-UNAUDITED = frozenset({"ShareSettings", "PrepareOperation", "ApplyOperation", "TakeOverTopic"})
+UNAUDITED = frozenset(
+    {"ShareSettings", "PrepareOperation", "ApplyOperation", "GetReachedEpoch", "TakeOverTopic"}
+)
 """The methods that change state but get no entry of their own in the audit log.
 
 ShareSettings logs its changes itself. PrepareOperation and ApplyOperation are steps of calls that

@@ -13,6 +13,7 @@ from magnetar.admin.topics import MAX_INT64
 from magnetar.enums import InitialPosition
 from magnetar.errors import InvalidArgument
 from magnetar.wire import admin_pb2 as pb
+from metadata.layouts import Layout
 
 
 class Forwardable(Protocol):
@@ -46,6 +47,19 @@ class TopicCalls:
 
     async def GrowTopic(self, request: pb.GrowTopicRequest, reply: pb.TopicInfoReply) -> None:
         fill(reply.topic, await self._topics.topics.grow(request.topic, request.partitions))
+
+    async def ResizeTopic(self, request: pb.ResizeTopicRequest, reply: pb.TopicInfoReply) -> None:
+        fill(reply.topic, await self._topics.topics.resize(request.topic, request.partitions))
+
+    async def ShareLayout(self, request: pb.ShareLayoutRequest, reply: pb.DoneReply) -> None:
+        layout = Layout(
+            request.partitions,
+            decided_ms=request.decided_ms,
+            versions=tuple(sorted(request.versions.items())),
+        )
+        await self._topics.topics.resizing.follow_peer(
+            request.topic, layout, request.readable_partitions
+        )
 
     async def ListTopics(self, request: pb.ListTopicsRequest, reply: pb.ListTopicsReply) -> None:
         fill(

@@ -123,6 +123,7 @@ class Topics(_Blocking[AsyncTopics]):
 
     create = _blocking(AsyncTopics.create)
     grow = _blocking(AsyncTopics.grow)
+    resize = _blocking(AsyncTopics.resize)
     list = _blocking(AsyncTopics.list)
     get = _blocking(AsyncTopics.get)
     stats = _blocking(AsyncTopics.stats)

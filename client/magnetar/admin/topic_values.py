@@ -27,12 +27,16 @@ class TopicInfo:
 
     Attributes:
         name: The topic's full name.
-        partitions: The number of partitions. 0 means that the topic is not partitioned.
+        partitions: The number of partitions that producers use. 0 means that the topic is not
+            partitioned.
         created_ms: The creation time, in milliseconds since the epoch.
         terminated: Whether the topic, with all its partitions, no longer accepts messages.
         owner: The id of the broker that serves the topic. Empty if the topic has no owner. Also
             empty for a partitioned topic, because each partition has its own owner.
         properties: The key-value pairs stored with the topic.
+        draining_partitions: The number of further partitions that a resize has removed, but that
+            are still readable.
+        layout_epoch: A number that grows with each resize. 0 if the topic was never resized.
     """
 
     name: str
@@ -41,6 +45,8 @@ class TopicInfo:
     terminated: bool = False
     owner: str = ""
     properties: Mapping[str, str] = field(default_factory=dict, hash=False)
+    draining_partitions: int = 0
+    layout_epoch: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -375,6 +381,8 @@ class TopicStats:
         standby: The reason why this cluster refuses producers, for example after a failover. Empty
             while producers are accepted. When the cluster starts refusing producers, this field
             stays empty until the pending publishes have finished.
+        draining: In a partition that a resize has removed, the reason why it is not deleted yet.
+            Empty in any other topic.
     """
 
     topic: str
@@ -404,6 +412,7 @@ class TopicStats:
     replication: tuple[ReplicationStats, ...] = ()
     origins: tuple[OriginStats, ...] = ()
     standby: str = ""
+    draining: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -89,7 +89,7 @@ class Topics:
         return read(TopicInfo, reply.topic)
 
     async def grow(self, topic: str, partitions: int) -> TopicInfo:
-        """Add partitions to a partitioned topic.
+        """Add partitions to a partitioned topic. Use `resize` instead to keep keys in order.
 
         Args:
             topic: The topic's name.
@@ -104,6 +104,33 @@ class Topics:
         """
         request = pb.GrowTopicRequest(topic=full(topic), partitions=count(partitions, "partitions"))
         reply = await invoke(self._transport, "GrowTopic", request, pb.TopicInfoReply)
+        return read(TopicInfo, reply.topic)
+
+    async def resize(self, topic: str, partitions: int) -> TopicInfo:
+        """Add or remove partitions under load, and keep the messages of each key in order.
+
+        The call returns once producers use the new partitions. Removed partitions stay readable
+        until nothing needs them. It is safe to repeat the call.
+
+        Args:
+            topic: The topic's name.
+            partitions: The new number of partitions, from 1 to 10,000.
+
+        Returns:
+            The updated topic.
+
+        Raises:
+            TopicNotFound: The topic does not exist.
+            InvalidArgument: The number is out of range, or the topic is not partitioned or has
+                global order.
+            TopicTerminated: The topic is terminated.
+            ResourceInUse: A client that chooses partitions itself uses one that would be removed.
+            NotSupported: A broker runs an older release.
+        """
+        request = pb.ResizeTopicRequest(
+            topic=full(topic), partitions=count(partitions, "partitions")
+        )
+        reply = await invoke(self._transport, "ResizeTopic", request, pb.TopicInfoReply)
         return read(TopicInfo, reply.topic)
 
     async def list(

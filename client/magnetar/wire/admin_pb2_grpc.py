@@ -169,6 +169,16 @@ class AdminStub:
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.GrowTopicRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.TopicInfoReply.FromString,
                 _registered_method=True)
+        self.ResizeTopic = channel.unary_unary(
+                '/magnetar.v1.Admin/ResizeTopic',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.ResizeTopicRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.TopicInfoReply.FromString,
+                _registered_method=True)
+        self.ShareLayout = channel.unary_unary(
+                '/magnetar.v1.Admin/ShareLayout',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.ShareLayoutRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+                _registered_method=True)
         self.ListTopics = channel.unary_unary(
                 '/magnetar.v1.Admin/ListTopics',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.ListTopicsRequest.SerializeToString,
@@ -277,6 +287,11 @@ class AdminStub:
         self.ApplyOperation = channel.unary_unary(
                 '/magnetar.v1.Admin/ApplyOperation',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.ApplyOperationRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.CountReply.FromString,
+                _registered_method=True)
+        self.GetReachedEpoch = channel.unary_unary(
+                '/magnetar.v1.Admin/GetReachedEpoch',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.ReachedEpochRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.CountReply.FromString,
                 _registered_method=True)
         self.GetMessage = channel.unary_unary(
@@ -573,6 +588,20 @@ class AdminServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ResizeTopic(self, request, context):
+        """Adds or removes partitions, and keeps each key in order. Returns once producers use them.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ShareLayout(self, request, context):
+        """Between peers. Starts a layout epoch, unless the topic has one for this request already.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ListTopics(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -714,6 +743,13 @@ class AdminServicer:
 
     def ApplyOperation(self, request, context):
         """Between brokers. Asks a partition's owner to apply a recorded operation.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetReachedEpoch(self, request, context):
+        """Between brokers. Returns the layout epoch that a subscription or peer has reached in a partition.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1013,6 +1049,16 @@ def add_AdminServicer_to_server(servicer, server):
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.GrowTopicRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.TopicInfoReply.SerializeToString,
             ),
+            'ResizeTopic': grpc.unary_unary_rpc_method_handler(
+                    servicer.ResizeTopic,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.ResizeTopicRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.TopicInfoReply.SerializeToString,
+            ),
+            'ShareLayout': grpc.unary_unary_rpc_method_handler(
+                    servicer.ShareLayout,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.ShareLayoutRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.SerializeToString,
+            ),
             'ListTopics': grpc.unary_unary_rpc_method_handler(
                     servicer.ListTopics,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.ListTopicsRequest.FromString,
@@ -1121,6 +1167,11 @@ def add_AdminServicer_to_server(servicer, server):
             'ApplyOperation': grpc.unary_unary_rpc_method_handler(
                     servicer.ApplyOperation,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.ApplyOperationRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.CountReply.SerializeToString,
+            ),
+            'GetReachedEpoch': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetReachedEpoch,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.ReachedEpochRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.CountReply.SerializeToString,
             ),
             'GetMessage': grpc.unary_unary_rpc_method_handler(
@@ -1984,6 +2035,60 @@ class Admin:
             _registered_method=True)
 
     @staticmethod
+    def ResizeTopic(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ResizeTopic',
+            magnetar_dot_wire_dot_admin__pb2.ResizeTopicRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.TopicInfoReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ShareLayout(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ShareLayout',
+            magnetar_dot_wire_dot_admin__pb2.ShareLayoutRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
     def ListTopics(request,
             target,
             options=(),
@@ -2566,6 +2671,33 @@ class Admin:
             target,
             '/magnetar.v1.Admin/ApplyOperation',
             magnetar_dot_wire_dot_admin__pb2.ApplyOperationRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.CountReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetReachedEpoch(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/GetReachedEpoch',
+            magnetar_dot_wire_dot_admin__pb2.ReachedEpochRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.CountReply.FromString,
             options,
             channel_credentials,

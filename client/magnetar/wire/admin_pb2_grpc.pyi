@@ -69,6 +69,10 @@ class AdminStub:
     """Returns the effective value of every policy, and the level that it comes from."""
     CreateTopic: _grpc.UnaryUnaryMultiCallable[_admin_pb2.CreateTopicRequest, _admin_pb2.TopicInfoReply]
     GrowTopic: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GrowTopicRequest, _admin_pb2.TopicInfoReply]
+    ResizeTopic: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ResizeTopicRequest, _admin_pb2.TopicInfoReply]
+    """Adds or removes partitions, and keeps each key in order. Returns once producers use them."""
+    ShareLayout: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ShareLayoutRequest, _admin_pb2.DoneReply]
+    """Between peers. Starts a layout epoch, unless the topic has one for this request already."""
     ListTopics: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListTopicsRequest, _admin_pb2.ListTopicsReply]
     GetTopic: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.TopicInfoReply]
     TopicStats: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.TopicStatsReply]
@@ -106,6 +110,8 @@ class AdminStub:
     """Between brokers. Asks a partition's owner to check an operation on a partitioned topic."""
     ApplyOperation: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ApplyOperationRequest, _admin_pb2.CountReply]
     """Between brokers. Asks a partition's owner to apply a recorded operation."""
+    GetReachedEpoch: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ReachedEpochRequest, _admin_pb2.CountReply]
+    """Between brokers. Returns the layout epoch that a subscription or peer has reached in a partition."""
     GetMessage: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GetMessageRequest, _admin_pb2.GetMessageReply]
     LastMessageIds: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.MessageIdsReply]
     FirstMessageIds: _grpc.UnaryUnaryMultiCallable[_admin_pb2.FirstMessageIdsRequest, _admin_pb2.MessageIdsReply]
@@ -181,6 +187,10 @@ class AdminAsyncStub(AdminStub):
     """Returns the effective value of every policy, and the level that it comes from."""
     CreateTopic: _aio.UnaryUnaryMultiCallable[_admin_pb2.CreateTopicRequest, _admin_pb2.TopicInfoReply]  # type: ignore[assignment]
     GrowTopic: _aio.UnaryUnaryMultiCallable[_admin_pb2.GrowTopicRequest, _admin_pb2.TopicInfoReply]  # type: ignore[assignment]
+    ResizeTopic: _aio.UnaryUnaryMultiCallable[_admin_pb2.ResizeTopicRequest, _admin_pb2.TopicInfoReply]  # type: ignore[assignment]
+    """Adds or removes partitions, and keeps each key in order. Returns once producers use them."""
+    ShareLayout: _aio.UnaryUnaryMultiCallable[_admin_pb2.ShareLayoutRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
+    """Between peers. Starts a layout epoch, unless the topic has one for this request already."""
     ListTopics: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListTopicsRequest, _admin_pb2.ListTopicsReply]  # type: ignore[assignment]
     GetTopic: _aio.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.TopicInfoReply]  # type: ignore[assignment]
     TopicStats: _aio.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.TopicStatsReply]  # type: ignore[assignment]
@@ -218,6 +228,8 @@ class AdminAsyncStub(AdminStub):
     """Between brokers. Asks a partition's owner to check an operation on a partitioned topic."""
     ApplyOperation: _aio.UnaryUnaryMultiCallable[_admin_pb2.ApplyOperationRequest, _admin_pb2.CountReply]  # type: ignore[assignment]
     """Between brokers. Asks a partition's owner to apply a recorded operation."""
+    GetReachedEpoch: _aio.UnaryUnaryMultiCallable[_admin_pb2.ReachedEpochRequest, _admin_pb2.CountReply]  # type: ignore[assignment]
+    """Between brokers. Returns the layout epoch that a subscription or peer has reached in a partition."""
     GetMessage: _aio.UnaryUnaryMultiCallable[_admin_pb2.GetMessageRequest, _admin_pb2.GetMessageReply]  # type: ignore[assignment]
     LastMessageIds: _aio.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.MessageIdsReply]  # type: ignore[assignment]
     FirstMessageIds: _aio.UnaryUnaryMultiCallable[_admin_pb2.FirstMessageIdsRequest, _admin_pb2.MessageIdsReply]  # type: ignore[assignment]
@@ -454,6 +466,22 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_admin_pb2.TopicInfoReply, _abc.Awaitable[_admin_pb2.TopicInfoReply]]: ...
 
     @_abc_1.abstractmethod
+    def ResizeTopic(
+        self,
+        request: _admin_pb2.ResizeTopicRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.TopicInfoReply, _abc.Awaitable[_admin_pb2.TopicInfoReply]]:
+        """Adds or removes partitions, and keeps each key in order. Returns once producers use them."""
+
+    @_abc_1.abstractmethod
+    def ShareLayout(
+        self,
+        request: _admin_pb2.ShareLayoutRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.DoneReply, _abc.Awaitable[_admin_pb2.DoneReply]]:
+        """Between peers. Starts a layout epoch, unless the topic has one for this request already."""
+
+    @_abc_1.abstractmethod
     def ListTopics(
         self,
         request: _admin_pb2.ListTopicsRequest,
@@ -621,6 +649,14 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.CountReply, _abc.Awaitable[_admin_pb2.CountReply]]:
         """Between brokers. Asks a partition's owner to apply a recorded operation."""
+
+    @_abc_1.abstractmethod
+    def GetReachedEpoch(
+        self,
+        request: _admin_pb2.ReachedEpochRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.CountReply, _abc.Awaitable[_admin_pb2.CountReply]]:
+        """Between brokers. Returns the layout epoch that a subscription or peer has reached in a partition."""
 
     @_abc_1.abstractmethod
     def GetMessage(

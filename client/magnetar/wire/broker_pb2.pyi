@@ -58,6 +58,10 @@ class _ErrorCodeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ErrorCode.V
     RESOURCE_NOT_FOUND: _ErrorCode.ValueType  # 22
     RESOURCE_IN_USE: _ErrorCode.ValueType  # 23
     """The resource is not empty, or clients are using it."""
+    LAYOUT_CHANGED: _ErrorCode.ValueType  # 24
+    """Only in the receipts of a producer with OpenProducer.layout. The batch is not stored, and neither
+    is any later one until ProduceRequest.layout. Look up the topic, and route the messages again.
+    """
 
 class ErrorCode(_ErrorCode, metaclass=_ErrorCodeEnumTypeWrapper): ...
 
@@ -90,6 +94,10 @@ RESOURCE_EXISTS: ErrorCode.ValueType  # 21
 RESOURCE_NOT_FOUND: ErrorCode.ValueType  # 22
 RESOURCE_IN_USE: ErrorCode.ValueType  # 23
 """The resource is not empty, or clients are using it."""
+LAYOUT_CHANGED: ErrorCode.ValueType  # 24
+"""Only in the receipts of a producer with OpenProducer.layout. The batch is not stored, and neither
+is any later one until ProduceRequest.layout. Look up the topic, and route the messages again.
+"""
 Global___ErrorCode: _TypeAlias = ErrorCode  # noqa: Y015
 
 class _ProducerAccessMode:
@@ -282,6 +290,7 @@ class LookupReply(_message.Message):
     PARTITIONS_FIELD_NUMBER: _builtins.int
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     STANDBY_FIELD_NUMBER: _builtins.int
+    LAYOUT_FIELD_NUMBER: _builtins.int
     owner_address: _builtins.str
     """The owner's gRPC address, as host:port."""
     topic: _builtins.str
@@ -293,7 +302,9 @@ class LookupReply(_message.Message):
     here: _builtins.bool
     """This broker is the owner. Open the stream at the address used for the lookup."""
     partitions: _builtins.int
-    """If positive, the number of partitions. Look up TOPIC-partition-0 and so on instead."""
+    """If positive, the number of partitions, including those that drain after a shrink. Look up
+    TOPIC-partition-0 and so on instead.
+    """
     cluster_id: _builtins.str
     """Message ids and producer names are valid only in this cluster."""
     standby: _builtins.str
@@ -302,6 +313,10 @@ class LookupReply(_message.Message):
     """
     @_builtins.property
     def error(self) -> Global___Error: ...
+    @_builtins.property
+    def layout(self) -> Global___Layout:
+        """Set if the topic was resized. Otherwise producers use all partitions."""
+
     def __init__(
         self,
         *,
@@ -313,14 +328,44 @@ class LookupReply(_message.Message):
         partitions: _builtins.int = ...,
         cluster_id: _builtins.str = ...,
         standby: _builtins.str = ...,
+        layout: Global___Layout | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "layout", b"layout"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "error", b"error", "here", b"here", "owner_address", b"owner_address", "partitions", b"partitions", "relay", b"relay", "standby", b"standby", "topic", b"topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "error", b"error", "here", b"here", "layout", b"layout", "owner_address", b"owner_address", "partitions", b"partitions", "relay", b"relay", "standby", b"standby", "topic", b"topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___LookupReply: _TypeAlias = LookupReply  # noqa: Y015
+
+@_typing.final
+class Layout(_message.Message):
+    """The partitions that the producers of a partitioned topic use."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    EPOCH_FIELD_NUMBER: _builtins.int
+    PARTITIONS_FIELD_NUMBER: _builtins.int
+    CHANGING_FIELD_NUMBER: _builtins.int
+    epoch: _builtins.int
+    """Grows with each resize."""
+    partitions: _builtins.int
+    changing: _builtins.bool
+    """Only in LookupReply: a resize is in progress, so look up the topic again."""
+    def __init__(
+        self,
+        *,
+        epoch: _builtins.int = ...,
+        partitions: _builtins.int = ...,
+        changing: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changing", b"changing", "epoch", b"epoch", "partitions", b"partitions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Layout: _TypeAlias = Layout  # noqa: Y015
 
 @_typing.final
 class RenewCredentialsRequest(_message.Message):
@@ -597,6 +642,7 @@ class Error(_message.Message):
     MESSAGE_FIELD_NUMBER: _builtins.int
     LAST_SEQUENCE_ID_FIELD_NUMBER: _builtins.int
     OWNER_ADDRESS_FIELD_NUMBER: _builtins.int
+    PARTITION_MISSING_FIELD_NUMBER: _builtins.int
     code: Global___ErrorCode.ValueType
     message: _builtins.str
     """A description of the problem and its remedy, for people."""
@@ -606,6 +652,8 @@ class Error(_message.Message):
     """Set with NOT_OWNER after a hand-off: the address for the next stream. Ignore it on a relayed
     stream.
     """
+    partition_missing: _builtins.bool
+    """Set with TOPIC_NOT_FOUND if the topic exists, but not the partition."""
     def __init__(
         self,
         *,
@@ -613,10 +661,11 @@ class Error(_message.Message):
         message: _builtins.str = ...,
         last_sequence_id: _builtins.int = ...,
         owner_address: _builtins.str = ...,
+        partition_missing: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["code", b"code", "last_sequence_id", b"last_sequence_id", "message", b"message", "owner_address", b"owner_address"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["code", b"code", "last_sequence_id", b"last_sequence_id", "message", b"message", "owner_address", b"owner_address", "partition_missing", b"partition_missing"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -703,6 +752,9 @@ class OpenProducer(_message.Message):
     TOPIC_EPOCH_FIELD_NUMBER: _builtins.int
     KEEP_ALIVE_MS_FIELD_NUMBER: _builtins.int
     PARTITIONS_FIELD_NUMBER: _builtins.int
+    LAYOUT_FIELD_NUMBER: _builtins.int
+    KEEPS_PARTITION_FIELD_NUMBER: _builtins.int
+    TOPIC_CREATED_MS_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     producer_name: _builtins.str
     """If empty, the broker assigns a name, and forgets it when the session ends."""
@@ -717,8 +769,16 @@ class OpenProducer(_message.Message):
     """The longest time that the broker may go without sending a frame. 0 means no limit."""
     partitions: _builtins.int
     """The topic's number of partitions, if this named producer writes to all of them."""
+    keeps_partition: _builtins.bool
+    """The producer would use this partition after a shrink, too."""
+    topic_created_ms: _builtins.int
+    """When reconnecting with `layout`, the value from ProducerOpened."""
     @_builtins.property
     def properties(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
+    @_builtins.property
+    def layout(self) -> Global___Layout:
+        """Set if the producer follows resizes: the layout by which it routes."""
+
     def __init__(
         self,
         *,
@@ -731,10 +791,13 @@ class OpenProducer(_message.Message):
         topic_epoch: _builtins.int = ...,
         keep_alive_ms: _builtins.int = ...,
         partitions: _builtins.int = ...,
+        layout: Global___Layout | None = ...,
+        keeps_partition: _builtins.bool = ...,
+        topic_created_ms: _builtins.int = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["layout", b"layout"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_mode", b"access_mode", "keep_alive_ms", b"keep_alive_ms", "partitions", b"partitions", "producer_epoch", b"producer_epoch", "producer_name", b"producer_name", "properties", b"properties", "relay", b"relay", "topic", b"topic", "topic_epoch", b"topic_epoch"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_mode", b"access_mode", "keep_alive_ms", b"keep_alive_ms", "keeps_partition", b"keeps_partition", "layout", b"layout", "partitions", b"partitions", "producer_epoch", b"producer_epoch", "producer_name", b"producer_name", "properties", b"properties", "relay", b"relay", "topic", b"topic", "topic_created_ms", b"topic_created_ms", "topic_epoch", b"topic_epoch"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -753,6 +816,7 @@ class ProducerOpened(_message.Message):
     KEEP_ALIVE_MS_FIELD_NUMBER: _builtins.int
     COUNTS_DELAYS_FIELD_NUMBER: _builtins.int
     FIRST_PARTITIONS_FIELD_NUMBER: _builtins.int
+    TOPIC_CREATED_MS_FIELD_NUMBER: _builtins.int
     producer_name: _builtins.str
     producer_epoch: _builtins.int
     last_sequence_id: _builtins.int
@@ -771,6 +835,8 @@ class ProducerOpened(_message.Message):
     """OpenProducer.partitions from the first use of this producer name in this partition, or 0 if it
     was not set.
     """
+    topic_created_ms: _builtins.int
+    """It changes if a partition is removed and added again."""
     def __init__(
         self,
         *,
@@ -783,10 +849,11 @@ class ProducerOpened(_message.Message):
         keep_alive_ms: _builtins.int = ...,
         counts_delays: _builtins.bool = ...,
         first_partitions: _builtins.int = ...,
+        topic_created_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["counts_delays", b"counts_delays", "first_partitions", b"first_partitions", "keep_alive_ms", b"keep_alive_ms", "last_sequence_id", b"last_sequence_id", "max_message_size_bytes", b"max_message_size_bytes", "producer_epoch", b"producer_epoch", "producer_name", b"producer_name", "topic", b"topic", "topic_epoch", b"topic_epoch"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["counts_delays", b"counts_delays", "first_partitions", b"first_partitions", "keep_alive_ms", b"keep_alive_ms", "last_sequence_id", b"last_sequence_id", "max_message_size_bytes", b"max_message_size_bytes", "producer_epoch", b"producer_epoch", "producer_name", b"producer_name", "topic", b"topic", "topic_created_ms", b"topic_created_ms", "topic_epoch", b"topic_epoch"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -799,12 +866,20 @@ class ProduceRequest(_message.Message):
     OPEN_FIELD_NUMBER: _builtins.int
     BATCHES_FIELD_NUMBER: _builtins.int
     CLOSE_FIELD_NUMBER: _builtins.int
+    LAYOUT_FIELD_NUMBER: _builtins.int
+    KEEPS_PARTITION_FIELD_NUMBER: _builtins.int
     close: _builtins.bool
+    keeps_partition: _builtins.bool
+    """Sets OpenProducer.keeps_partition."""
     @_builtins.property
     def open(self) -> Global___OpenProducer: ...
     @_builtins.property
     def batches(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """Each is the client part of an entry, in the format of magnetar.entry."""
+
+    @_builtins.property
+    def layout(self) -> Global___Layout:
+        """Replaces OpenProducer.layout. Send it only when no receipt is outstanding."""
 
     def __init__(
         self,
@@ -812,10 +887,12 @@ class ProduceRequest(_message.Message):
         open: Global___OpenProducer | None = ...,
         batches: _abc.Iterable[_builtins.bytes] | None = ...,
         close: _builtins.bool = ...,
+        layout: Global___Layout | None = ...,
+        keeps_partition: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["open", b"open"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["layout", b"layout", "open", b"open"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["batches", b"batches", "close", b"close", "open", b"open"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["batches", b"batches", "close", b"close", "keeps_partition", b"keeps_partition", "layout", b"layout", "open", b"open"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -906,11 +983,14 @@ class ProduceReply(_message.Message):
     WAITING_FIELD_NUMBER: _builtins.int
     HELD_UP_FIELD_NUMBER: _builtins.int
     PACE_FIELD_NUMBER: _builtins.int
+    LAYOUT_CHANGED_FIELD_NUMBER: _builtins.int
     closed: _builtins.bool
     waiting: _builtins.bool
     """The producer is waiting for exclusive access. `opened` follows later."""
     held_up: _builtins.str
     """The reason why nothing can be stored at the moment. It is repeated until storing resumes."""
+    layout_changed: _builtins.bool
+    """The producer's layout is outdated. See LAYOUT_CHANGED."""
     @_builtins.property
     def opened(self) -> Global___ProducerOpened: ...
     @_builtins.property
@@ -935,10 +1015,11 @@ class ProduceReply(_message.Message):
         waiting: _builtins.bool = ...,
         held_up: _builtins.str = ...,
         pace: Global___Pace | None = ...,
+        layout_changed: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "opened", b"opened", "pace", b"pace"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["closed", b"closed", "error", b"error", "held_up", b"held_up", "opened", b"opened", "pace", b"pace", "receipts", b"receipts", "waiting", b"waiting"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["closed", b"closed", "error", b"error", "held_up", b"held_up", "layout_changed", b"layout_changed", "opened", b"opened", "pace", b"pace", "receipts", b"receipts", "waiting", b"waiting"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1000,6 +1081,7 @@ class OpenConsumer(_message.Message):
     WHOLE_TOPIC_FIELD_NUMBER: _builtins.int
     SUBSCRIBED_MS_FIELD_NUMBER: _builtins.int
     REPLICATE_SUBSCRIPTION_FIELD_NUMBER: _builtins.int
+    LAYOUT_EPOCH_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     subscription: _builtins.str
     """Empty for a reader, which has no stored cursor."""
@@ -1042,13 +1124,15 @@ class OpenConsumer(_message.Message):
     site_changed: _builtins.bool
     """The consumer was subscribed at another site. Options that it omits keep their values."""
     whole_topic: _builtins.bool
-    """The consumer subscribes to all partitions of the topic, including future ones."""
+    """The consumer or reader takes all partitions of the topic, and follows resizes."""
     subscribed_ms: _builtins.int
     """The value from SubscribePatternReply. In a topic created since that time, a new subscription
     starts at EARLIEST.
     """
     replicate_subscription: _builtins.bool
     """Replicate acknowledgements to the topic's other clusters."""
+    layout_epoch: _builtins.int
+    """When a reader reconnects, its last ConsumeRequest.layout_epoch."""
     @_builtins.property
     def start(self) -> Global___Position:
         """For readers. Overrides initial_position."""
@@ -1084,10 +1168,11 @@ class OpenConsumer(_message.Message):
         whole_topic: _builtins.bool = ...,
         subscribed_ms: _builtins.int = ...,
         replicate_subscription: _builtins.bool = ...,
+        layout_epoch: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["start", b"start"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer_name", b"consumer_name", "dead_letter_topic", b"dead_letter_topic", "durable", b"durable", "filter", b"filter", "hold_failed_keys", b"hold_failed_keys", "in_hand", b"in_hand", "initial_position", b"initial_position", "keep_alive_ms", b"keep_alive_ms", "max_deliveries", b"max_deliveries", "must_exist", b"must_exist", "reconnecting", b"reconnecting", "relay", b"relay", "replicate_subscription", b"replicate_subscription", "return_token", b"return_token", "site_changed", b"site_changed", "start", b"start", "start_inclusive", b"start_inclusive", "subscribed_ms", b"subscribed_ms", "subscription", b"subscription", "tags", b"tags", "tells_beginnings", b"tells_beginnings", "topic", b"topic", "type", b"type", "whole_topic", b"whole_topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer_name", b"consumer_name", "dead_letter_topic", b"dead_letter_topic", "durable", b"durable", "filter", b"filter", "hold_failed_keys", b"hold_failed_keys", "in_hand", b"in_hand", "initial_position", b"initial_position", "keep_alive_ms", b"keep_alive_ms", "layout_epoch", b"layout_epoch", "max_deliveries", b"max_deliveries", "must_exist", b"must_exist", "reconnecting", b"reconnecting", "relay", b"relay", "replicate_subscription", b"replicate_subscription", "return_token", b"return_token", "site_changed", b"site_changed", "start", b"start", "start_inclusive", b"start_inclusive", "subscribed_ms", b"subscribed_ms", "subscription", b"subscription", "tags", b"tags", "tells_beginnings", b"tells_beginnings", "topic", b"topic", "type", b"type", "whole_topic", b"whole_topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1289,11 +1374,14 @@ class ConsumeRequest(_message.Message):
     NEGATIVE_FIELD_NUMBER: _builtins.int
     BEGIN_FIELD_NUMBER: _builtins.int
     IN_HAND_FIELD_NUMBER: _builtins.int
+    LAYOUT_EPOCH_FIELD_NUMBER: _builtins.int
     permits: _builtins.int
     """The number of additional messages that the broker may send."""
     last_message_id_request: _builtins.int
     unsubscribe: _builtins.bool
     close: _builtins.bool
+    layout_epoch: _builtins.int
+    """Lets a reader pass. See ConsumeReply.next_layout_epoch."""
     @_builtins.property
     def open(self) -> Global___OpenConsumer: ...
     @_builtins.property
@@ -1326,10 +1414,11 @@ class ConsumeRequest(_message.Message):
         negative: _abc.Iterable[Global___NegativeAcknowledge] | None = ...,
         begin: Global___Begin | None = ...,
         in_hand: _abc.Iterable[Global___Position] | None = ...,
+        layout_epoch: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["begin", b"begin", "open", b"open", "seek", b"seek"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["acknowledge", b"acknowledge", "begin", b"begin", "close", b"close", "in_hand", b"in_hand", "last_message_id_request", b"last_message_id_request", "negative", b"negative", "open", b"open", "permits", b"permits", "redeliver", b"redeliver", "seek", b"seek", "unsubscribe", b"unsubscribe"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acknowledge", b"acknowledge", "begin", b"begin", "close", b"close", "in_hand", b"in_hand", "last_message_id_request", b"last_message_id_request", "layout_epoch", b"layout_epoch", "negative", b"negative", "open", b"open", "permits", b"permits", "redeliver", b"redeliver", "seek", b"seek", "unsubscribe", b"unsubscribe"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1459,6 +1548,7 @@ class ConsumeReply(_message.Message):
     ACKNOWLEDGE_AT_ONCE_FIELD_NUMBER: _builtins.int
     HELD_UP_FIELD_NUMBER: _builtins.int
     WITHDRAWN_THROUGH_FIELD_NUMBER: _builtins.int
+    NEXT_LAYOUT_EPOCH_FIELD_NUMBER: _builtins.int
     closed: _builtins.bool
     epoch: _builtins.int
     """The new Delivery.epoch. Sent with the RequestDone of a seek, or alone after a seek by another
@@ -1470,6 +1560,10 @@ class ConsumeReply(_message.Message):
     """Deliveries now wait for acknowledgements, so the client must stop batching them."""
     held_up: _builtins.str
     """The reason why the next messages cannot be read, and the remedy."""
+    next_layout_epoch: _builtins.int
+    """Only for a reader with `whole_topic`: all messages before this layout epoch were delivered. When
+    that is true of all partitions, the client sends ConsumeRequest.layout_epoch to get the next ones.
+    """
     @_builtins.property
     def opened(self) -> Global___ConsumerOpened: ...
     @_builtins.property
@@ -1505,10 +1599,11 @@ class ConsumeReply(_message.Message):
         acknowledge_at_once: _builtins.bool = ...,
         held_up: _builtins.str = ...,
         withdrawn_through: Global___Position | None = ...,
+        next_layout_epoch: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["active_changed", b"active_changed", "error", b"error", "last_message_id", b"last_message_id", "opened", b"opened", "withdrawn_through", b"withdrawn_through"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["acknowledge_at_once", b"acknowledge_at_once", "active_changed", b"active_changed", "closed", b"closed", "deliveries", b"deliveries", "done", b"done", "end_of_topic", b"end_of_topic", "epoch", b"epoch", "error", b"error", "held_up", b"held_up", "last_message_id", b"last_message_id", "opened", b"opened", "withdrawn_through", b"withdrawn_through"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acknowledge_at_once", b"acknowledge_at_once", "active_changed", b"active_changed", "closed", b"closed", "deliveries", b"deliveries", "done", b"done", "end_of_topic", b"end_of_topic", "epoch", b"epoch", "error", b"error", "held_up", b"held_up", "last_message_id", b"last_message_id", "next_layout_epoch", b"next_layout_epoch", "opened", b"opened", "withdrawn_through", b"withdrawn_through"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -26,6 +26,7 @@ _CLASSES: dict[int, type[errors.MagnetarError]] = {
     pb.RESOURCE_EXISTS: errors.ResourceExists,
     pb.RESOURCE_NOT_FOUND: errors.ResourceNotFound,
     pb.RESOURCE_IN_USE: errors.ResourceInUse,
+    pb.LAYOUT_CHANGED: errors.LayoutChanged,
     pb.CHECKSUM_MISMATCH: errors.ConnectionFailed,  # corrupted in transit, so resend
 }
 _CODES: dict[type[errors.MagnetarError], pb.ErrorCode.ValueType] = {
@@ -49,6 +50,7 @@ _CODES: dict[type[errors.MagnetarError], pb.ErrorCode.ValueType] = {
     errors.ResourceExists: pb.RESOURCE_EXISTS,
     errors.ResourceNotFound: pb.RESOURCE_NOT_FOUND,
     errors.ResourceInUse: pb.RESOURCE_IN_USE,
+    errors.LayoutChanged: pb.LAYOUT_CHANGED,
     errors.ConnectionFailed: pb.UNAVAILABLE,
     errors.OperationTimeout: pb.UNAVAILABLE,
     errors.AlreadyClosed: pb.UNAVAILABLE,  # the broker's session ended, so reconnect
@@ -72,6 +74,8 @@ def _to_exception(error: pb.Error) -> errors.MagnetarError:
         return errors.SequenceOverlap(error.last_sequence_id)
     if error.code == pb.NOT_OWNER and error.owner_address:
         return errors.TopicMoved(error.message, error.owner_address)
+    if error.code == pb.TOPIC_NOT_FOUND and error.partition_missing:
+        return errors.PartitionNotFound(error.message)
     kind = _CLASSES.get(error.code)
     if kind is None:
         return errors.ConnectionFailed(f"the broker failed: {error.message}")
@@ -86,5 +90,6 @@ def to_error(exception: BaseException) -> pb.Error:
             error = pb.Error(code=code, message=str(exception))
             if isinstance(exception, errors.SequenceOverlap):
                 error.last_sequence_id = exception.last_sequence_id
+            error.partition_missing = isinstance(exception, errors.PartitionNotFound)
             return error
     return pb.Error(code=pb.INTERNAL, message=f"{type(exception).__name__}: {exception}")

@@ -78,6 +78,9 @@ def report(stats: TopicStats) -> None:
             ),
             "",
         )
+        for number, part in enumerate(stats.partitions):
+            if part.draining:
+                line(f"partition {number} is draining: {part.draining}")
 
 
 def _report_replication(stats: TopicStats) -> None:

@@ -32,10 +32,11 @@ def _show(info: TopicInfo, output: Format) -> None:
     if output.structured:
         dump(output, info)
         return
+    draining = f" (and {info.draining_partitions} draining)" if info.draining_partitions else ""
     record(
         {
             "topic": info.name,
-            "partitions": info.partitions or "",
+            "partitions": f"{info.partitions}{draining}" if draining else info.partitions or "",
             "owner": info.owner,
             "created": when(info.created_ms),
             "terminated": info.terminated,
@@ -70,13 +71,30 @@ def grow(
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Add partitions to a partitioned topic.
+    """Add partitions to a partitioned topic. Use `resize` instead to keep keys in order.
 
     \b
     magnetar admin topics grow orders 8
     """
     with administration(url) as admin:
         _show(admin.topics.grow(topic, partitions), output)
+
+
+@app.command()
+@with_json_switch
+def resize(
+    topic: Topic,
+    partitions: Annotated[int, typer.Argument(help="New number of partitions, from 1 to 10,000.")],
+    output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """Add or remove partitions under load, and keep each key in order.
+
+    \b
+    magnetar admin topics resize orders 2
+    """
+    with administration(url) as admin:
+        _show(admin.topics.resize(topic, partitions), output)
 
 
 @app.command("list")
