@@ -9,6 +9,7 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from contextvars import Context
+from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -70,6 +71,7 @@ from magnetar.sending.intercepted_producer import (
     InterceptedProducer,
     configured,
 )
+from magnetar.sending.partition_producer import PartitionProducer
 from magnetar.sending.partitioned_producer import AnyProducer, PartitionedProducer, Routing
 from magnetar.sending.producer import Producer
 from magnetar.sending.producer_core import ProducerCore, ProducerLimits
@@ -303,8 +305,8 @@ class Client(Handling, Closable):
             return producer_class(self._connections, topic, core, properties or {}, access_mode)
 
         chain = select_interceptors(ProducerInterceptor, self._interceptors, interceptors)
-        partitions = await self._partitions(name)
-        if not partitions:
+        layout = await self._connections.layout(name)
+        if not layout.partitions:
             single: Producer[Any] = make(name, InterceptedProducer if chain else Producer)
             return await self._open(configured(single, chain, schema))
         routing = Routing(
@@ -321,12 +323,13 @@ class Client(Handling, Closable):
         partitioned: PartitionedProducer[Any] = producer_class(
             self._connections,
             name,
-            partitions,
-            make,
+            layout.partitions,
+            partial(make, producer_class=PartitionProducer),
             self._watches,
             routing,
             producer_name=producer_name,
             max_pending_bytes=max_pending_bytes,
+            layout=layout,
         )
         return await self._open(configured(partitioned, chain, schema))
 
@@ -661,13 +664,13 @@ class Client(Handling, Closable):
             topic: The topic's name.
 
         Returns:
-            The number of partitions, or 0 if the topic is not partitioned.
+            The number of partitions that producers use, or 0 if the topic is not partitioned.
 
         Raises:
             InvalidTopicName: The name is invalid.
             TopicNotFound: The topic does not exist and is not created automatically.
         """
-        return await self._partitions(self._topic(topic))
+        return (await self._connections.layout(self._topic(topic))).partitions
 
     @in_own_loop
     async def close(self) -> None:

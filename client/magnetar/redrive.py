@@ -12,7 +12,13 @@ from contextlib import aclosing, suppress
 from dataclasses import dataclass, field, replace
 
 from magnetar.dead_letter import REDRIVE, TOPIC
-from magnetar.errors import ConnectionFailed, InvalidArgument, OperationTimeout, TopicNotFound
+from magnetar.errors import (
+    ConnectionFailed,
+    InvalidArgument,
+    OperationTimeout,
+    PartitionNotFound,
+    TopicNotFound,
+)
 from magnetar.links.connection import Connections
 from magnetar.links.owner_calls import OwnerCalls
 from magnetar.topic import TopicName
@@ -172,7 +178,11 @@ async def _redrive_site(
         left = max(options.max_messages - total.moved, 0)
         if options.max_messages and not left:
             break
-        total = await _redrive_topic(connections, one.full, options, left, total, on_progress)
+        try:
+            total = await _redrive_topic(connections, one.full, options, left, total, on_progress)
+        except PartitionNotFound:
+            if not partitions:  # otherwise a resize has removed it, and it was empty
+                raise
     return total
 
 

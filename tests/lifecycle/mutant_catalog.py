@@ -61,8 +61,13 @@ CATALOG = (
         (
             Change(
                 "client/magnetar/sending/producer.py",
-                "            await self._stop()\n        self._failures.raise_first()\n",
-                "            await self._stop()\n",
+                "await self._close_link()\n        self._failures.raise_first()\n",
+                "await self._close_link()\n",
+            ),
+            Change(
+                "client/magnetar/sending/partitioned_producer.py",
+                "wake()\n        self._partitions.failures.raise_first()\n",
+                "wake()\n",
             ),
         ),
         sites=1,

@@ -55,7 +55,7 @@ from magnetar.links.stream import (
 )
 from magnetar.links.trust import ClientTls
 from magnetar.runtime.clock import Clock
-from magnetar.topic import TopicName
+from magnetar.topic import TopicLayout, TopicName
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import RETRYABLE, to_exception
 from magnetar.wire.listener_name import LISTENER_HEADER
@@ -440,29 +440,45 @@ class Connections:
 
     async def count_partitions(self, name: TopicName, *, must_exist: bool = False) -> int:
         """Like `partitions_of`, with the operation timeout, and no lookup if the name says 0."""
+        return (await self.layout(name, must_exist=must_exist)).readable_partitions
+
+    async def layout(self, name: TopicName, *, must_exist: bool = False) -> TopicLayout:
+        """Like `count_partitions`, but also return the partitions that producers use."""
         if name.partition >= 0 or not name.persistent:
-            return 0
+            return TopicLayout()
         deadline_s = self.clock.monotonic_s() + self.settings.operation_timeout_s
-        return await self.partitions_of(name.full, deadline_s, must_exist=must_exist)
+        return await self.layout_of(name.full, deadline_s, must_exist=must_exist)
 
     async def partitions_of(
         self, topic: str, deadline_s: float, *, must_exist: bool = False
     ) -> int:
-        """Return the topic's number of partitions, or 0 if it is not partitioned.
+        """Return the topic's number of readable partitions, or 0 if it is not partitioned."""
+        return (await self.layout_of(topic, deadline_s, must_exist=must_exist)).readable_partitions
+
+    async def layout_of(
+        self, topic: str, deadline_s: float, *, must_exist: bool = False
+    ) -> TopicLayout:
+        """Look up the topic's partitions.
 
         A missing topic is created unless `must_exist` is set. Raises the same errors as
         `open_stream`.
         """
-        return await self.with_valid_credentials(
-            partial(self._partitions_of, topic, deadline_s, must_exist), deadline_s
+        reply = await self.with_valid_credentials(
+            partial(self._look_up_with_retries, topic, deadline_s, must_exist), deadline_s
+        )
+        layout = reply.layout
+        return TopicLayout(
+            layout.partitions or reply.partitions, reply.partitions, layout.epoch, layout.changing
         )
 
-    async def _partitions_of(self, topic: str, deadline_s: float, must_exist: bool) -> int:
+    async def _look_up_with_retries(
+        self, topic: str, deadline_s: float, must_exist: bool
+    ) -> pb.LookupReply:
         attempts = self._attempts(deadline_s)
         while True:
             try:
                 async with asyncio.timeout(attempts.limit_s(self.settings.attempt_timeout_s)):
-                    return (await self._look_up(topic, "", must_exist))[1].partitions
+                    return (await self._look_up(topic, "", must_exist))[1]
             except TimeoutError:
                 failure: MagnetarError = self._timeout_error()
             except RETRYABLE as error:

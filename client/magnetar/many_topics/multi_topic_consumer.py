@@ -44,9 +44,9 @@ BATCH_MESSAGES: Final = 1_000
 class MultiTopicConsumer(Consumer):
     """The `Consumer` of several topics or partitions. `Client.subscribe` creates it.
 
-    Messages are ordered only within a topic or partition. New partitions, and new topics that match
-    the pattern, are consumed from their first message within seconds. If one topic fails, `receive`
-    raises its error once and then continues with the others.
+    Messages are ordered only within a topic or partition, and across a resize. New partitions, and
+    new topics that match the pattern, are consumed from their first message within seconds. If one
+    topic fails, `receive` raises its error once and then continues with the others.
     """
 
     def __init__(
@@ -129,7 +129,7 @@ class MultiTopicConsumer(Consumer):
 
     @property
     def is_connected(self) -> bool:
-        return all(one.is_connected for one in list(self._members.links.values()))
+        return self._members.is_connected()
 
     @property
     def is_active(self) -> bool:
@@ -269,7 +269,20 @@ class MultiTopicConsumer(Consumer):
                 await owner.seek(where, start_message_id_inclusive=start_message_id_inclusive)
             return
         await self._members.refresh()
-        await self._members.for_all(lambda one: one.seek(where))
+        # A resized topic seeks as a whole, or a partition could pass a mark before the others seek.
+        resized = self._members.resized.intersection(self._members.bases)
+        if resized:
+            await self._members.for_all(TopicConsumer._acknowledged)
+        for topic in sorted(resized):
+            await self._stored.seek(TopicName.parse(topic), where)
+
+        async def seek(one: TopicConsumer) -> None:
+            if TopicName.parse(one.topic).base.full in resized:
+                await one._follow_seek()
+            else:
+                await one.seek(where)
+
+        await self._members.for_all(seek)
 
     async def last_message_id(self) -> MessageId | None:
         found = await self.last_message_ids()

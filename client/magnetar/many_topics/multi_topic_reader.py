@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Generic
 
 from magnetar.concurrency.closable import Closable, in_own_loop
@@ -10,6 +11,7 @@ from magnetar.enums import InitialPosition
 from magnetar.errors import EndOfTopic, InvalidArgument
 from magnetar.links.connection import Connections
 from magnetar.links.topic_watch import TopicWatches
+from magnetar.many_topics.reader_order import ReaderOrder
 from magnetar.many_topics.topic_members import TopicMembers
 from magnetar.message import Message
 from magnetar.message_id import MessageId
@@ -28,7 +30,7 @@ class MultiTopicReader(Closable, Generic[Value]):
     """Reads all partitions of a topic, each in order. Create it with `Client.create_reader`.
 
     Its methods take the same arguments as those of `Reader`. The reader notices a new partition
-    within seconds, and reads it from its first message.
+    within seconds, and reads it from its first message. It keeps each key in order across a resize.
     """
 
     def __init__(
@@ -45,16 +47,21 @@ class MultiTopicReader(Closable, Generic[Value]):
 
         def make(name: TopicName, later: bool) -> Reader:
             begin = InitialPosition.Earliest if later else starts(name.partition)
-            return make_reader(name, begin)
+            reader = make_reader(name, begin)
+            reader._on_next_epoch = partial(self._order.stopped, reader)
+            return reader
 
         self._members: TopicMembers[Reader] = TopicMembers(
             connections, watches, (topic,), make, Reader.close
         )
         self._merged = self._members.merged
+        self._order = ReaderOrder(connections, self._members)
+        self._merged.on_taken = self._order.check
 
     async def open(self, deadline_s: float) -> None:
         """Open all partitions. The client calls this once."""
-        await self._members.open(deadline_s)
+        with self._order.paused():
+            await self._members.open(deadline_s)
 
     @property
     def topic(self) -> str:
@@ -69,7 +76,7 @@ class MultiTopicReader(Closable, Generic[Value]):
     @property
     def is_connected(self) -> bool:
         """Whether the reader is connected to every partition."""
-        return all(one.is_connected for one in list(self._members.links.values()))
+        return self._members.is_connected()
 
     async def read_next(self, timeout_millis: int | None = None) -> Message[Value]:
         """Wait for the next message of any partition; see `Reader.read_next`."""
@@ -138,11 +145,13 @@ class MultiTopicReader(Closable, Generic[Value]):
             await owner.seek(where, start_message_id_inclusive=start_message_id_inclusive)
             return
         await self._members.refresh()
-        await self._members.for_all(lambda one: one.seek(where))
+        with self._order.paused():
+            await self._members.for_all(lambda one: one.seek(where))
 
     @in_own_loop
     async def close(self) -> None:
         """Close the reader. It is safe to call this twice."""
+        await self._order.close()
         await self._members.close()
 
     def __aiter__(self) -> MultiTopicReader:

@@ -10,8 +10,9 @@ import asyncio
 from contextlib import suppress
 
 from magnetar.admin.any_broker import AnyBroker
+from magnetar.admin.subscriptions import Subscriptions
 from magnetar.admin.transport import invoke
-from magnetar.enums import ConsumerType
+from magnetar.enums import ConsumerType, InitialPosition
 from magnetar.errors import (
     ConsumerBusy,
     NotSupported,
@@ -23,6 +24,7 @@ from magnetar.errors import (
 from magnetar.links.connection import Connections
 from magnetar.many_topics.topic_choice import TopicPattern
 from magnetar.many_topics.topic_members import MAX_CONCURRENT_OPENS
+from magnetar.message_id import MessageId
 from magnetar.receiving.consumer_options import ConsumerOptions
 from magnetar.topic import TopicName
 from magnetar.wire import admin_pb2 as pb
@@ -90,6 +92,15 @@ class StoredSubscription:
         )
         with suppress(NotSupported, SubscriptionNotFound):
             await invoke(self._broker_of(topic), "Unsubscribe", request, pb.DoneReply)
+
+    async def seek(self, topic: TopicName, where: MessageId | int | InitialPosition) -> None:
+        """Move the subscription in all partitions, to a time or to an end."""
+        if isinstance(where, MessageId):
+            is_earliest = where == MessageId.earliest
+            where = InitialPosition.Earliest if is_earliest else InitialPosition.Latest
+        await Subscriptions(self._broker_of(topic)).seek(
+            topic.full, self._name, where, member=self._member
+        )
 
     def _broker_of(self, topic: TopicName) -> AnyBroker:
         return AnyBroker(self._connections, f"{topic.tenant}/{topic.namespace}")

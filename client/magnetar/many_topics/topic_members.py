@@ -11,7 +11,13 @@ from functools import partial
 from typing import Any, Final, Generic, TypeVar
 
 from magnetar.concurrency.together import all_done
-from magnetar.errors import AlreadyClosed, MagnetarError, OperationTimeout, TopicNotFound
+from magnetar.errors import (
+    AlreadyClosed,
+    MagnetarError,
+    OperationTimeout,
+    PartitionNotFound,
+    TopicNotFound,
+)
 from magnetar.links.backoff import Backoff
 from magnetar.links.connection import Connections
 from magnetar.links.topic_watch import TopicWatches
@@ -68,6 +74,8 @@ class TopicMembers(Generic[Link]):
         other threads while the dict may change.
         """
         self._partitions: dict[str, int] = {}
+        self.resized: set[str] = set()
+        """The topics that had been resized at the last `refresh`."""
         self._ended: dict[str, MagnetarError] = {}
         """The topics that failed permanently and are not reopened, each with its error."""
         self._reported: set[str] = set()
@@ -113,9 +121,9 @@ class TopicMembers(Generic[Link]):
             else:
                 await self._find_named(self._choice, deadline_s)
             errors = await self._open_some(expanded(self._partitions), deadline_s, later=False)
-            for error in errors.values():
-                if not self._is_gone(error):
-                    raise error
+            self._raise_unless_gone(errors)
+            if errors:
+                self._changed.set()
         except BaseException:
             await self.close()
             raise
@@ -127,18 +135,21 @@ class TopicMembers(Generic[Link]):
         """Call the function `work` concurrently with the consumer or reader of each topic and
         partition.
 
-        If any call fails, the first error is raised, prefixed with the name of its topic.
+        If any call fails, the first error is raised, prefixed with the name of its topic. The
+        result for a partition that has drained and was deleted is None.
         """
         links = dict(self.links)
         results = await asyncio.gather(
             *(work(link) for link in links.values()), return_exceptions=True
         )
         for topic, result in zip(links, results, strict=True):
+            if self._is_removed(topic, result):
+                continue
             if isinstance(result, MagnetarError):
                 raise of_topic(result, topic)
             if isinstance(result, BaseException):
                 raise result
-        return results
+        return [None if isinstance(one, PartitionNotFound) else one for one in results]
 
     async def refresh(self) -> None:
         """Ask the brokers for new partitions and open them. If any fails to open, raise the first
@@ -148,9 +159,19 @@ class TopicMembers(Generic[Link]):
         partitions therefore calls this method first.
         """
         await self._count_partitions()
-        for error in (await self._open_missing()).values():
-            if not self._is_gone(error):
+        self._raise_unless_gone(await self._open_missing())
+
+    def _raise_unless_gone(self, errors: dict[str, MagnetarError]) -> None:
+        for full, error in errors.items():
+            if not self._is_gone(full, error):
                 raise error
+
+    def is_connected(self) -> bool:
+        """Return whether every topic and partition is connected, except those that were removed."""
+        return all(
+            link.is_connected or self._is_removed(full, link._end)
+            for full, link in list(self.links.items())
+        )
 
     async def close(self) -> None:
         """Close the consumers or readers of all topics. If any fails to close, raise the first
@@ -195,7 +216,7 @@ class TopicMembers(Generic[Link]):
         for name, count in zip(names, counts, strict=True):
             self._partitions[name.full] = count
             if count:
-                self._unwatch.append(self._watches.by_name(name, partial(self._grown, name)))
+                self._unwatch.append(self._watches.by_name(name, partial(self._counted, name)))
 
     async def _count_partitions(self) -> None:
         semaphore = asyncio.Semaphore(MAX_CONCURRENT_OPENS)
@@ -203,11 +224,14 @@ class TopicMembers(Generic[Link]):
         async def count(full: str) -> None:
             async with semaphore:
                 with suppress(TopicNotFound):  # its links report that
-                    found = await self._connections.partitions_of(
+                    found = await self._connections.layout_of(
                         full, self._deadline_s(), must_exist=True
                     )
-                    if full in self._partitions:
-                        self._grown(TopicName.parse(full), found)
+                    if found.epoch:
+                        self.resized.add(full)
+                    # Only the watch lowers a count, because this response may be the older one.
+                    if found.readable_partitions > self._partitions.get(full, 1 << 32):
+                        self._counted(TopicName.parse(full), found.readable_partitions)
 
         await all_done([count(full) for full, known in self._partitions.items() if known])
 
@@ -224,8 +248,8 @@ class TopicMembers(Generic[Link]):
             self._connections.clock.monotonic_s() + self._connections.settings.operation_timeout_s
         )
 
-    def _grown(self, name: TopicName, partitions: int | None) -> None:
-        if partitions is not None and partitions > self._partitions[name.full]:
+    def _counted(self, name: TopicName, partitions: int | None) -> None:
+        if partitions and partitions != self._partitions[name.full]:
             self._partitions[name.full] = partitions
             self._changed.set()
 
@@ -274,11 +298,11 @@ class TopicMembers(Generic[Link]):
                 except MagnetarError as failure:
                     errors[""] = failure
             errors |= await self._open_missing()
-            if at_end and all(map(self._is_gone, errors.values())):
+            if at_end and all(self._is_gone(*one) for one in errors.items()):
                 self._at_end, self._all_links = False, ended_links
                 self.merged.wake()
             for full, error in errors.items():
-                if self._is_gone(error):
+                if self._is_gone(full, error):
                     continue  # the watch will report its deletion or re-creation
                 if full not in self._reported:
                     self._reported.add(full)
@@ -296,6 +320,12 @@ class TopicMembers(Generic[Link]):
             if self._following is None:
                 return {}
             wanted = {name.full: name for name in expanded(self._partitions)}
+            if removed := [
+                full
+                for full, link in self.links.items()
+                if self._is_removed(full, link._end) and not link.ready_messages
+            ]:
+                self._drop(removed)
             if isinstance(self._choice, TopicPattern):
                 self._drop(self.links.keys() - wanted.keys())
                 self._ended = {full: error for full, error in self._ended.items() if full in wanted}
@@ -363,7 +393,7 @@ class TopicMembers(Generic[Link]):
             return error
         self.merged.remove(link)
         error = of_topic(error, link.topic)
-        gone = self._is_gone(error)
+        gone = self._is_gone(link.topic, error)
         if self.links.get(link.topic) is link:
             del self.links[link.topic]
             if gone:
@@ -379,11 +409,21 @@ class TopicMembers(Generic[Link]):
             self._stop_following()
             self.merged.finish(error)
             return None
-        return error
+        return None if gone else error
 
-    def _is_gone(self, error: MagnetarError) -> bool:
-        """Return whether the error only means that a topic of the pattern was deleted."""
-        return isinstance(error, TopicNotFound) and isinstance(self._choice, TopicPattern)
+    def _is_gone(self, full: str, error: MagnetarError) -> bool:
+        """Return whether the error only means that a matching topic or a partition was deleted."""
+        if isinstance(self._choice, TopicPattern):
+            return isinstance(error, TopicNotFound)
+        return self._is_removed(full, error)
+
+    def _is_removed(self, full: str, error: object) -> bool:
+        """Return whether the error means that one partition of a whole topic no longer exists."""
+        return (
+            isinstance(error, PartitionNotFound)
+            and bool(full)
+            and self.takes_all(TopicName.parse(full).base)
+        )
 
     def _share(self) -> None:
         """Divide the prefetch window (the receive queue size) equally among the open topics."""

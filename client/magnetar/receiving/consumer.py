@@ -330,6 +330,14 @@ class TopicConsumer(ConsumerLink, Consumer):
         await self._acknowledged()
         self._refuse_foreign(where)
         await self._request(lambda request, request_id: put_seek(request, request_id, seek))
+        self._forget_returns()
+
+    async def _follow_seek(self) -> None:
+        """Wait until the broker's notice of a finished seek has dropped the prefetched messages."""
+        await self.last_message_id()
+        self._forget_returns()
+
+    def _forget_returns(self) -> None:
         self._returns.forget()
         if self._timeouts is not None:
             self._timeouts.clear()

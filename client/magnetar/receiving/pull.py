@@ -14,7 +14,7 @@ from typing import Generic
 from magnetar.concurrency.closable import Closable, in_own_loop
 from magnetar.concurrency.together import all_done
 from magnetar.dead_letter import short_reason
-from magnetar.errors import AlreadyClosed, EndOfTopic, InvalidArgument
+from magnetar.errors import AlreadyClosed, EndOfTopic, InvalidArgument, PartitionNotFound
 from magnetar.links.connection import Connections
 from magnetar.message import Message, check_topic, id_of
 from magnetar.message_id import MessageId
@@ -109,6 +109,8 @@ class PullConsumer(Closable, Generic[Value]):
 
     def _add(self, partitions: int) -> None:
         topic, options = self._topic, replace(self._options, whole_topic=partitions > 0)
+        if partitions:
+            self._logs = {number: log for number, log in self._logs.items() if number < partitions}
         for name in [topic.with_partition(number) for number in range(partitions)] or [topic]:
             if name.partition not in self._logs:
                 self._logs[name.partition] = PullLog(
@@ -175,10 +177,17 @@ class PullConsumer(Closable, Generic[Value]):
     ) -> list[Message[Value]]:
         await self._refresh_partitions()
         logs = self._in_turn()
-        if len(logs) == 1:
-            found = await logs[0].receive(max_messages, max_bytes, wait_millis)
-        else:
-            found = await self._first(logs, max_messages, max_bytes, wait_millis)
+        try:
+            if len(logs) == 1:
+                found = await logs[0].receive(max_messages, max_bytes, wait_millis)
+            else:
+                found = await self._first(logs, max_messages, max_bytes, wait_millis)
+        except PartitionNotFound:
+            if self._topic.partition >= 0:
+                raise
+            await self._refresh_partitions(0)  # a removed partition has drained
+            still_used = all(log in self._logs.values() for log in logs)
+            return [] if still_used else await self._pull(max_messages, wait_millis, max_bytes)
         if not found and all(log.at_end for log in self._logs.values()):
             await self._refresh_partitions(0)
             if not all(log.at_end for log in self._logs.values()):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Generic
 
 from magnetar.concurrency.closable import Closable, in_own_loop
@@ -52,6 +53,13 @@ class Reader(ConsumerLink, Closable, Generic[Value]):
         self._reader_name = reader_name
         self._filter = filter_text
         self._tags = tags
+        self._on_next_epoch: Callable[[], None] | None = None
+        """Set if this reader is a part of the reader of a whole topic, which follows resizes."""
+        self._layout_epoch = 0
+        """The last layout epoch that the broker may deliver."""
+        self._next_epoch = 0
+        """The layout epoch before which the broker has delivered everything and stopped, or 0."""
+        self._is_epoch_due = False
 
     async def open(self, deadline_s: float) -> None:
         """Open the first stream. The client calls this once.
@@ -257,6 +265,8 @@ class Reader(ConsumerLink, Closable, Generic[Value]):
         opening = pb.OpenConsumer(
             durable=False, consumer_name=self._reader_name, filter=self._filter, tags=self._tags
         )
+        opening.whole_topic = self._on_next_epoch is not None
+        opening.layout_epoch = self._layout_epoch
         read = self._queue.last_handed_out
         if read is not None:
             opening.start.CopyFrom(
@@ -292,8 +302,26 @@ class Reader(ConsumerLink, Closable, Generic[Value]):
             request_id = self._next_request_id()
             self._unsent.insert(0, lambda request: put_seek(request, request_id, seek))
 
+    def _on_disconnected(self) -> None:
+        self._next_epoch = 0
+
+    def _handle_reply(self, reply: pb.ConsumeReply) -> None:
+        if reply.epoch:  # a seek
+            self._layout_epoch = self._next_epoch = 0
+        super()._handle_reply(reply)
+        if reply.next_layout_epoch and self._on_next_epoch is not None:
+            self._next_epoch = reply.next_layout_epoch
+            self._on_next_epoch()
+
+    def _read_next_epoch(self) -> None:
+        self._layout_epoch, self._next_epoch, self._is_epoch_due = self._next_epoch, 0, True
+        self._wake()
+
     def _fill(self, request: pb.ConsumeRequest) -> bool:
-        return False
+        is_due, self._is_epoch_due = self._is_epoch_due, False
+        if is_due:
+            request.layout_epoch = self._layout_epoch
+        return is_due
 
     def _on_request_done(self, done: pb.RequestDone) -> None:
         """Do nothing, since a reader sends no acknowledgements."""

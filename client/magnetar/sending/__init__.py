@@ -9,6 +9,9 @@
 - `failures`: keeps send errors until the application has seen them.
 - `topic_schedule`: cancels and reschedules delayed messages.
 - `partitioned_producer`: the producer of a partitioned topic.
+- `partition_producers`: its producers, which it opens and replaces as the topic is resized.
+- `partition_producer`: the producer of one of those partitions.
+- `rerouting`: moves unstored messages to the partitions of a new layout, without I/O.
 - `routing`: chooses a message's partition.
 - `partitioned_tickets`: the result of a `send_many` that used several partitions.
 - `intercepted_producer`: producers that call interceptors.

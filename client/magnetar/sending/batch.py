@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from bisect import bisect_right
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from math import ceil
 from typing import Any, Final, NamedTuple
 
@@ -86,6 +86,7 @@ class Batch:
         "encoded",
         "failure",
         "first_sequence_id",
+        "moved",
         "observers",
         "options",
         "outcome",
@@ -125,6 +126,8 @@ class Batch:
         """A bitmap of the messages whose tickets have already raised the batch's error."""
         self.already_stored = 0
         self.stored_parts: tuple[StoredPart, ...] = ()
+        self.moved: Sequence[tuple[Batch, int, int]] = ()
+        """After a resize, the new (batch, index, partition) of each message that was not stored."""
         self.waiter: Any = None
         """The future that completes with the outcome. It is created when a task awaits the
         batch."""
@@ -241,6 +244,9 @@ class Batch:
         """Return the id of one message, or raise the batch's error. The outcome must be known."""
         outcome = self.outcome
         if isinstance(outcome, tuple):
+            if self.moved and index >= self.already_stored:
+                batch, index, partition = self.moved[index - self.already_stored]
+                return batch.message_id(partition, index)
             kind = ScheduledId if self.delayed else new_message_id
             if self.stored_parts and (place := self._repeated_place(index)) is not None:
                 return kind(partition, *place)
@@ -250,6 +256,17 @@ class Batch:
         assert outcome is not None
         self.report(index, 1)
         raise outcome
+
+    def error_of(self, first: int, count: int) -> MagnetarError | None:
+        """Return the first error so far of `count` messages from the index `first` on, or None."""
+        if not self.moved:
+            return self.outcome if isinstance(self.outcome, MagnetarError) else None
+        errors = (batch.error_of(index, 1) for batch, index, _ in self._moved_of(first, count))
+        return next(filter(None, errors), None)
+
+    def _moved_of(self, first: int, count: int) -> Sequence[tuple[Batch, int, int]]:
+        first -= self.already_stored
+        return self.moved[max(first, 0) : max(first + count, 0)]
 
     def _repeated_place(self, index: int) -> tuple[int, int, int] | None:
         ids = self.sequence_ids
@@ -271,6 +288,9 @@ class Batch:
             new = (((1 << count) - 1) << first) & ~self.reported
             self.reported |= new
             self.failure.unreported -= new.bit_count()
+        elif self.moved:
+            for batch, index, _ in self._moved_of(first, count):
+                batch.report(index, 1)
 
     def _columns(self) -> Columns:
         if not self.options:

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from bisect import bisect_right
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from itertools import accumulate
@@ -15,35 +13,30 @@ from typing import Any, Final, Generic
 from magnetar.admin.schedule_values import ScheduleOutcome
 from magnetar.cluster_names import with_clusters
 from magnetar.concurrency.closable import Closable, in_own_loop
-from magnetar.concurrency.together import all_done
-from magnetar.concurrency.waiters import Waiters
 from magnetar.entry import EntryView
 from magnetar.enums import HashingScheme, PartitionsRoutingMode
-from magnetar.errors import AlreadyClosed, MagnetarError, ProducerQueueFull
-from magnetar.links.backoff import Backoff
+from magnetar.errors import AlreadyClosed, InvalidArgument, MagnetarError, ProducerQueueFull
 from magnetar.links.connection import Connections
 from magnetar.links.topic_watch import TopicWatches
 from magnetar.murmur3 import murmur3_32
 from magnetar.outgoing_message import OutgoingMessage
 from magnetar.scheduled_id import ScheduledId
 from magnetar.schema import Content, Schema
-from magnetar.sending.batch import OVERHEAD_BYTES
+from magnetar.sending.batch import OVERHEAD_BYTES, Options
+from magnetar.sending.partition_producers import MakeProducer, PartitionProducers
 from magnetar.sending.partitioned_tickets import PartitionedTickets
 from magnetar.sending.payloads import payload_of, payloads_of
 from magnetar.sending.producer import Producer
 from magnetar.sending.producer_core import READY_FRACTION
-from magnetar.sending.routing import MessageRouter, RoundRobin, first_partitions, hash_of, route
+from magnetar.sending.routing import MessageRouter, RoundRobin, hash_of, route
 from magnetar.sending.ticket import Ticket, Tickets
 from magnetar.sending.topic_schedule import TopicSchedule
-from magnetar.topic import TopicName
+from magnetar.topic import TopicLayout, TopicName
 
-MAX_CONCURRENT_OPENS: Final = 16
 PIECE_BYTES: Final = 1 << 20
 """The most bytes that `send_many` queues before it checks for free queue space again."""
 
 _log = logging.getLogger(__name__)
-
-MakeProducer = Callable[[TopicName], Producer]
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,16 +66,16 @@ class PartitionedProducer(Closable, Generic[Content]):
     Its methods take the same arguments as those of `Producer`. Order and sequence ids apply within
     a partition, so messages with the same partition key stay in order.
 
-    When partitions are added, the producer starts to use them within seconds, and keys may move to
-    other partitions.
+    After a resize, the producer moves its pending messages to the new partitions, and keeps each
+    key in order. After `grow`, it uses the new partitions within seconds, and keys may move.
 
-    The exception is a named producer that sets sequence ids or an `initial_sequence_id`. It keeps
-    to the partitions that existed when its name was first used. Duplicates are detected per
-    partition, so a resent message must reach the same partition as before.
+    The exception is a producer that sets sequence ids or an `initial_sequence_id`. Duplicates are
+    detected per partition, so a resent message must reach the same partition as before. Such a
+    producer does not follow a resize. If it has a name, it keeps to the partitions that existed
+    when that name was first used.
     """
 
     _schema: Schema | None = None
-    _fails_together = False
 
     def __init__(
         self,
@@ -95,25 +88,26 @@ class PartitionedProducer(Closable, Generic[Content]):
         *,
         producer_name: str,
         max_pending_bytes: int,
+        layout: TopicLayout | None = None,
     ) -> None:
         self._connections = connections
         self._topic = topic
         self._schedule = TopicSchedule(connections, topic.full)
-        self._wanted = partitions
-        self._make = make
+        self._partitions = PartitionProducers(
+            connections,
+            topic,
+            layout or TopicLayout(partitions, partitions),
+            make,
+            self._route_again,
+            is_named=bool(producer_name),
+            is_exclusive=routing.exclusive,
+        )
         self._watches = watches
         self._router = routing.router
         self._hash = hash_of(routing.hashing)
         self._opened_partitions = partitions
-        self._exclusive = routing.exclusive
         self._name = producer_name
         self._repeatable = routing.repeatable
-        self._kept_partitions = 0
-        """The topic's partition count when this producer name was first used; 0 without a name.
-
-        Messages with explicit sequence ids are routed only among that many partitions. A resent
-        message then reaches the same partition, which can detect the duplicate.
-        """
         self._warned = False
         self._round_robin: RoundRobin | None = None
         self._single = -1
@@ -128,18 +122,19 @@ class PartitionedProducer(Closable, Generic[Content]):
             self._round_robin = RoundRobin(first, even=routing.repeatable)
             if not routing.batching and not routing.repeatable:
                 self._round_robin.run_messages = 1
-        self._producers: tuple[Producer, ...] = ()
         self._max_pending_bytes = max_pending_bytes
         self._free_bytes = max_pending_bytes
         """The bytes of queue space that are known to be free. The value is recalculated when it
         runs out.
         """
-        self._space_waiters = Waiters()
-        self._growing: asyncio.Task[None] | None = None
-        self._unwatch: Callable[[], None] | None = None
+        self._space_waiters = self._partitions.progress
         self._end: MagnetarError | None = None
 
     # Properties.
+
+    @property
+    def _producers(self) -> Sequence[Producer]:
+        return self._partitions.all
 
     @property
     def topic(self) -> str:
@@ -154,7 +149,7 @@ class PartitionedProducer(Closable, Generic[Content]):
     @property
     def partitions(self) -> int:
         """The number of partitions that the producer publishes to."""
-        return len(self._producers)
+        return self._partitions.count
 
     @property
     def last_sequence_id(self) -> int:
@@ -169,7 +164,8 @@ class PartitionedProducer(Closable, Generic[Content]):
     @property
     def acknowledged_messages(self) -> int:
         """The number of this producer's messages that are durable."""
-        return sum(one.acknowledged_messages for one in self._producers)
+        current = sum(one.acknowledged_messages for one in self._producers)
+        return self._partitions.acknowledged_before + current
 
     @property
     def pending_bytes(self) -> int:
@@ -207,7 +203,7 @@ class PartitionedProducer(Closable, Generic[Content]):
 
     @property
     def _has_unreported_failure(self) -> bool:
-        return any(one._has_unreported_failure for one in self._producers)
+        return self._partitions.failures.first is not None
 
     def _postable_bytes(self) -> int:
         if self._end or self._router or any(one.closed for one in self._producers):
@@ -218,7 +214,7 @@ class PartitionedProducer(Closable, Generic[Content]):
         self._producers[0]._add_failure(error)
 
     def _keep_order_on_failure(self) -> None:
-        self._fails_together = True
+        self._partitions.fails_together = True
         for producer in self._producers:
             producer._keep_order_on_failure()
 
@@ -256,8 +252,9 @@ class PartitionedProducer(Closable, Generic[Content]):
             self._check_space()
         payload: Any = content if self._schema is None else payload_of(content, self._schema)
         round_robin = None
-        count = len(self._producers)
-        if self._kept_partitions:
+        partitions = self._partitions
+        count = partitions.count
+        if sequence_id is not None or self._repeatable:
             count = self._partitions_for(numbered=sequence_id is not None)
         if self._router is not None:
             number = route(
@@ -275,7 +272,7 @@ class PartitionedProducer(Closable, Generic[Content]):
             round_robin = self._round_robin
             assert round_robin is not None
             number = round_robin.partition(count)
-        producer = self._producers[number]
+        producer = partitions.all[number]
         core = producer._core
         before = core.pending_bytes
         ticket = producer.send(
@@ -378,24 +375,31 @@ class PartitionedProducer(Closable, Generic[Content]):
                 [await self._send_waiting(content, options) for content in contents]
             )
         count = self._partitions_for(numbered=False)
-        round_robin, single = self._round_robin, self._single_of(count)
-        if partition_key is not None:
-            round_robin, single = None, self._hash(partition_key) % count
+        round_robin = self._round_robin if partition_key is None else None
         ends = list(accumulate([len(payload) + OVERHEAD_BYTES for payload in payloads]))
         run_messages = 0 if round_robin is None else round_robin.begin_many(len(contents), count)
         pieces: list[Tickets] = []
         at = before = 0
+        moves = self._partitions.moves
         while at < len(contents):
-            number, left = single, len(contents)
+            number, left = 0, len(contents)
             if round_robin is not None:
                 number, left = round_robin.run(run_messages, self._partitions_for(numbered=False))
             stop = min(bisect_right(ends, before + PIECE_BYTES, at), at + left)
             stop = max(stop, at + 1)
             await self._wait_for_space(ends[stop - 1] - before)
+            if moves != self._partitions.moves:  # `grow` alone does not split one call's key
+                moves, count = self._partitions.moves, self._partitions_for(numbered=False)
             if round_robin is not None:
                 round_robin.sent_many(stop - at)
+                number %= self._partitions_for(numbered=False)
+            elif partition_key is not None:
+                number = self._hash(partition_key) % count
+            else:
+                number = self._single_of(count)
             pieces.append(await self._producers[number].send_many(payloads[at:stop], **options))
-            at, before = stop, ends[stop - 1]
+            at += len(pieces[-1])
+            before = ends[at - 1] if at else 0
         return PartitionedTickets(pieces)
 
     async def cancel(self, scheduled_id: ScheduledId) -> ScheduleOutcome:
@@ -422,24 +426,20 @@ class PartitionedProducer(Closable, Generic[Content]):
     async def flush(self) -> None:
         """Wait until all messages sent so far are durable in all partitions; see
         `Producer.flush`."""
-        await all_done([one.flush() for one in self._producers])
+        self._connections.enter()
+        await self._partitions.settle(Producer._all_settled)
+        self._partitions.failures.raise_first()
 
     @in_own_loop
     async def close(self) -> None:
         """Flush and close the producers of all partitions; see `Producer.close`."""
         if self._end is None:
             self._end = AlreadyClosed("the producer is closed")
-        if self._unwatch is not None:
-            self._unwatch()
-            self._unwatch = None
-        growing, self._growing = self._growing, None
-        if growing is not None:
-            growing.cancel()
-            await asyncio.gather(growing, return_exceptions=True)
         try:
-            await all_done([one.close() for one in self._producers])
+            await self._partitions.close()
         finally:
             self._space_waiters.wake()
+        self._partitions.failures.raise_first()
 
     # Partitions.
 
@@ -448,17 +448,25 @@ class PartitionedProducer(Closable, Generic[Content]):
 
         :meta private:
         """
-        await self._open_up_to(self._wanted, deadline_s)
-        if self._name:
-            self._kept_partitions = first_partitions(
-                [one._first_partitions for one in self._producers]
-            )
-        self._unwatch = self._watches.by_name(self._topic, self._on_partition_count)
+        await self._partitions.open(self._watches, deadline_s)
+        if self._repeatable and self._partitions.first_count <= len(self._producers):
+            self._partitions.pin()
 
     def _partitions_for(self, *, numbered: bool) -> int:
         """Return the number of partitions among which a message is routed."""
-        count, kept = len(self._producers), self._kept_partitions
-        if not 0 < kept < count or not (numbered or self._repeatable):
+        partitions = self._partitions
+        count, kept = partitions.count, partitions.first_count
+        if not (numbered or self._repeatable):
+            return count
+        if kept > len(partitions.all):
+            raise InvalidArgument(
+                f"cannot recognise duplicates of producer {self._name!r}: its name was first used"
+                f" with {kept} partitions, and {self.topic} was resized to {count}; choose a new"
+                " name once nothing has to be repeated"
+            )
+        if not partitions.is_pinned:
+            partitions.pin()
+        if kept in (0, count):
             return count
         if not self._warned:
             self._warned = True
@@ -477,57 +485,21 @@ class PartitionedProducer(Closable, Generic[Content]):
         grows."""
         return self._single % min(count, self._opened_partitions)
 
-    async def _open_up_to(self, partitions: int, deadline_s: float) -> None:
-        """Open producers for new partitions, up to the given total number of partitions.
-
-        If any of the new producers fails to open, none of them is added.
-        """
-        made = [
-            self._make(self._topic.with_partition(number))
-            for number in range(len(self._producers), partitions)
-        ]
-        for producer in made:
-            producer._topic_partitions = partitions if self._name else 0
-        semaphore = asyncio.Semaphore(MAX_CONCURRENT_OPENS)
-
-        async def open_one(producer: Producer) -> None:
-            async with semaphore:
-                await producer.open(deadline_s)
-
-        try:
-            if self._exclusive:
-                await made[0].open(deadline_s)
-            await all_done([open_one(producer) for producer in made[self._exclusive :]])
-        except BaseException:
-            with suppress(MagnetarError):
-                await all_done([producer.close() for producer in made])
-            raise
-        for producer in made:
-            producer.on_settled = self._space_waiters.wake
-            if self._fails_together:
-                producer._keep_order_on_failure()
-        self._producers = (*self._producers, *made)
-
-    def _on_partition_count(self, partitions: int | None) -> None:
-        if partitions is None or partitions <= self._wanted or self._end is not None:
-            return
-        self._wanted = partitions
-        if self._growing is None or self._growing.done():
-            self._growing = asyncio.get_running_loop().create_task(
-                self._grow(), name=f"magnetar partitions of {self.topic}"
-            )
-
-    async def _grow(self) -> None:
-        backoff = Backoff(self._connections.random, max_s=10.0)
-        clock, settings = self._connections.clock, self._connections.settings
-        while len(self._producers) < self._wanted:
+    def _route_again(self, old: int, payload: bytes, options: Options | None) -> int:
+        """Return the partition for a pending message after a resize."""
+        count = self._partitions.count
+        properties, key, ordering_key, _, _, tag, _, _ = options or Options()
+        if self._router is not None:
+            message = OutgoingMessage(payload, properties, key, ordering_key, None, tag)
             try:
-                await self._open_up_to(
-                    self._wanted, clock.monotonic_s() + settings.operation_timeout_s
-                )
-            except MagnetarError as error:
-                _log.warning("%s: new partitions cannot be opened now: %s", self.topic, error)
-                await clock.sleep(backoff.next_s())
+                return route(self._router, message, count)
+            except Exception as error:
+                raise InvalidArgument(
+                    f"the message router failed after a resize: {error}"
+                ) from error
+        if key is not None:
+            return self._hash(key) % count
+        return self._single_of(count) if self._single >= 0 else old % count
 
     # Queue space.
 

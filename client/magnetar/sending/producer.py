@@ -97,6 +97,8 @@ class Producer(KeptLink, Closable, Generic[Content]):
         self._writer_woken = Waiters()
         self._failures = Failures()
         self._close_requested = self._close_sent = False
+        self._next_request: bytes | None = None
+        """A request to send before any further batch."""
         self.on_settled: Callable[[], None] | None = None
         """Called when messages have become durable or have failed, which may free queue space.
 
@@ -326,6 +328,7 @@ class Producer(KeptLink, Closable, Generic[Content]):
         self._connections.enter()
         payloads = payloads_of(contents, self._schema)
         parts: list[tuple[Batch, int, int]] = []
+        moves = self._core.moves  # after a resize, `PartitionedProducer` routes the rest again
         if (
             properties
             or tag is not None
@@ -348,11 +351,12 @@ class Producer(KeptLink, Closable, Generic[Content]):
                 time_to_live,
             )
             for payload in payloads:
-                batch = await self._add_waiting(payload, options)
+                if (batch := await self._add_waiting(payload, options, moves)) is None:
+                    break
                 parts.append((batch, len(batch.payloads) - 1, 1))
             return Tickets(parts, self._partition)
         at, count = 0, len(payloads)
-        while at < count:
+        while at < count and moves == self._core.moves:
             if self._end is not None:
                 raise self._end
             placed = self._core.add_many(payloads[at:] if at else payloads)
@@ -364,8 +368,8 @@ class Producer(KeptLink, Closable, Generic[Content]):
                 await self._space_waiters.wait()
         return Tickets(parts, self._partition)
 
-    async def _add_waiting(self, content: bytes, options: Options) -> Batch:
-        while True:
+    async def _add_waiting(self, content: bytes, options: Options, moves: int) -> Batch | None:
+        while moves == self._core.moves:
             if self._end is not None:
                 raise self._end
             try:
@@ -376,6 +380,7 @@ class Producer(KeptLink, Closable, Generic[Content]):
                 if self._waker is not None:
                     self._wake()
                 return batch
+        return None
 
     def send_batch(self, batch: bytes) -> Tickets:
         """Queue a batch that is already encoded. It is stored completely or not at all.
@@ -475,18 +480,24 @@ class Producer(KeptLink, Closable, Generic[Content]):
                 none, within the client's operation timeout.
             MagnetarError: A message failed, as for `flush`.
         """
+        await self._close_link()
+        self._failures.raise_first()
+
+    async def _close_link(self) -> None:
         try:
             if self._task is not None and self._end is None:
-                await self._drain()
+                is_drained = await self._drain()
+                if is_drained and self._end is None and self._stream is not None:
+                    await self._send_close()
         finally:
             await self._stop()
-        self._failures.raise_first()
 
     async def _all_settled(self) -> None:
         if (last := self._core.last_batch) is not None:
             await asyncio.shield(settled(last))
 
-    async def _drain(self) -> None:
+    async def _drain(self) -> bool:
+        """Wait for the pending messages. If that takes too long, fail them and return False."""
         limit_s = self._connections.settings.operation_timeout_s
         try:
             async with asyncio.timeout(None if self._core.send_timeout_s else limit_s):
@@ -498,9 +509,8 @@ class Producer(KeptLink, Closable, Generic[Content]):
             )
             error.__cause__ = self._busy or self._held_up
             self._report_settled(self._core.fail_all(error))
-            return
-        if self._end is None and self._stream is not None:
-            await self._send_close()
+            return False
+        return True
 
     # Connection.
 
@@ -526,24 +536,25 @@ class Producer(KeptLink, Closable, Generic[Content]):
         )
 
     def _first_frame(self, relay: bool) -> bytes:
+        return pb.ProduceRequest(open=self._open_request(relay)).SerializeToString()
+
+    def _open_request(self, relay: bool) -> pb.OpenProducer:
         if self._enter_cluster(self.topic):
             self._core.moved()
             self._topic_epoch = 0
         # A name that one cluster generated may belong to a different producer in another cluster.
         name = self._core.producer_name if self._core.producer_epoch else self._chosen_name
-        return pb.ProduceRequest(
-            open=pb.OpenProducer(
-                topic=self.topic,
-                producer_name=name,
-                producer_epoch=self._core.producer_epoch,
-                properties=self._properties,
-                relay=relay,
-                access_mode=_ACCESS_MODES[self._access_mode],
-                topic_epoch=self._topic_epoch,
-                keep_alive_ms=self._connections.settings.keep_alive_ms,
-                partitions=self._topic_partitions,
-            )
-        ).SerializeToString()
+        return pb.OpenProducer(
+            topic=self.topic,
+            producer_name=name,
+            producer_epoch=self._core.producer_epoch,
+            properties=self._properties,
+            relay=relay,
+            access_mode=_ACCESS_MODES[self._access_mode],
+            topic_epoch=self._topic_epoch,
+            keep_alive_ms=self._connections.settings.keep_alive_ms,
+            partitions=self._topic_partitions,
+        )
 
     def _opened(self, frame: bytes) -> bool:
         try:
@@ -614,6 +625,10 @@ class Producer(KeptLink, Closable, Generic[Content]):
     async def _write(self, stream: Stream) -> NoReturn:
         core = self._core
         while True:
+            if self._next_request is not None:
+                request, self._next_request = self._next_request, None
+                await stream.write(request)
+                continue
             batches = core.next_batches()
             if batches:
                 if _log.isEnabledFor(logging.DEBUG):
@@ -708,11 +723,14 @@ class Producer(KeptLink, Closable, Generic[Content]):
         ):
             self._waker.set_result(None)
 
+    def _wake_writer(self) -> None:
+        if self._waker is not None and not self._waker.done():
+            self._waker.set_result(None)
+
     async def _send_close(self) -> None:
         """Notify the broker that this producer is closing, on a best-effort basis."""
         self._close_requested = True
-        if self._waker is not None and not self._waker.done():
-            self._waker.set_result(None)
+        self._wake_writer()
         with suppress(TimeoutError):
             async with asyncio.timeout(self._connections.settings.attempt_timeout_s):
                 await self._detached.wait()

@@ -26,6 +26,7 @@ from magnetar.errors import (
     ConnectionFailed,
     InvalidArgument,
     InvalidFrame,
+    LayoutChanged,
     MagnetarError,
     MessageTooLarge,
     NotOwner,
@@ -147,6 +148,13 @@ class ProducerCore:
         self.acknowledged_messages = 0
         self.last_sequence_id = -1
         """The highest sequence id known to be durable, or -1 if there is none."""
+        self.paused = False
+        """Whether only batches that may have been sent before are sent, because of a resize."""
+        self.outdated = False
+        """Whether the broker has refused the oldest batch, and so all, because of a resize."""
+        self._ignored_receipts = 0
+        self.moves = 0
+        """The number of calls to `take_pending`."""
 
     # Calls from the application.
 
@@ -427,6 +435,8 @@ class ProducerCore:
         in_flight = len(self._in_flight)
         if not self._linked or in_flight >= self.limits.batches_in_flight:
             return False
+        if self.paused:
+            return self.has_unknown_outcomes
         if self._queue or self._open is None:
             return bool(self._queue)
         eager = self.limits.eager_batches + (self._open.size_bytes >= self.limits.eager_bytes)
@@ -472,6 +482,9 @@ class ProducerCore:
 
         Raises InvalidFrame if the receipt is out of order.
         """
+        if self._ignored_receipts:
+            self._ignored_receipts -= 1
+            return None
         if not self._in_flight:
             self._check_duplicate_receipt(first_sequence_id)
             return None
@@ -487,6 +500,11 @@ class ProducerCore:
             batch.stored_parts = tuple(sorted({*batch.stored_parts, *parts}))
         if error is None:
             return self._settle(batch, (ledger_id, entry_id))
+        if isinstance(error, LayoutChanged):
+            later = len(self._in_flight) - 1
+            self._back_to_queue()
+            self.paused, self.outdated, self._ignored_receipts = True, True, later
+            return None
         if isinstance(error, SequenceOverlap):
             if error.last_sequence_id < batch.waiting_sequence_id:
                 raise InvalidFrame(
@@ -499,6 +517,33 @@ class ProducerCore:
         if isinstance(error, (*LINK_ERRORS, TopicTerminated, ProducerFenced)):
             raise error
         return self._settle(batch, error)
+
+    # Resizing.
+
+    @property
+    def has_unknown_outcomes(self) -> bool:
+        """Whether the queue begins with a batch that may have been stored before a reconnect."""
+        return not self.outdated and bool(self._queue) and self._queue[0].encoded is not None
+
+    @property
+    def is_quiet(self) -> bool:
+        """Whether no receipt is outstanding, and no pending message can be in the topic."""
+        return not (self._in_flight or self._ignored_receipts or self.has_unknown_outcomes)
+
+    def take_pending(self) -> list[Batch]:
+        """Remove and return all batches, oldest first. Call this only while `is_quiet` is true."""
+        self._seal()
+        taken = [*self._queue]
+        self._queue.clear()
+        self.pending_bytes = 0
+        self.moves += 1
+        if taken:
+            self._added_up_to(taken[0].waiting_sequence_id - 1)
+        return taken
+
+    def resume(self) -> None:
+        """Send again, after the broker was told of the new layout."""
+        self.paused = self.outdated = False
 
     # Timeouts and failures.
 
@@ -592,6 +637,7 @@ class ProducerCore:
     def _back_to_queue(self) -> None:
         self._queue.extendleft(reversed(self._in_flight))
         self._in_flight.clear()
+        self._ignored_receipts = 0
 
     def _settle(self, batch: Batch, outcome: tuple[int, int] | MagnetarError) -> Batch:
         self._in_flight.popleft()

@@ -71,8 +71,7 @@ class Ticket:
 
         Reading this property does not count as handling the error, so `flush` still raises it.
         """
-        outcome = self._batch.outcome
-        return outcome if isinstance(outcome, MagnetarError) else None
+        return self._batch.error_of(self._index, 1)
 
     def result(self) -> MessageId | ScheduledId:
         """Return the message's id without waiting. Call this only when `done` returns True.
@@ -142,8 +141,8 @@ class Tickets:
 
         Reading this property does not count as handling the error, so `flush` still raises it.
         """
-        outcomes = (batch.outcome for batch, _, _, _ in self._located())
-        return next((one for one in outcomes if isinstance(one, MagnetarError)), None)
+        errors = (batch.error_of(first, count) for batch, first, count, _ in self._located())
+        return next(filter(None, errors), None)
 
     def __len__(self) -> int:
         return sum(count for _, _, count in self._parts)

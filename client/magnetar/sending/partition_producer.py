@@ -1,0 +1,94 @@
+"""The producer of one partition, as a part of a `PartitionedProducer` that follows resizes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from magnetar.errors import OperationTimeout, PartitionNotFound
+from magnetar.sending.producer import Producer
+from magnetar.topic import TopicLayout
+from magnetar.wire import broker_pb2 as pb
+
+EXPIRY_CHECK_S: Final = 1.0
+
+
+class PartitionProducer(Producer[Any]):
+    """Tells the broker by which layout it routes, and reports when that layout is outdated."""
+
+    layout = TopicLayout()
+    missing: PartitionNotFound | None = None
+    """Set if the partition does not exist. Its pending messages wait to be routed again."""
+    on_outdated: Callable[[], None]
+    _keeps_partition = False
+    _created_ms = 0
+    _has_reported = False
+
+    def set_layout(self, layout: TopicLayout) -> None:
+        """Resume sending. All pending messages must be routed by this layout, and not in flight."""
+        self.layout, self._has_reported = layout, False
+        self._send_request(pb.ProduceRequest(layout=self._layout_message()))
+        self._core.resume()
+
+    def keep_partition(self) -> None:
+        """Tell the broker that this producer would not leave the partition after a shrink."""
+        self._keeps_partition = True
+        self._send_request(pb.ProduceRequest(keeps_partition=True))
+
+    def _send_request(self, request: pb.ProduceRequest) -> None:
+        unsent = pb.ProduceRequest.FromString(self._next_request or b"")
+        if request.HasField("layout"):
+            unsent.layout.CopyFrom(request.layout)
+        unsent.keeps_partition |= request.keeps_partition
+        self._next_request = unsent.SerializeToString()
+        self._wake_writer()
+
+    def _layout_message(self) -> pb.Layout:
+        return pb.Layout(epoch=self.layout.epoch, partitions=self.layout.partitions)
+
+    def _open_request(self, relay: bool) -> pb.OpenProducer:
+        opening = super()._open_request(relay)
+        opening.layout.CopyFrom(self._layout_message())
+        opening.keeps_partition = self._keeps_partition
+        opening.topic_created_ms = self._created_ms if opening.producer_epoch else 0
+        self._next_request = None
+        return opening
+
+    def _receipts(self, reply: pb.ProduceReply) -> None:
+        super()._receipts(reply)
+        if not reply.receipts and reply.HasField("opened"):
+            self._created_ms = reply.opened.topic_created_ms
+        if self._core.paused or reply.layout_changed:
+            self._report_settled(())
+            if reply.layout_changed or (self._core.outdated and not self._has_reported):
+                self._has_reported = self._core.outdated
+                self.on_outdated()
+
+    def _drop_link(self) -> None:
+        super()._drop_link()
+        if self._core.paused:
+            self._report_settled(())
+
+    async def _serve_streams(self) -> None:
+        try:
+            await super()._serve_streams()
+        except PartitionNotFound as error:
+            self._partition_missing(error)
+        while self.missing is not None:
+            await self._connections.clock.sleep(EXPIRY_CHECK_S)
+            self._report_settled(self._core.expire(self.missing))
+
+    def _partition_missing(self, error: PartitionNotFound) -> None:
+        core = self._core
+        self._drop_link()
+        # After a failover, messages in flight are sent again in any case.
+        is_same_site = self._cluster == self._connections.sites.cluster_of(self.topic)
+        if is_same_site and core.has_unknown_outcomes:
+            unknown = OperationTimeout(
+                f"{self.topic} was removed before the message was acknowledged; it may or may not"
+                " have been stored"
+            )
+            self._report_settled(core.fail_all(unknown))
+        self.missing, core.paused, core.outdated = error, True, True
+        self._report_settled(())
+        self.on_outdated()
