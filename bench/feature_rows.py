@@ -25,6 +25,7 @@ from bench.noisy_neighbour import noisy_neighbour
 from bench.order_rows import global_order, scaling_up
 from bench.percentiles import Figures, latencies_ms
 from bench.repair import repair
+from bench.resize import resize
 from bench.scheduled_killed import scheduled_killed
 from bench.scheduled_rows import overdue, scheduled
 from bench.secured import secured
@@ -297,6 +298,7 @@ def slow_consumers(cluster: ProcessCluster, _quick: bool) -> Figures:
 
 MEASURES: Final[dict[str, Callable[[ProcessCluster, bool], Figures]]] = {
     "takeover": takeover,
+    "resize": resize,
     "blocking": blocking,
     "search": search,
     "console": console,

@@ -196,6 +196,10 @@ ROWS: Final = (
         (Target("errors", maximum=0),), runs=1,
     ),
     Row(
+        "resize", "seven resizes to and from 16 partitions, under keyed load of up to 2,000/s",
+        Kind.FEATURE, (Target("pause_max_ms", maximum=1_000),), runs=1,
+    ),
+    Row(
         "search", "lookups and scans in 10 million of 100 B, beside publishes at 1,000/s",
         Kind.FEATURE,
         (Target("lookup_max_ms", maximum=50), Target("scan_ratio", maximum=1),

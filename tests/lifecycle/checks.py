@@ -117,9 +117,9 @@ async def check_dead_letters(world: World, subscription: Subscription) -> set[in
 async def _check_settings(world: World, topic: Topic) -> None:
     stats = await _stats(world.active, topic)
     require(
-        len(stats.partitions) == topic.partitions,
+        _size(stats) == topic.partitions,
         MANUAL,
-        f"{topic} has {len(stats.partitions)} partitions, not {topic.partitions}",
+        f"{topic} has {_size(stats)} partitions, not {topic.partitions}",
     )
     for part in _used(stats):
         require(
@@ -143,9 +143,9 @@ async def _check_settings(world: World, topic: Topic) -> None:
 async def _check_links(site: Site, topic: Topic) -> None:
     stats = await _stats(site, topic)
     require(
-        len(stats.partitions) == topic.partitions,
+        _size(stats) == topic.partitions,
         MANUAL,
-        f"{topic} has {len(stats.partitions)} partitions at {site}, not {topic.partitions}",
+        f"{topic} has {_size(stats)} partitions at {site}, not {topic.partitions}",
     )
     for part in stats.partitions or (stats,):
         require(
@@ -164,6 +164,10 @@ async def _stats(site: Site, topic: Topic) -> TopicStats:
         return await site.admin.topics.stats(full(topic))
     except TopicNotFound as error:
         raise Violation(LOST, f"{topic} is gone at {site}: {error}") from None
+
+
+def _size(stats: TopicStats) -> int:
+    return sum(not part.draining for part in stats.partitions)
 
 
 def _used(stats: TopicStats) -> list[TopicStats]:
@@ -201,7 +205,7 @@ async def _settings(world: World, topic: Topic) -> dict[str, object]:
     """Return the topic's settings, which only an explicit call changes."""
     stats = await _stats(world.active, topic)
     found: dict[str, object] = {
-        "partitions": len(stats.partitions),
+        "partitions": _size(stats),
         "topic policies": await world.admin.policies.get(topic=full(topic)),
         "namespace policies": await world.admin.policies.get(namespace=NAMESPACE),
     }

@@ -76,6 +76,7 @@ class Topic:
     partitions: int
     subscriptions: dict[str, Subscription] = field(default_factory=dict)
     terminated: bool = False
+    is_resized: bool = False
     sent: set[int] = field(default_factory=set)
     """The messages that may be stored, whether confirmed or not."""
     retained: set[int] = field(default_factory=set)

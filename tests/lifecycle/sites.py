@@ -48,6 +48,7 @@ LIMITS = BrokerLimits(
     listing_pause_s=0.05,
     close_grace_s=0.1,
     probe_timeout_s=10,
+    partition_removal_delay_s=0,
     balance=BalanceLimits(settle_s=0.1, call_timeout_s=30),
     replication=ReplicationLimits(
         acknowledgement_delay_s=0.01, heartbeat_s=5, retry_max_s=0.3, scan_interval_s=2
@@ -205,6 +206,16 @@ class Site:
         node, session = self._brokers.pop(number)
         await (node.abort() if crash else node.stop())
         await session.close()
+
+    async def remove_drained(self, topic: str) -> None:
+        """Do what the next scan of the topics would do."""
+        brokers = [node.broker for node, _ in self._brokers.values()]
+        for broker in brokers:
+            for loaded in broker.registry.all():
+                if loaded.is_draining and not loaded.closing:
+                    await loaded.log.managed.roll()  # retention would wait until it is idle
+                    await broker.parts.maintenance.maintain(loaded)
+        await brokers[0].topic_scanner.remove_drained(topic)
 
     async def close(self) -> None:
         try:

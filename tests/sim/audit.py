@@ -8,6 +8,7 @@ from dataclasses import replace
 from broker.ownership.claims import RELEASED
 from metadata.ledger_pages import LedgerInfo, decode_page
 from metadata.ledgers import Fragment, LedgerMetadata, LedgerState, decode_ledger
+from metadata.partitioned_topics import decode_any_topic
 from metadata.paths import LEDGERS, NEXT_LEDGER, ledger_page
 from metadata.topics import TopicRecord, decode_topic
 from tests.sim.store import MetadataTree
@@ -68,7 +69,9 @@ class MetadataAudit:
             self._ledger(
                 decode_ledger(before) if before else None, decode_ledger(after) if after else None
             )
-        elif path.startswith("/topics/") and (before or after):
+        elif path.startswith("/topics/") and (value := before or after):
+            if not isinstance(decode_any_topic(value), TopicRecord):
+                return
             self._topic(
                 decode_topic(before) if before else None,
                 self._whole(decode_topic(after)) if after else None,
@@ -175,6 +178,8 @@ class MetadataAudit:
         self.deleted.add(ledger.ledger_id)
         self.ledgers.pop(ledger.ledger_id, None)
         for topic in self.topics.values():
+            if topic.deleting:
+                continue
             listed = {
                 *(info.ledger_id for info in topic.ledgers),
                 *topic.state_ledgers,

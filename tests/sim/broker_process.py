@@ -112,6 +112,7 @@ class BrokerProcess(LedgerUser):
             drain_timeout_s=2.0,
             remembered_batches=64,
             idle_unload_s=5.0,
+            partition_removal_delay_s=0.5,
             pending_publish_bytes=4_000,
             schedule_entry_messages=5,
             schedule_entry_bytes=400,

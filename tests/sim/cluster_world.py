@@ -175,14 +175,14 @@ class ClusterWorld(World):
         return self.config.max_deliveries > 0 and drawn % share == 0
 
     def owner_process(self) -> Process | None:
-        record = self.audit.topics.get(TOPIC)
+        record = self.audit.topics.get(self.topic)
         if record is None or record.owner is None:
             return None
         return next(b for b in self.broker_processes if b.name == record.owner.broker_id)
 
     def move_owner(self) -> bool:
         """Force another broker to load the topic, so that only fencing stops the old owner."""
-        owner, record = self.owner_process(), self.audit.topics.get(TOPIC)
+        owner, record = self.owner_process(), self.audit.topics.get(self.topic)
         others = [b for b in self.broker_processes if b is not owner and b.running]
         if owner is None or record is None or not others or others[0].broker is None:
             return False
@@ -192,7 +192,9 @@ class ClusterWorld(World):
 
         async def take() -> LookupResult | None:
             try:
-                await broker.registry.obtain(TOPIC, Decision(Verdict.HERE, former=record.owner))
+                await broker.registry.obtain(
+                    record.name, Decision(Verdict.HERE, former=record.owner)
+                )
             except MagnetarError as error:
                 self.trace.note("forced takeover failed", type(error).__name__)
             return None

@@ -969,4 +969,92 @@ CATALOG: tuple[Mutant, ...] = (
         ),
         workload="sites",
     ),
+    _mutant(
+        "resize_old_layout_accepted",
+        "Z1: a partition stores batches that were routed by an earlier layout",
+        ("broker/publishing/publishing.py", "if session.outdated:", "if False:"),
+        workload="resize",
+    ),
+    _mutant(
+        "resize_duplicate_refused",
+        "Z1: a stored batch is refused when it is resent, and so routed again",
+        (
+            "broker/publishing/publishing.py",
+            "        source = session.source\n",
+            "        source = session.source\n"
+            "        if session.outdated and self._refuses(session, receipt):\n"
+            "            return\n",
+        ),
+        workload="resize",
+    ),
+    _mutant(
+        "resize_mark_before_stored",
+        "Z2: the mark is set while batches of the old layout are being written",
+        (
+            "broker/topic/partition_layout.py",
+            "await topic.publishing.until_stored(log.next_ordinal)",
+            "pass",
+        ),
+        workload="resize",
+    ),
+    _mutant(
+        "resize_released_early",
+        "Z2: producers use the new layout before all partitions have their marks",
+        ("broker/administration/resizing.py", "replace(layout, changing=True)", "layout"),
+        workload="resize",
+    ),
+    _mutant(
+        "resize_moves_unanswered",
+        "Z2: a producer moves a batch that may have been stored",
+        (
+            "client/magnetar/sending/producer_core.py",
+            "return not (self._in_flight or self._ignored_receipts or self.has_unknown_outcomes)",
+            "return not (self._in_flight or self._ignored_receipts)",
+        ),
+        workload="resize",
+    ),
+    _mutant(
+        "resize_passes_alone",
+        "Z3: a subscription passes a mark without the other partitions",
+        ("broker/catalog/epoch_progress.py", "return list(compress(names, results))", "return []"),
+        workload="resize",
+    ),
+    _mutant(
+        "resize_peer_not_awaited",
+        "Z4: the peer starts its epoch before it has the earlier messages",
+        ("broker/replication/layout_order.py", "await site.until_reached(wait)", "pass"),
+        workload="resize",
+    ),
+    _mutant(
+        "resize_peer_not_told",
+        "Z4: the peer gets no mark between the messages of two layouts",
+        ("broker/replication/layout_order.py", "shape_of(replica, versions)", "shape_of(replica)"),
+        workload="resize",
+    ),
+    _mutant(
+        "resize_removes_backlog",
+        "Z5: a removed partition is deleted with its messages",
+        (
+            "broker/topic/partition_layout.py",
+            'reason = next(self._reasons_to_keep(), "")',
+            'reason = ""',
+        ),
+        workload="resize",
+    ),
+    _mutant(
+        "resize_forgets_peer_messages",
+        "Z5: a partition is deleted while a peer can send its messages again",
+        ("broker/topic/partition_layout.py", "if self._peer_reason:", "if False:"),
+        workload="resize",
+    ),
+    _mutant(
+        "resize_added_again_unsubscribed",
+        "Z6: a partition that is added again lacks a subscription",
+        (
+            "broker/catalog/topic_subscriptions.py",
+            "(may_be_new or name.partition >= record.partitions)",
+            "name.partition >= record.partitions",
+        ),
+        workload="resize",
+    ),
 )

@@ -5,14 +5,19 @@ from __future__ import annotations
 from tests.sim.cluster_world import ClusterWorld
 from tests.sim.config import draw
 from tests.sim.log_world import LogWorld
+from tests.sim.resize.world import ResizeWorld
 from tests.sim.sites.world import SitesWorld
 from tests.sim.world import World
 
 
-def build(seed: int, workload: str | None = None, keep_trace: bool = False) -> World | SitesWorld:
+def build(
+    seed: int, workload: str | None = None, keep_trace: bool = False
+) -> World | SitesWorld | ResizeWorld:
     """Return the world of a seed. Without a workload, the seed chooses one."""
     if workload == "sites" or (workload is None and seed % 15 == 10):
         return SitesWorld(seed, keep_trace)
+    if workload == "resize" or (workload is None and seed % 15 == 11):
+        return ResizeWorld(seed, keep_trace)
     chosen = workload or ("log" if seed % 3 == 0 else "cluster")
     config = draw(seed, chosen)
     if chosen == "log":

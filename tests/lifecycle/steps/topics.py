@@ -1,6 +1,8 @@
-"""Topics are created, grow, change their policies, end, and are created again."""
+"""Topics are created, grow, shrink, change their policies, end, and are created again."""
 
 from __future__ import annotations
+
+import asyncio
 
 from magnetar.errors import ResourceExists, TopicNotFound
 from tests.lifecycle.checks import check_standby, check_topic
@@ -67,6 +69,26 @@ async def grow(world: World, topic: Topic) -> None:
     await world.leave(
         one for one in world.workers if isinstance(one, Puller) and one.topic == topic.name
     )
+
+
+@step(3, lambda world: [one for one in open_topics(world) if one.partitions])
+async def resize(world: World, topic: Topic) -> None:
+    """Resize the topic while a producer sends."""
+    sizes = [size for size in range(1, MAX_PARTITIONS + 1) if size != topic.partitions]
+    partitions = world.random.choice(sizes)
+    world.note(f"to {partitions}")
+    resizing = once_unused(lambda: world.admin.topics.resize(full(topic), partitions))
+    await asyncio.gather(world.publish(topic, world.random.randint(1, 14)), resizing)
+    topic.partitions, topic.is_resized = partitions, True
+    topic.imported = []  # the import keeps its partitions, so it continues under a new name
+    await world.leave(
+        one for one in world.workers if isinstance(one, Puller) and one.topic == topic.name
+    )
+
+
+@step(2, lambda world: [one for one in topics(world) if one.is_resized])
+async def remove_drained(world: World, topic: Topic) -> None:
+    await world.active.remove_drained(full(topic))
 
 
 @step(2, topics)

@@ -84,6 +84,9 @@ class SiteBroker(BrokerProcess):
             link.close()
             raise ConnectionFailed("no answer") from None
 
+    async def refuse(self, link: WideLink, error: Exception) -> None:
+        """Do nothing, so that the sender sees only a lost link."""
+
     def _accept_peer(self, side: Side):  # type: ignore[no-untyped-def]
         link = WideLink()
         link.side = side
@@ -97,6 +100,7 @@ class SiteBroker(BrokerProcess):
             await self.broker.replicate(SYSTEM, opening, link)
         except MagnetarError as error:
             self.world.trace.note("link ends", f"{self._port.name} {error!r}")
+            await self.refuse(link, error)
         except Exception as error:
             self.world.violations.append(f"a receiver failed: {error!r}")
         link.close()
