@@ -101,6 +101,11 @@ PROMISES: dict[str, dict[str, str]] = {
         "Always write the domain": NO_PROMISE,
         "They are never partitioned": UNPARTITIONED,
     },
+    "cookbook/resizing.md": {
+        "They lose nothing": (
+            "client/resizing/removal::a_client_of_one_draining_partition_keeps_it_and_loses_nothing"
+        ),
+    },
     "cookbook/partitioned_topics.md": {
         "covers a new partition from its first message": (
             "manual/consuming::a_consumer_misses_nothing_of_new_partitions"
