@@ -202,6 +202,8 @@ class MessagePosition:
 
     The epoch changes with each seek. The value is None if the client did not send an epoch.
     """
+    append_time_ms: int = 0
+    """If not 0, the entry must have this time, because a restored cluster uses ledger ids again."""
 
     def mask_of(self, count: int) -> int:
         """Return a bitmap with one bit set for each message that this position selects.

@@ -211,6 +211,16 @@ class TopicLog:
             f"invalid message id: {ledger_id}:{entry_id} is not a message of this topic"
         )
 
+    async def entry_of(self, position: MessagePosition) -> StoredEntry:
+        """Like `entry_at`, but also raise InvalidArgument if the entry has another append time."""
+        entry = await self.entry_at(position.ledger_id, position.entry_id)
+        if position.append_time_ms not in (0, entry.append_time_ms):
+            raise InvalidArgument(
+                f"message {entry.ledger_id}:{entry.entry_id} was received before the cluster was"
+                " restored, and its id now belongs to another message; do not use it"
+            )
+        return entry
+
     async def last_message(self) -> MessagePosition | None:
         """Return the position of the newest message, or None if the topic is empty."""
         last = self.last_position
@@ -374,7 +384,7 @@ class TopicLog:
         used. Raises InvalidArgument for a message of another topic.
         """
         if position is not None and not self.was_trimmed(position.ledger_id):
-            entry = await self.entry_at(position.ledger_id, position.entry_id)
+            entry = await self.entry_of(position)
             mask = position.mask_of(entry.count)
             lowest = (mask & -mask).bit_length() - 1
             ordinal = entry.first_ordinal + (lowest if inclusive else mask.bit_length())

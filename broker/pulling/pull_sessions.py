@@ -15,7 +15,15 @@ from functools import partial
 from itertools import starmap
 from typing import Protocol
 
-from broker.api import Delivery, OnDeliveries, OnEnded, OpenConsumer, PullRequest, Settlement
+from broker.api import (
+    Delivery,
+    MessagePosition,
+    OnDeliveries,
+    OnEnded,
+    OpenConsumer,
+    PullRequest,
+    Settlement,
+)
 from broker.dispatch.consumer_session import ConsumerSession
 from broker.log.topic_log import TopicLog
 from broker.on_done import done
@@ -206,16 +214,11 @@ class PullSessions:
 
     async def _check_entry(self, key: Key, time_ms: int) -> None:
         try:
-            entry = await self._host.log.entry_at(*key)
+            await self._host.log.entry_of(MessagePosition(*key, append_time_ms=time_ms))
         except MagnetarError:
             if self._host.log.was_trimmed(key[0]):
                 return
             raise
-        if entry.append_time_ms != time_ms:
-            raise InvalidArgument(
-                f"message {key[0]}:{key[1]} was received before the cluster was restored, and its"
-                " id now belongs to another message; do not acknowledge it"
-            )
 
     def close(self) -> None:
         if self._sweeper is not None:

@@ -9,6 +9,7 @@ from broker.broker import Broker
 from broker.dispatch.consumer_session import ConsumerSession
 from broker.rpc.stream_codec import (
     consume_request,
+    dated_position_of,
     deliveries_frame,
     done_frame,
     error_of,
@@ -123,14 +124,16 @@ class ConsumerStream:
 
     def _acknowledge(self, session: ConsumerSession, request: pb.Acknowledge) -> None:
         request_id = request.request_id
-        cumulative = position_of(request.cumulative) if request.HasField("cumulative") else None
+        cumulative = (
+            dated_position_of(request.cumulative) if request.HasField("cumulative") else None
+        )
 
         def done(error: MagnetarError | None) -> None:
             # A closing topic ends the stream, and the client repeats the request on the next.
             if not isinstance(error, (LedgerClosed, TopicMoved)):
                 self._writer.put(done_frame(request_id, error))
 
-        session.acknowledge(positions_of(request.individual), cumulative, done)
+        session.acknowledge([*map(dated_position_of, request.individual)], cumulative, done)
 
     async def _seek(self, session: ConsumerSession, seek: pb.Seek) -> None:
         try:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from typing import cast
 
 from google.protobuf.message import DecodeError
@@ -111,6 +112,13 @@ def position_of(position: pb.Position) -> MessagePosition:
     )
 
 
+def dated_position_of(position: pb.Position) -> MessagePosition:
+    """Like `position_of`, but with the append time. The broker reads the entry to check it."""
+    found = position_of(position)
+    time_ms = position.append_time_ms
+    return replace(found, append_time_ms=time_ms) if time_ms else found
+
+
 def positions_of(positions: Sequence[pb.Position]) -> list[MessagePosition]:
     return [position_of(position) for position in positions]
 
@@ -128,7 +136,7 @@ def open_consumer_of(request: pb.OpenConsumer) -> OpenConsumer:
         raise InvalidFrame(
             f"unknown subscription type, initial position or key setting: {error}"
         ) from error
-    start = position_of(request.start) if request.HasField("start") else None
+    start = dated_position_of(request.start) if request.HasField("start") else None
     return OpenConsumer(
         request.topic,
         request.subscription,

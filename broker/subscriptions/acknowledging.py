@@ -119,7 +119,7 @@ class Acknowledging:
             requested.append((self._acknowledge_through, cumulative))
         for acknowledge, position in requested:
             span = self._outcomes.span_of((position.ledger_id, position.entry_id))
-            if span is None:
+            if span is None or position.append_time_ms:
                 unknown.append((acknowledge, position))
                 continue
             try:
@@ -143,7 +143,7 @@ class Acknowledging:
         invalid: InvalidArgument | None,
         on_done: OnDone,
     ) -> None:
-        """Acknowledge messages that the dispatcher does not track.
+        """Acknowledge messages that the dispatcher does not track, or whose time must be checked.
 
         The offsets of these messages are unknown, so their entries are read from the log. If the
         subscription seeks during the reads, the remaining messages are not acknowledged.
@@ -153,7 +153,7 @@ class Acknowledging:
             if self._log.was_trimmed(position.ledger_id):
                 continue
             try:
-                entry = await self._log.entry_at(position.ledger_id, position.entry_id)
+                entry = await self._log.entry_of(position)
                 if epoch != self._host.epoch:
                     break
                 acknowledge(entry.first_ordinal, entry.count, position)

@@ -13,7 +13,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from math import inf
 
 from magnetar.errors import MagnetarError
-from magnetar.message import Message, ReceivedEntry, check_topic, epoch_of
+from magnetar.message import Message, ReceivedEntry, appended_ms_of, check_topic, epoch_of
 from magnetar.message_id import MessageId, stored_id
 from magnetar.receiving.receive_queue import Position, ReceiveQueue, bits_of
 from magnetar.wire import broker_pb2 as pb
@@ -29,12 +29,23 @@ class Acknowledgement:
     are durable. Awaiting raises the error if they failed.
     """
 
-    __slots__ = ("_future", "_on_awaited", "cumulative", "done", "entries", "epoch", "error", "ids")
+    __slots__ = (
+        "_future",
+        "_on_awaited",
+        "cumulative",
+        "done",
+        "entries",
+        "epoch",
+        "error",
+        "ids",
+        "times_ms",
+    )
 
     def __init__(self, on_awaited: Callable[[], None] = lambda: None) -> None:
         self._on_awaited = on_awaited
         self.entries: dict[ReceivedEntry, list[int]] = {}
         self.ids: dict[Position, int | None] = {}
+        self.times_ms: dict[Position, int] = {}
         self.cumulative: MessageId | None = None
         self.epoch: int | None = None
         """The epoch in which the acknowledged messages were delivered.
@@ -83,11 +94,20 @@ class Acknowledgement:
         :meta private:
         """
         position = (message_id.ledger_id, message_id.entry_id)
+        self.add_time(position, appended_ms_of(message_id))
         before = self.ids.get(position, 0)
         if message_id.batch_index < 0 or before is None:
             self.ids[position] = None
         else:
             self.ids[position] = before | 1 << message_id.batch_index
+
+    def add_time(self, position: Position, appended_ms: int) -> None:
+        """Record an entry's append time. Of two entries with one position, the older one counts.
+
+        :meta private:
+        """
+        if appended_ms:
+            self.times_ms[position] = min(self.times_ms.get(position, appended_ms), appended_ms)
 
     def bitmaps(self) -> dict[Position, int | None]:
         """Return a bitmap of the individually acknowledged messages of each entry.
@@ -162,6 +182,7 @@ class Acknowledger:
         if len(group.entries) >= MAX_POSITIONS_PER_REQUEST:
             group = self._begin(group.epoch)
         group.entries[message.entry] = [message.index]
+        group.add_time(message.entry.position, message.entry.appended_ms)
         return group
 
     def add_many(self, messages: Iterable[Message | MessageId]) -> Iterator[Acknowledgement]:
@@ -276,14 +297,15 @@ class Acknowledger:
         assert group is not None
         self._request_id = request_id
         self._bitmaps = group.bitmaps()
-        request = pb.Acknowledge(
-            request_id=request_id,
-            individual=[
-                position_of(position, bits, group.epoch) for position, bits in self._bitmaps.items()
-            ],
-        )
+        request, time_to_check = pb.Acknowledge(request_id=request_id), self._queue.time_to_check
+        for position, bits in self._bitmaps.items():
+            request.individual.append(position_of(position, bits, group.epoch))
+            if time_ms := time_to_check(position, group.times_ms.get(position, 0)):
+                request.individual[-1].append_time_ms = time_ms
         if (last := group.cumulative) is not None:
             request.cumulative.CopyFrom(cumulative_position(last))
+            position = last.ledger_id, last.entry_id
+            request.cumulative.append_time_ms = time_to_check(position, appended_ms_of(last))
         return request
 
 

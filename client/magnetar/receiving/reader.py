@@ -272,6 +272,7 @@ class Reader(ConsumerLink, Closable, Generic[Value]):
             opening.start.CopyFrom(
                 pb.Position(ledger_id=read[0], entry_id=read[1], batch_index=read[2])
             )
+            opening.start.append_time_ms = self._queue.last_appended_ms
         elif isinstance(self._start, MessageId):
             opening.start.CopyFrom(
                 pb.Position(

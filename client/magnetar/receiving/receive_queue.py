@@ -57,9 +57,12 @@ It returns their batch indexes.
 class Held:
     """The state of the messages of an entry that is not fully acknowledged yet.
 
-    Each field is a bitmap over the entry's batch indexes.
+    `link` counts the connection that last delivered the entry. The fields after it are bitmaps over
+    the entry's batch indexes.
     """
 
+    appended_ms: int
+    link: int
     indexes: int
     handed_out: int = 0
     given_back: int = 0
@@ -143,11 +146,14 @@ class ReceiveQueue:
         """The permits that were granted to the broker on this connection and are not used yet."""
         self.epoch = 0
         self._new_link = True
+        self._links = 0
         self.count = 0
         """Number of queued messages."""
         self.queued_bytes = 0
         """Size of the entries with queued messages."""
         self.last_handed_out: tuple[int, int, int] | None = None
+        self.last_appended_ms = 0
+        """The append time of the entry of `last_handed_out`."""
         self.first_delivered: Position | None = None
         """The position of the first entry that was queued since the start or the last seek."""
 
@@ -172,7 +178,7 @@ class ReceiveQueue:
                 return
             indexes = [index for index in indexes if index > skip_through[2]]
         if self._holds:
-            indexes = self._hold(position, indexes)
+            indexes = self._hold(position, indexes, prefix.append_time_ms)
         if self.refuse is not None:
             indexes = self.refuse(position, view, indexes)
         if not indexes:
@@ -403,6 +409,12 @@ class ReceiveQueue:
         """
         return max(self._window * 3 // 4, 1)
 
+    def time_to_check(self, position: Position, appended_ms: int) -> int:
+        """Return `appended_ms` for a check, or 0 if this connection has delivered the entry."""
+        held = self._held.get(position)
+        is_current = held and (held.link, held.appended_ms) == (self._links, appended_ms)
+        return 0 if is_current else appended_ms
+
     def acknowledged(self, position: Position, bits: int | None) -> None:
         """Record that messages of one entry are durably acknowledged.
 
@@ -452,7 +464,10 @@ class ReceiveQueue:
         for entry in self._entries:
             if (held := self._held.get(entry.position)) is not None:
                 held.handed_out &= ~bits_of(entry.indexes[entry.next_index :])
+        if self._entries and self._entries[0].next_index:
+            self.last_appended_ms = self._entries[0].appended_ms
         self.last_handed_out = self.resume_after
+        self._links += 1
         self._drop(lambda _: True)
         for held in self._held.values():
             held.handed_out &= ~held.given_back
@@ -478,16 +493,17 @@ class ReceiveQueue:
         self.queued_bytes = sum(entry.view.header.uncompressed_bytes for entry in self._entries)
         self.count = sum(len(entry.indexes) - entry.next_index for entry in self._entries)
 
-    def _hold(self, position: Position, indexes: Indexes) -> Indexes:
+    def _hold(self, position: Position, indexes: Indexes, appended_ms: int) -> Indexes:
         bits = bits_of(indexes)
         held = self._held.get(position)
-        if held is None:
+        if held is None or held.appended_ms != appended_ms:  # a restore has given away the position
             if len(self._held) >= HELD_ENTRIES:
                 oldest = next(iter(self._held))
                 del self._held[oldest]
                 self._out.pop(oldest, None)
-            self._held[position] = Held(bits)
+            self._held[position] = Held(appended_ms, self._links, bits)
             return indexes
+        held.link = self._links
         unacknowledged = held.handed_out & ~held.given_back
         held.given_back &= ~bits
         held.handed_out &= ~bits | unacknowledged
@@ -507,6 +523,7 @@ class ReceiveQueue:
         self.queued_bytes -= entry.view.header.uncompressed_bytes
         if entry.next_index:
             self.last_handed_out = (*entry.position, entry.indexes[entry.next_index - 1])
+            self.last_appended_ms = entry.appended_ms
         self._mark_handed_out(entry)
 
     def _mark_handed_out(self, entry: ReceivedEntry) -> None:

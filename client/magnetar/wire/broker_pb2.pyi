@@ -696,8 +696,9 @@ class Position(_message.Message):
     the acknowledgement succeeds but has no effect.
     """
     append_time_ms: _builtins.int
-    """Only in SettleRequest.individual and .cumulative: the time in the entry's prefix, if known. A
-    restored cluster uses ledger ids again, so the broker refuses an entry with another time.
+    """Only in acknowledgements and OpenConsumer.start: the time in the entry's prefix, if known. A
+    restored cluster uses ledger ids again, so the broker refuses an entry with another time. On a
+    stream the check costs a read, so omit it for an entry that the same stream has delivered.
     """
     def __init__(
         self,
