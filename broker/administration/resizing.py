@@ -13,7 +13,6 @@ A removal seals the last partitions while they are empty, lowers the topic's cou
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
@@ -235,10 +234,12 @@ class Resizing:
             return
         await self._refuse_if_others_run(operation)
         for number in range(topic.partitions, topic.partitions + topic.undeleted_partitions):
-            with suppress(TopicNotFound):
-                partition = name.with_partition(number)
+            partition = name.with_partition(number)
+            try:
                 if await self._routing.at_owner(partition, apply) != Removal.DELETED:
                     raise ConnectionFailed(f"the owner of {partition.full} has outdated metadata")
+            except TopicNotFound:
+                await self._broker.lifecycle.resume_deletion(partition)
 
         def deleted(record: PartitionedTopicRecord) -> PartitionedTopicRecord:
             is_same = record.partitions == topic.partitions

@@ -7,13 +7,15 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
-from itertools import compress
 from random import Random
 from typing import Final
 
 from broker.catalog.topic_subscriptions import TopicSubscriptions
 from broker.log.epoch_gate import EpochWait
+from broker.state.subscription_name import group_of
+from magnetar.concurrency.together import all_done
 from magnetar.errors import MagnetarError, NotSupported, TopicNotFound
 from magnetar.links.backoff import Backoff
 from magnetar.runtime.clock import Clock
@@ -87,9 +89,11 @@ class EpochProgress:
         record = await self._subscriptions.base_of(topic)
         if record is None:
             raise TopicNotFound(f"{topic.full} is being deleted")
-        operation = subscription_key(record.name, record.created_ms, subscription)
-        while subscription and await self._operations.find(operation) is not None:
-            await pause("the subscription is being changed in all partitions")
+        # An operation on a member of a broadcast group can be one on the whole group.
+        for name in sorted({subscription, group_of(subscription)} - {""}):
+            operation = subscription_key(record.name, record.created_ms, name)
+            while await self._operations.find(operation) is not None:
+                await pause("the subscription is being changed in all partitions")
         names = [topic.with_partition(number) for number in range(record.partitions)]
         for start in range(0, len(names), MAX_CONCURRENT_REQUESTS):
             behind = names[start : start + MAX_CONCURRENT_REQUESTS]
@@ -98,18 +102,16 @@ class EpochProgress:
                 await pause(f"{behind[0].full} has {state} ones")
 
     async def _behind(self, names: Sequence[TopicName], key: Key) -> list[TopicName]:
+        """Return the partitions that have not reached the epoch, the furthest back first."""
         _, epoch, subscription, peer = key
 
-        async def is_behind(name: TopicName) -> bool:
+        epochs = dict.fromkeys(names, epoch)
+
+        async def ask(name: TopicName) -> None:
             if self.ask is None:
                 raise NotSupported("this broker was started without its admin API")
-            try:
-                return await self.ask(name, subscription, peer) < epoch
-            except TopicNotFound:
-                return False  # it has drained, and was deleted
+            with suppress(TopicNotFound):  # it has drained, and was deleted
+                epochs[name] = await self.ask(name, subscription, peer)
 
-        results = await asyncio.gather(*map(is_behind, names), return_exceptions=True)
-        for result in results:
-            if isinstance(result, BaseException):
-                raise result
-        return list(compress(names, results))
+        await all_done(map(ask, names))
+        return sorted((name for name in names if epochs[name] < epoch), key=epochs.__getitem__)

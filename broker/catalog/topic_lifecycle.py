@@ -93,6 +93,10 @@ class TopicLifecycle:
         """Delete a sealed partition that its topic no longer counts."""
         await self._end(partition, PartitionNotFound)
 
+    async def resume_deletion(self, topic: TopicName) -> None:
+        """Finish the topic's deletion here, if one was interrupted."""
+        await self._deletion.finish(topic.full)
+
     async def _end(self, topic: Topic, error: type[TopicNotFound]) -> None:
         task = self._registry.end(topic, self._delete(topic, error))
         if task is None:

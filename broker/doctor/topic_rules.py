@@ -130,7 +130,7 @@ def _of_state(stats: TopicStats, now_ms: int) -> Iterator[Finding]:
             Code.PARTITIONS_DRAINING,
             f"a resize has removed {short_name(draining[-1].topic)}, but {draining[-1].draining}",
             "the partition stays readable, and is deleted when nothing needs it",
-            "let the subscriptions catch up, and wait for retention",
+            "wait, or remove that reason",
             show,
         )
     if stats.terminated:

@@ -79,6 +79,11 @@ class FilteredLog:
         """Whether all stored entries have been returned."""
         return self._entry is None and self._reader.at_end
 
+    @property
+    def is_filtering(self) -> bool:
+        """Whether an entry was read, and waits for the filter to finish."""
+        return self._entry is not None
+
     def begin_turn(self) -> None:
         """Start a new round of dispatch, in which the filter may do up to `TURN_STEPS` steps of
         work.

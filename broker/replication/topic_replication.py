@@ -238,7 +238,7 @@ class TopicReplication:
             if not one.connected or one.backlog_messages or one.pending_acknowledgements
         ]
 
-    async def reason_to_remember(self) -> str:
+    async def reason_to_keep(self) -> str:
         """Return why a peer could send messages again if this topic were deleted, or ""."""
         site = self._replica.site
         others = {*self._state.complete_until_ms, *(route.peer for route in self.routes)}

@@ -88,7 +88,8 @@ class EpochOrder:
 
     def _announce(self, epoch: int) -> None:
         dispatcher = self._subscription.dispatcher
-        if epoch != self._announced and not dispatcher.sender.unsent:
+        is_sent = not (dispatcher.sender.unsent or dispatcher.reader.is_filtering)
+        if is_sent and epoch != self._announced:
             self._announced = epoch
             for consumer in dispatcher.consumers:
                 consumer.notify(EpochReached(epoch))

@@ -136,7 +136,8 @@ class PartitionLayout:
         """
         topic = self._topic
         if topic.publish_gate.terminated:
-            raise TopicTerminated(f"cannot resize the topic: {topic.name} was terminated")
+            remedy = "; wait until it has drained and is deleted" if self.is_draining else ""
+            raise TopicTerminated(f"cannot resize the topic: {topic.name} was terminated{remedy}")
         if len(topic.log.layout_marks) >= MAX_MARKS:
             raise ResourceInUse(
                 f"cannot resize the topic: {topic.name} has messages from {MAX_MARKS:,} resizes;"
@@ -145,8 +146,7 @@ class PartitionLayout:
         is_removed = first_removed is not None and self._number >= first_removed
         if is_removed and (client := next(self._clients(forwarders=False), "")):
             raise ResourceInUse(
-                f"cannot remove {topic.name}: {client}; close that client, or upgrade it and let it"
-                " use the whole topic"
+                f"cannot remove {topic.name}: {client}; try again when that client has closed"
             )
 
     def _clients(self, *, forwarders: bool) -> Iterator[str]:
@@ -177,18 +177,21 @@ class PartitionLayout:
         for subscription in topic.subscriptions():
             if subscription.name and subscription.backlog_messages:
                 yield f"subscription {subscription.name!r} has a backlog"
-        for peer in topic.replication.unfinished_peers():
-            yield f"cluster {peer} has not confirmed its messages and acknowledgements"
         if log.managed.entries or log.pending_entries or topic.is_forwarding:
             yield "it has messages that retention has not deleted"
         if topic.publish_gate.terminated:
             return  # it will get no message, and its removal may have begun
+        for peer in topic.replication.unfinished_peers():
+            yield f"cluster {peer} has not confirmed its messages and acknowledgements"
         yield from self._clients(forwarders=True)
         # Until then, a producer may still need to find out whether its last batch was stored.
         used_ms = max(topic.publishing.layout.changed_ms, log.append_time_ms)
         delay_s = self._limits.partition_removal_delay_s
         if self._clock.wall_ms() < used_ms + delay_s * 1000:
-            yield f"it was used in the last {delay_s:g} s (setting partition_removal_delay_s)"
+            yield (
+                f"the resize or its last message is less than {delay_s:g} s old (setting"
+                " partition_removal_delay_s)"
+            )
 
     async def seal(self) -> bool:
         """Terminate this draining partition if nothing needs it. Return whether it is sealed."""
@@ -204,7 +207,7 @@ class PartitionLayout:
             return False
         if not topic.publish_gate.terminated:
             # A successor of this partition would not recognise the messages that it had.
-            self._peer_reason = await topic.replication.reason_to_remember()
+            self._peer_reason = await topic.replication.reason_to_keep()
             if self._peer_reason:
                 return False
         try:

@@ -1016,7 +1016,7 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "resize_passes_alone",
         "Z3: a subscription passes a mark without the other partitions",
-        ("broker/catalog/epoch_progress.py", "return list(compress(names, results))", "return []"),
+        ("broker/catalog/epoch_progress.py", "if epochs[name] < epoch", "if False"),
         workload="resize",
     ),
     _mutant(

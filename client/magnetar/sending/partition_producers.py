@@ -84,11 +84,8 @@ class PartitionProducers:
         self._unwatch: Callable[[], None] | None = None
 
     async def open(self, watches: TopicWatches, deadline_s: float) -> None:
-        if self._layout.changing:
-            self._layout = await self._released_layout(deadline_s)
+        opened = await self._open_first(deadline_s)
         layout = self._layout
-        wanted = layout.readable_partitions if self._is_named else layout.partitions
-        opened = await self._open(range(wanted), layout, deadline_s)
         self.all, self.count = tuple(opened.values()), layout.partitions
         if self._is_named:
             stored = [one._first_partitions for one in self.all]
@@ -122,6 +119,23 @@ class PartitionProducers:
                 following.cancel()
                 await asyncio.gather(following, return_exceptions=True)
             await _close(self.all)
+
+    async def _open_first(self, deadline_s: float) -> dict[int, PartitionProducer]:
+        """Open all partitions. A resize may remove some meanwhile, as in a wait for access."""
+        connections = self._connections
+        if self._layout.changing:
+            self._layout = await self._released_layout(deadline_s)
+        while True:
+            layout = self._layout
+            wanted = layout.readable_partitions if self._is_named else layout.partitions
+            try:
+                return await self._open(range(wanted), layout, deadline_s)
+            except (PartitionNotFound, TopicTerminated):
+                deadline_s = connections.clock.monotonic_s()
+                deadline_s += connections.settings.operation_timeout_s
+                self._layout = await self._released_layout(deadline_s)
+                if self._layout.epoch == layout.epoch:
+                    raise
 
     async def _open(
         self, numbers: Sequence[int], layout: TopicLayout, deadline_s: float

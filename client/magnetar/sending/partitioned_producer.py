@@ -471,8 +471,8 @@ class PartitionedProducer(Closable, Generic[Content]):
         if not self._warned:
             self._warned = True
             _log.warning(
-                "%s: producer %r keeps to %d of %d partitions, so that duplicates are recognised;"
-                " choose a new name to use all partitions",
+                "%s: producer %r keeps to %d partitions instead of %d, so that duplicates are"
+                " recognised; choose a new name to use the topic's current partitions",
                 self.topic,
                 self._name,
                 kept,

@@ -6,7 +6,9 @@ import asyncio
 
 import pytest
 
+from broker.administration.local_operations import LocalOperations
 from magnetar import ConsumerType, InitialPosition
+from magnetar.murmur3 import murmur3_32
 from tests.broker.peers.sites import eventually
 from tests.client.resizing.keyed import (
     TOPIC,
@@ -130,6 +132,47 @@ async def test_a_seek_back_replays_in_key_order(cluster, by):
         else:
             await consumer.seek(InitialPosition.Earliest)
         traffic.check(await consumed(consumer, 300))
+
+
+@pytest.mark.parametrize("kind", [ConsumerType.Exclusive, ConsumerType.Broadcast])
+async def test_no_partition_passes_a_mark_while_a_seek_has_reached_only_some(
+    cluster, monkeypatch, kind
+):
+    traffic = await backlog_of_resizes(cluster, 2, 1, subscriptions=())
+    consumer = await cluster.client.subscribe(
+        TOPIC, "s", consumer_type=kind, consumer_name="m", initial_position=InitialPosition.Earliest
+    )
+    first = await consumed(consumer, 200)
+    apply, released = LocalOperations.apply, asyncio.Event()
+
+    async def apply_late(self, topic, *arguments):
+        if topic == partition(1):
+            await released.wait()
+        return await apply(self, topic, *arguments)
+
+    monkeypatch.setattr(LocalOperations, "apply", apply_late)
+    seek = cluster.client.admin.subscriptions.seek(TOPIC, "s", InitialPosition.Earliest)
+    seeking = asyncio.create_task(seek)
+    again = await consumed(consumer, sum(not one.message_id.partition for one in first[:100]))
+
+    assert not await available(consumer)
+    released.set()
+    await seeking
+    traffic.check(again + await consumed(consumer, 200 - len(again)))
+
+
+async def test_a_reader_waits_for_an_entry_that_a_slow_filter_has_not_finished(cluster):
+    await cluster.create(2)
+    producer = await cluster.client.create_producer(TOPIC)
+    key = next(key for key in "abcdefgh" if murmur3_32(key) % 2)
+    await (await producer.send_many([b"old"] * 1_000, {"x": "1"}, partition_key=key))
+    await cluster.resize(1)
+    await producer.send(b"new", {"x": "1"}, key)
+    condition = " OR ".join([*(f"y{number} = 'q'" for number in range(60)), "x = '1'"])
+
+    reader = await cluster.client.create_reader(TOPIC, filter=condition)
+
+    assert [one.data for one in await read(reader, 1_001)].index(b"new") == 1_000
 
 
 async def test_a_new_subscription_starts_in_key_order_at_either_end(cluster):

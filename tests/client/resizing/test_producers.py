@@ -9,6 +9,7 @@ import pytest
 from magnetar import CompressionType, ProducerAccessMode
 from magnetar.errors import InvalidArgument, ProducerBusy, ResourceInUse
 from magnetar.murmur3 import murmur3_32
+from tests.broker.peers.sites import eventually
 from tests.client.resizing.keyed import TOPIC, WAIT_MS, Traffic, consumed, partition
 
 
@@ -106,6 +107,22 @@ async def test_an_exclusive_producer_stays_exclusive(cluster):
     assert traffic.producer.topic_epoch == epoch
     with pytest.raises(ProducerBusy):
         await cluster.client.create_producer(partition(2))
+
+
+async def test_a_producer_that_waited_for_access_takes_over_after_a_shrink(cluster):
+    await cluster.create(4, "s")
+    first = await cluster.traffic(access_mode=ProducerAccessMode.Exclusive)
+    second = asyncio.create_task(cluster.traffic(access_mode=ProducerAccessMode.WaitForExclusive))
+
+    async def is_waiting():
+        return (await cluster.topics.stats(TOPIC)).waiting_producers
+
+    await eventually(is_waiting)
+    await cluster.resize(2)
+    await cluster.until_drained()
+    await first.producer.close()
+
+    await (await second).send()
 
 
 @pytest.mark.parametrize("options", [{"initial_sequence_id": -1}, {}])

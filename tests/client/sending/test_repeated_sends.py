@@ -165,7 +165,7 @@ async def test_growth_during_an_import_does_not_change_its_partitions(caplog):
 
         for producer, used in ((repeatable, {0, 1}), (ordinary, {0, 1, 2})):
             assert {one.partition for one in await (await producer.send_many(LINES))} == used
-    assert caplog.text.count("keeps to 2 of 3 partitions") == 1
+    assert caplog.text.count("keeps to 2 partitions instead of 3") == 1
 
 
 @pytest.mark.parametrize(

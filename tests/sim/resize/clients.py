@@ -38,6 +38,7 @@ from tests.sim.resize.broker import OpenPartition, call
 from tests.sim.resize.record import Sent
 
 KEYS = 7
+LOST_RECEIPTS = 0.03
 LIMITS = ProducerLimits(batch_messages=3, batches_in_flight=8, eager_batches=4, frame_bytes=600)
 
 
@@ -134,7 +135,10 @@ class Link:
         try:
             while True:
                 self.send()
-                for one in (await stream.receive(KEEPALIVE_S)).receipts:
+                receipts = (await stream.receive(KEEPALIVE_S)).receipts
+                if self._producer.random.random() < LOST_RECEIPTS:
+                    return
+                for one in receipts:
                     settled = core.receipt(
                         one.first_sequence_id, one.count, one.ledger_id, one.entry_id, one.error
                     )
@@ -152,7 +156,8 @@ class Producer(PartitionedClient):
         await self._follow()
         self._feeding = asyncio.ensure_future(self._feed())
         while not sites.is_over:
-            if any(one.core.outdated for one in self._links):
+            is_notified = self.random.random() < 0.03  # as by `layout_changed`, but late
+            if is_notified or any(one.core.outdated for one in self._links):
                 await self._follow()
             await self.clock.sleep(0.01)
 
@@ -269,6 +274,8 @@ class Operator(PartitionedClient):
 
     async def run(self) -> None:
         sites = self.world.sites
+        while not sites.has_subscribed or not await self._resize(1):
+            await self.pause()
         while not sites.has_published:
             await self.clock.sleep(self.random.uniform(0.1, 1.0))
             if sites.publishing:

@@ -80,7 +80,9 @@ class Site(ClusterWorld):
         loss, self.config.store.loss_chance = self.config.store.loss_chance, 0.0
         if peers := {name: Peer() for name in self.sites.names if name != self.name}:
             await PeerRepository(store).put(PeersRecord(self.name, True, peers), None)
-        await PartitionedTopicRepository(store).create(PartitionedTopicRecord(TOPIC, 1, 1))
+        await PartitionedTopicRepository(store).create(
+            PartitionedTopicRecord(TOPIC, self.sites.first_size, 1)
+        )
         self.config.store.loss_chance = loss
         self._choose_victim()
 
@@ -110,6 +112,7 @@ class ResizeWorld:
         )
         self.record = Record()
         self.names = random.Random(f"{seed}/names").choice(("a", "a", "ab"))
+        self.first_size = random.Random(f"{seed}/size").choice((1, 3))
         self._sites = [Site(self, name, seed * 3 + n) for n, name in enumerate(self.names)]
         first = self._sites[0]
         self._operator = Operator(first, "operator-1")
@@ -151,8 +154,9 @@ class ResizeWorld:
             await site.prepare()
             for process in site.bookies + site.brokers + site.clients:
                 process.start()
-        consumers = [one for site in sites for one in site.consumers]
-        await self._until("all subscribe", lambda: all(one.has_subscribed for one in consumers))
+        await self._until("all subscribe", lambda: self.has_subscribed)
+        # Partitions that the subscriptions had at first are deleted, to be added again later.
+        await self._until("one partition is left", self._has_one_partition)
         self.publishing = True
         for site in sites:
             site.injector.schedule(site.config.faults)
@@ -163,10 +167,15 @@ class ResizeWorld:
         self.has_published = True
         await self._until("all sends end", lambda: record.is_settled and self._operator.is_done)
         await self._until("all is processed", lambda: record.is_processed)
-        await self._until(
-            "one partition is left", lambda: all(one.has_one_partition for one in sites)
-        )
+        await self._until("one partition is left", self._has_one_partition)
         self.is_over = True
+
+    @property
+    def has_subscribed(self) -> bool:
+        return all(one.has_subscribed for site in self._sites for one in site.consumers)
+
+    def _has_one_partition(self) -> bool:
+        return all(site.has_one_partition for site in self._sites)
 
     async def _until(self, what: str, holds: object) -> None:
         await self._sites[0].within(what, LIVENESS_LIMIT_S, holds)
