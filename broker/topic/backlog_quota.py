@@ -344,6 +344,8 @@ class BacklogQuota:
     # --- status
 
     def status(self) -> BacklogStatus:
+        self._next_check_s = 0.0  # the problem must agree with the size that is reported
+        self._check_if_due()
         policies = self._host.policies
         return BacklogStatus(
             self._log.index.bytes_from(self._floor()) + self._log.pending_bytes,

@@ -66,7 +66,10 @@ async def test_the_backlog_and_its_quota_are_reported() -> None:
         admin = DirectPeers().add(node).topics
         await admin.topics.create(TOPIC)
         await admin.subscriptions.create(TOPIC, "s", EARLIEST)
-        await (await Publisher.open(node, "p")).publish(b"x" * 200)
+        publisher = await Publisher.open(node, "p")
+        (topic,) = node.broker.registry.all()
+        topic.quota._next_check_s = float("inf")  # as after a slow check
+        await publisher.publish(b"x" * 200)
 
         stats = await admin.topics.stats(TOPIC)
 
