@@ -149,7 +149,7 @@ class Replicator:
         opening = pb.OpenReplication(
             topic=name, sender=site.peers.own_name, receiver=self._peer, ring=self._route.ring
         )
-        if self._is_drained:
+        if self._is_drained and self._is_empty:
             return await site.dialer.open(opening)
         if self.cursor.topic_created_ms and not self.backlog_messages:
             try:
@@ -166,6 +166,10 @@ class Replicator:
     def _is_drained(self) -> bool:
         """Whether a resize has removed this partition, and the peer has all its messages."""
         return self._replica.topic.is_draining and not self.backlog_messages
+
+    @property
+    def _is_empty(self) -> bool:
+        return not (self._replica.log.managed.entries or self._replica.topic.schedule.count)
 
     async def _continue_from(self, cursor: PeerCursor) -> None:
         before = self.cursor

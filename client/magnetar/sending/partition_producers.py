@@ -57,7 +57,7 @@ class PartitionProducers:
     ) -> None:
         self._connections = connections
         self._topic = topic
-        self._layout = layout
+        self._layout = self._wanted_layout = layout
         self._make = make
         self._route = route
         self._is_named = is_named
@@ -199,7 +199,7 @@ class PartitionProducers:
                 deadline_s = connections.clock.monotonic_s()
                 await self._update(deadline_s + connections.settings.operation_timeout_s)
             except MagnetarError as error:
-                if isinstance(error, TopicNotFound) and not isinstance(error, PartitionNotFound):
+                if await self._is_final(error):
                     self._end_waiting(error)
                     return
                 _log.warning("%s: new partitions cannot be opened now: %s", self._topic, error)
@@ -209,6 +209,18 @@ class PartitionProducers:
                 await connections.clock.sleep(backoff.next_s())
             else:
                 backoff.reset()
+
+    async def _is_final(self, error: MagnetarError) -> bool:
+        """Return whether the error shows that the topic will accept no more messages."""
+        if not isinstance(error, TopicTerminated):
+            return isinstance(error, TopicNotFound) and not isinstance(error, PartitionNotFound)
+        # A later shrink also terminates a partition, just before it is deleted.
+        connections = self._connections
+        deadline_s = connections.clock.monotonic_s() + connections.settings.operation_timeout_s
+        try:
+            return await self._released_layout(deadline_s) == self._wanted_layout
+        except MagnetarError:
+            return False
 
     def _end_waiting(self, error: MagnetarError) -> None:
         for producer in self.all:
@@ -229,7 +241,7 @@ class PartitionProducers:
         raise OperationTimeout(f"a resize of {topic} is still waiting for some of its partitions")
 
     async def _update(self, deadline_s: float) -> None:
-        layout = await self._released_layout(deadline_s)
+        layout = self._wanted_layout = await self._released_layout(deadline_s)
         is_resized = layout.epoch != self._layout.epoch or (
             bool(layout.epoch) and layout.partitions != self._layout.partitions
         )

@@ -535,6 +535,9 @@ class ProducerCore:
         self._seal()
         taken = [*self._queue]
         self._queue.clear()
+        since_s = min(self._throttled_until_s, self._clock.monotonic_s())
+        for batch in taken:  # the time under throttling counts in no partition
+            batch.created_s = max(batch.created_s, since_s)
         self.pending_bytes = 0
         self.moves += 1
         if taken:

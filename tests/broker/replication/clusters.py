@@ -107,7 +107,7 @@ async def clusters(*names: str, **policies: PolicyValue) -> AsyncIterator[list[C
     async with AsyncExitStack() as stack:
         made = []
         for name in names:
-            ground = await stack.enter_async_context(machine())
+            ground = await stack.enter_async_context(machine(name))
             node = await stack.enter_async_context(ground.broker("b1", limits=LIMITS))
             client = await stack.enter_async_context(Client(f"magnetar://{node.address}"))
             await client.admin.clusters.rename(name)

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from magnetar import CompressionType, ProducerAccessMode
-from magnetar.errors import InvalidArgument, ProducerBusy, ResourceInUse
+from magnetar.errors import InvalidArgument, ProducerBusy, ResourceInUse, TopicTerminated
 from magnetar.murmur3 import murmur3_32
 from tests.broker.peers.sites import eventually
 from tests.client.resizing.keyed import TOPIC, WAIT_MS, Traffic, consumed, partition
@@ -168,3 +168,32 @@ async def test_a_named_producer_outlives_the_deletion_of_its_partitions(cluster)
         messages += await consumed(consumer, 100)
 
     traffic.check(messages)
+
+
+@pytest.mark.parametrize("size", [1, 6])
+async def test_a_producer_learns_that_the_topic_was_terminated_after_a_resize(cluster, size):
+    await cluster.create(3, "s")
+    traffic = await cluster.traffic()
+    await resize_unnoticed(cluster, traffic.producer, size)
+    await cluster.topics.terminate(TOPIC)
+    traffic.producer._partitions._on_outdated()
+
+    with pytest.raises(TopicTerminated):
+        await traffic.send()
+
+
+async def test_messages_that_a_backlog_quota_holds_move_too(cluster):
+    await cluster.create(2, "s")
+    await cluster.client.admin.policies.set({"backlog_quota_bytes": 500}, topic=TOPIC)
+    traffic = await cluster.traffic(batching_max_messages=10)
+
+    async def is_held():
+        traffic.queue(50)
+        return (await cluster.topics.stats(partition(0))).blocked
+
+    await eventually(is_held)
+    for size in (5, 1):
+        await cluster.resize(size)
+        traffic.queue()
+
+    traffic.check(await consumed(await cluster.client.subscribe(TOPIC, "s"), len(traffic.tickets)))

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
+from random import Random
 
 import pytest
 
 from broker.administration.resizing import Resizing
+from magnetar import Client
 from magnetar.errors import NotSupported
 from tests.broker.peers.sites import eventually
 from tests.broker.replication import clusters as sites
-from tests.client.resizing.keyed import LIMITS, TOPIC, Cluster, consumed, partition
+from tests.client.resizing.keyed import LIMITS, TOPIC, Cluster, Traffic, consumed, partition
+from tests.lifecycle.sites import ROOT_TOKEN, Site, client_options
 
 
 @asynccontextmanager
@@ -155,3 +158,65 @@ async def test_a_peer_that_cannot_resize_still_gets_every_message(monkeypatch):
         messages = await consumed(await west.client.subscribe(TOPIC, "s"), 200)
 
         assert len({one.data for one in messages}) == 200
+
+
+@pytest.mark.parametrize("restored", [0, 1])
+async def test_a_restored_site_gets_the_messages_of_draining_partitions_back(restored):
+    async with AsyncExitStack() as stack:
+        east, west = made = Site("east", 1, Random(1)), Site("west", 1, Random(2))
+        for site in made:
+            stack.push_async_callback(site.close)
+            await site.start()
+            await site.admin.clusters.rename(site.name)
+        for site, peer in (made, made[::-1]):
+            await site.admin.clusters.create(peer.name, peer.url, token=ROOT_TOKEN)
+        policies = {"replication_clusters": "east,west", "retention_minutes": -1}
+        await east.admin.policies.set(policies, namespace="public/default")
+        await east.admin.topics.create(TOPIC, 3)
+
+        async def until_complete(site):
+            async def is_complete():
+                return (await site.admin.topics.stats(TOPIC)).messages == len(traffic.tickets)
+
+            await eventually(is_complete)
+
+        site = made[restored]
+        async with Client(east.url, **client_options()) as client:
+            traffic = Traffic(await client.create_producer(TOPIC))
+            await traffic.send()
+            await until_complete(west)
+            await site.stop()
+            backup = site.data.copy()
+            await site.start()
+            for size in (5, 2):
+                await east.admin.topics.resize(TOPIC, size)
+                await traffic.send()
+            await until_complete(west)
+        await site.stop(crash=True)
+        site.data = backup
+        await site.start()
+
+        await until_complete(site)
+        assert (await site.admin.topics.get(TOPIC)).partitions == 2
+
+
+async def test_a_client_of_two_sites_keeps_its_order_through_resizes_and_failovers():
+    policies = {"replicate_subscriptions": True, "active_cluster": "east"}
+    async with replicated("east", "west", partitions=3, **policies) as (east, west):
+
+        async def fail_over(to: str) -> None:
+            async def is_done():
+                return not (await east.client.admin.clusters.failover("public/default", to)).waiting
+
+            await eventually(is_done)
+
+        url = f"magnetar://{east.node.address};{west.node.address}"
+        async with Client(url, site_switch_seconds=0) as client:
+            traffic = Traffic(await client.create_producer(TOPIC))
+            for size, active in ((5, "west"), (2, "east")):
+                await east.resizable.resize(size)
+                await traffic.send()
+                await fail_over(active)
+            await traffic.send()
+
+        traffic.check(await consumed(await east.client.subscribe(TOPIC, "s"), 300))

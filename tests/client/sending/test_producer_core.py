@@ -20,7 +20,9 @@ from magnetar.errors import (
     SequenceOverlap,
 )
 from magnetar.sending.batch import OVERHEAD_BYTES, Batch, Options
+from magnetar.sending.failures import Failures
 from magnetar.sending.producer_core import ProducerCore, ProducerLimits
+from magnetar.sending.rerouting import reroute
 
 
 class StoppedClock:
@@ -303,3 +305,17 @@ def test_the_short_way_into_the_open_batch_leads_to_the_same_batches(seed: int) 
         return seen
 
     assert life(ProducerCore(StoppedClock(), limits)) == life(Slow(StoppedClock(), limits))
+
+
+def test_time_under_throttling_does_not_count_in_the_partition_that_a_message_moves_to() -> None:
+    clock = StoppedClock()
+    old, new = cores = [ProducerCore(clock, send_timeout_s=30) for _ in range(2)]
+    for core in cores:
+        core.opened("p", 1, -1, 1000)
+    old.add(b"x", None)
+    old.paced(1, 0, throttled=True)
+    clock.now_s = 100
+
+    reroute([old], cores, lambda *_: 1, Failures(), clock)
+
+    assert new.seconds_to_expiry() == 30

@@ -88,7 +88,7 @@ def resize(
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Add or remove partitions under load, and keep each key in order.
+    """Add or remove partitions, keeping each key in order.
 
     \b
     magnetar admin topics resize orders 2

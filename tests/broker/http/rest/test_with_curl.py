@@ -34,11 +34,13 @@ def test_the_documented_calls_keep_a_backlog_and_drain_it(standalone: Standalone
         return stats["subscriptions"]["billing"]["msgBacklog"]
 
     standalone.start()
-    assert len(COMMANDS) == 10
+    assert len(COMMANDS) == 11
     for command in COMMANDS:
         run(command)
     retention = json.loads(run("curl $api/namespaces/shop/orders/retention"))
     assert retention == {"retentionTimeInMinutes": 60, "retentionSizeInMB": 100}
+
+    assert json.loads(run("curl $api/persistent/shop/orders/sent/partitions"))["partitions"] == 2
 
     subprocess.run(
         standalone.command("produce", "shop/orders/paid", "-m", "one", "-m", "two"),
