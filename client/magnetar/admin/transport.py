@@ -19,6 +19,7 @@ READS = frozenset(
         "ListNamespaces",
         "GetNamespace",
         "GetPolicies",
+        "GetReachedEpoch",
         "EffectivePolicies",
         "ListTopics",
         "GetTopic",
