@@ -396,6 +396,8 @@ class OpenConsumer:
     """
     layout_epoch: int = 0
     """The layout epoch that a reconnecting reader of a whole topic has been reading."""
+    entry_formats: int = 0
+    """The `Formats` bits of the batches that the client can read. The broker converts others."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from typing import Final, Protocol
 
+from magnetar.entry import Formats
 from magnetar.runtime.clock import Clock
 
 FIRST_LEVEL: Final = 1
@@ -54,7 +55,9 @@ of CRC32.
 """
 RESIZING: Final = 10
 """The format version that adds the layouts of resized topics."""
-LEVEL: Final = RESIZING
+EXTENDED_ENTRIES: Final = 11
+"""The format version from which topics store batches of version 2, including Pulsar's."""
+LEVEL: Final = EXTENDED_ENTRIES
 """The newest format version that this release can read."""
 
 NO_BOUND: Final = 1 << 30
@@ -77,6 +80,11 @@ def common_level(processes: Iterable[HasLevel]) -> int:
     Returns FIRST_LEVEL if `processes` is empty.
     """
     return min((process.level for process in processes), default=FIRST_LEVEL)
+
+
+def entry_formats(level: int) -> int:
+    """Return the `Formats` bits of the batches that a cluster stores at this level."""
+    return Formats.ALL if level >= EXTENDED_ENTRIES else 0
 
 
 class SteadyLevel:

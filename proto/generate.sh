@@ -10,3 +10,5 @@ PATH="$plugins:$PATH" "$python" -m grpc_tools.protoc \
   --proto_path=proto \
   --python_out=client --grpc_python_out=client --mypy_out=client --mypy_grpc_out=client \
   proto/magnetar/wire/*.proto
+PATH="$plugins:$PATH" "$python" -m grpc_tools.protoc \
+  --proto_path=proto --python_out=client --mypy_out=client proto/magnetar/entry/*.proto

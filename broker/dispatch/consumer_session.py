@@ -109,6 +109,7 @@ class ConsumerSession:
         "consumer_id",
         "delivered_messages",
         "end_notified",
+        "entry_formats",
         "exact",
         "held",
         "host",
@@ -140,6 +141,7 @@ class ConsumerSession:
         self.name = name
         self.host = ""
         self.whole_topic = False
+        self.entry_formats = 0
         self._deliver = deliver
         self._ended = ended
         self._on_event = on_event

@@ -19,6 +19,7 @@ from broker.dispatch.throttle import DispatchThrottle
 from broker.dispatch.waiting import Wait, Waiting
 from broker.log.cut_entry import (
     OpenedEntry,
+    converted,
     cut_entry,
     cutting_cost_bytes,
     cutting_pays,
@@ -31,6 +32,7 @@ from broker.settings import BrokerLimits
 from broker.state.cursor import Cursor, lowest_bits
 from broker.state.redelivery import RedeliveryCounts
 from broker.traffic import TrafficCounter
+from magnetar.entry import Formats
 from magnetar.runtime.clock import Clock
 from tenants.policies import TopicPolicies
 
@@ -350,6 +352,11 @@ class Sender:
             self.budget -= cutting_cost_bytes(entry, messages)
         else:
             body, skip, picked = whole_entry(entry, mask)
+        if consumer.entry_formats != Formats.ALL and (
+            older := converted(body, consumer.entry_formats)
+        ):
+            body = older
+            self.budget -= cutting_cost_bytes(entry, entry.count)
         size_bytes = len(body)
         self.budget -= size_bytes + ENTRY_COST_BYTES
         self.traffic.count(messages, size_bytes)

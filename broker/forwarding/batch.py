@@ -89,6 +89,7 @@ class ForwardBatch:
     pieces: list[Piece] = field(default_factory=list)
     copies: list[Copy] = field(default_factory=list)
     size_bytes: int = 0
+    is_closed: bool = False
     _masks: dict[tuple[int, int], int] = field(default_factory=dict)
 
     def add(self, piece: Piece, copy: Copy) -> None:
@@ -96,6 +97,11 @@ class ForwardBatch:
         self.copies.append(copy)
         self.size_bytes += copy.size_bytes
         self._masks[piece.queued.key] = self.mask_of(piece.queued) | piece.mask
+
+    def accepts(self, group: int | None) -> bool:
+        """Return whether a message of this `batch_group` may join. If not, the batch is closed."""
+        self.is_closed |= bool(self.copies) and (group is None or group != self.copies[0].group)
+        return not self.is_closed
 
     def mask_of(self, queued: QueuedEntry) -> int:
         """Return a bitmask of the entry's messages that are already in this batch."""

@@ -28,6 +28,7 @@ _COPIED_COLUMNS = columns_except(
     Flag.EXPIRES,  # dropped, or a dead letter could expire before it is examined
     Flag.PROVENANCE,  # kept without the position in the schedule
     Flag.PROPERTIES,  # supplied by the labels
+    Flag.TRANSACTIONS,  # the copy is no part of the transaction
 )
 
 
@@ -46,6 +47,8 @@ class Copy:
     """The original producer, which consumers of the copy see."""
     codec: Codec
     """The compression of the original batch."""
+    group: int | None
+    """The message's `EntryView.batch_group`."""
 
     @property
     def size_bytes(self) -> int:
@@ -86,6 +89,7 @@ def copy_of(view: EntryView, entry: StoredEntry, index: int, labels: Labels) -> 
         properties,
         Provenance(name, sequence_id, time_ms),
         view.header.codec,
+        view.batch_group(index),
     )
 
 

@@ -448,7 +448,7 @@ class ForwardQueue:
         """
         batch, duplicates = ForwardBatch(), []
         try:
-            while self._waiting and not self._full(batch):
+            while self._waiting and not (batch.is_closed or self._full(batch)):
                 piece = self._waiting.pop()
                 queued, left = piece.queued, self._unacknowledged(piece)
                 if repeated := left & batch.mask_of(queued):
@@ -504,7 +504,7 @@ class ForwardQueue:
         producer, rest = self._producer, piece.mask
         assert producer is not None
         for index in indexes_of(piece.mask):
-            if self._full(batch):
+            if self._full(batch) or not batch.accepts(view.batch_group(index)):
                 self._waiting.put_back([Piece(queued, rest)])
                 return
             one = Piece(queued, 1 << index)

@@ -7,7 +7,17 @@ from typing import NamedTuple
 
 from broker.log.stored_entry import StoredEntry
 from broker.state.cursor import full_mask
-from magnetar.entry import Codec, EntryView, indexes_of, parse_header, parse_prefix, select
+from magnetar.entry import (
+    Codec,
+    EntryView,
+    Flag,
+    convert,
+    formats_needed,
+    indexes_of,
+    parse_header,
+    parse_prefix,
+    select,
+)
 from magnetar.errors import InvalidFrame, NotSupported
 
 _log = logging.getLogger(__name__)
@@ -41,6 +51,8 @@ def cutting_cost_bytes(entry: StoredEntry, messages: int) -> int:
     The unit is bytes: the extraction costs as much as sending the returned number of bytes.
     """
     header = parse_header(parse_prefix(entry.body)[1])
+    if header.flags & Flag.FOREIGN:  # all its messages are converted first
+        return header.uncompressed_bytes + (messages + header.count) * CUT_MESSAGE_COST_BYTES
     decompressed = 0 if header.codec is Codec.NONE else header.uncompressed_bytes
     return decompressed + messages * CUT_MESSAGE_COST_BYTES
 
@@ -88,6 +100,21 @@ def cut_entry(entry: StoredEntry, mask: int, opened: OpenedEntry | None = None) 
     _, batch = parse_prefix(entry.body)
     prefix = entry.body[: len(entry.body) - len(batch)]
     return Cut(prefix + part, b"", bitmap(mask, entry.count))
+
+
+def converted(body: bytes, formats: int) -> bytes | None:
+    """Return an entry encoded again for a reader of these `Formats`, or None if it reads this one.
+
+    An entry that cannot be decoded is not converted, so that the consumer sees the error.
+    """
+    _, batch = parse_prefix(body)
+    if not formats_needed(batch) & ~formats:
+        return None
+    try:
+        return body[: len(body) - len(batch)] + convert(batch, formats)
+    except (InvalidFrame, NotSupported) as error:
+        _log.warning("an entry cannot be converted for an older client: %s", error)
+        return None
 
 
 class OpenedEntry:

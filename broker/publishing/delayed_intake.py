@@ -98,7 +98,7 @@ class Intake:
             return Verdict.KNOWN
         if refuses():
             return Verdict.REFUSED
-        in_flight = source.push(header.first_sequence_id, header.last_sequence_id, header.count)
+        in_flight = source.push_batch(header)
         began_s = self._clock.monotonic_s()
 
         def stored(place: Position) -> None:

@@ -6,6 +6,7 @@ bookies has stored it.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Protocol
@@ -42,7 +43,7 @@ from broker.state.state_records import StateRecord
 from broker.traffic import TrafficCounter
 from ledger.position import Position
 from magnetar.concurrency.waiters import Waiters
-from magnetar.entry import EntryHeader, check, parse_header
+from magnetar.entry import EntryHeader, Flag, check, formats_needed, parse_header
 from magnetar.entry.header import max_payload_bytes
 from magnetar.errors import (
     ConnectionFailed,
@@ -59,6 +60,7 @@ from magnetar.errors import (
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Buffer
 from metadata.layouts import Layout
+from metadata.levels import entry_formats
 from tenants.policies import TopicPolicies
 
 NEVER_RESIZED = Layout(0)
@@ -136,7 +138,9 @@ class Publishing:
         limits: BrokerLimits,
         clock: Clock,
         counters: TopicCounters,
+        level: Callable[[], int],
     ) -> None:
+        self._level = level
         self._host = host
         self._log = log
         self._state = state
@@ -433,11 +437,24 @@ class Publishing:
                 ),
             )
             return
+        if header.flags > 0xFFFF and (problem := self._unsupported_format(batch, header)):
+            self._refuse(session, receipt, NotSupported(f"cannot store the batch: {problem}"))
+            return
         arrived = Arrived(receipt, batch, header)
         if self.throttle.on:
             self.throttle.submit(session, arrived)
         else:
             self._admit(session, arrived)
+
+    def _unsupported_format(self, batch: Buffer, header: EntryHeader) -> str:
+        if header.flags & Flag.TRANSACTIONS:
+            return "it is part of a transaction, and transactions are not supported"
+        if formats_needed(batch) & ~entry_formats(self._level()):
+            return (
+                "a broker runs a release that cannot read its format; wait until ten minutes after"
+                " all brokers were upgraded"
+            )
+        return ""
 
     def _admit_throttled(self, session: ProducerSession, arrived: Arrived) -> None:
         if not (session.barred or self._host.closing):
@@ -503,7 +520,7 @@ class Publishing:
         if self._refuses(session, receipt):
             return
         self._host.storing(source.name, batch)
-        in_flight = source.push(header.first_sequence_id, header.last_sequence_id, header.count)
+        in_flight = source.push_batch(header)
         began_s = self._clock.monotonic_s()
 
         def stored(result: StoredEntry | MagnetarError) -> None:

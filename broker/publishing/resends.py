@@ -6,7 +6,7 @@ from broker.api import Receipt
 from broker.publishing.producer_session import ProducerSession
 from broker.state.deduplication import BatchInFlight, Source
 from broker.state.state_records import StoredBatch
-from magnetar.entry import EntryHeader, EntryView
+from magnetar.entry import EntryHeader, EntryView, Flag
 from magnetar.errors import SequenceOverlap
 from magnetar.runtime.network import Buffer
 
@@ -21,10 +21,10 @@ def settle_if_known(
     stored.
     """
     first, last = header.first_sequence_id, header.last_sequence_id
-    if first > source.last_pushed:
+    if first > source.last_pushed or not header.deduplicated:
         return False
     ids = None
-    if last - first + 1 != header.count:
+    if last - first + 1 != header.count and not header.flags & Flag.FOREIGN:
         view = EntryView(batch, verify=False)
         ids = [view.sequence_id(index) for index in range(view.count)]
     try:

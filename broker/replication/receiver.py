@@ -32,6 +32,7 @@ from magnetar.concurrency.waiters import Waiters
 from magnetar.entry import Origin, SchedulePlace, check, parse_header
 from magnetar.errors import ConnectionFailed, InvalidFrame, MagnetarError
 from magnetar.wire import broker_pb2 as pb
+from metadata.levels import entry_formats
 from tenants.clusters import peer_of
 from tenants.policies import UNLIMITED
 
@@ -105,6 +106,7 @@ class Receiver:
             topic_created_ms=max(self._topic.log.managed.record.created_ms, 1),
             holdings=describe(replica, deleted.created_ms) if replica.state.verifies else None,
             ignores_subscriptions=not inbound.is_listed,
+            entry_formats=entry_formats(replica.site.level()),
         )
         try:
             await link.write(reply.SerializeToString())

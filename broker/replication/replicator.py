@@ -129,6 +129,7 @@ class Replicator:
             first_kept = await replica.first_ordinal()
             await self._continue_from(comparison.cursor_after(reply, first_kept))
             self._selection.peer_verifies = reply.HasField("holdings")
+            self._selection.peer_formats = reply.entry_formats
             self._selection.ids_went_back = comparison.ids_went_back(reply)
             self.changes.ignored = reply.ignores_subscriptions
             self.sender = Sender(

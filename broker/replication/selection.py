@@ -29,6 +29,8 @@ from magnetar.entry import (
     Flag,
     Origin,
     SchedulePlace,
+    convert,
+    formats_needed,
     parse_header,
     parse_prefix,
     select,
@@ -61,6 +63,8 @@ class Selection:
         If true, the peer also accepts delayed messages that became due before they were replicated.
         """
         self.ids_went_back = False
+        self.peer_formats = 0
+        """The `Formats` bits of the batches that the peer stores."""
 
     def take_sent(self) -> tuple[tuple[OriginLedger, int], ...]:
         """Return the progress of sending since the last call.
@@ -201,6 +205,7 @@ class Selection:
                 mask &= ~_withheld(batch, header, self._route.peer)
             whole = mask == full_mask(header.count)
             pieces = [(0, bytes(batch))] if whole else [*cut(batch, mask)]
+            pieces = [(index, self._readable(piece)) for index, piece in pieces]
         except InvalidFrame as error:  # malformed by its producer, so no consumer can read it
             _log.error(
                 "%s: a malformed batch of %r is not replicated: %s",
@@ -217,6 +222,10 @@ class Selection:
         )
         self._sent.advance(ledger, number + mask.bit_length())
         return mask.bit_count()
+
+    def _readable(self, batch: bytes) -> bytes:
+        is_readable = not formats_needed(batch) & ~self.peer_formats
+        return batch if is_readable else convert(batch, self.peer_formats)
 
     def _add_copy(self, frame: pb.ReplicateRequest, copied: Copied, index: int = 0) -> pb.Copy:
         origin, number = copied

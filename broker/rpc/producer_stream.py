@@ -18,6 +18,7 @@ from magnetar.runtime.network import Buffer
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.frames import decode_batches
 from magnetar.wire.multiplex import Substream
+from metadata.levels import entry_formats
 
 MAX_RECEIPTS_WAITING = 10_000
 """Above this many unsent receipts, the broker stops reading from the client."""
@@ -72,6 +73,7 @@ class ProducerStream:
                 counts_delays=True,
                 first_partitions=session.source.partitions,
                 topic_created_ms=session.topic_created_ms,
+                entry_formats=entry_formats(self._broker.format_level()),
             )
             self._send_pace(session, opened)
             session.on_outdated = self._outdated

@@ -159,6 +159,7 @@ def open_consumer_of(request: pb.OpenConsumer) -> OpenConsumer:
         whole_topic=request.whole_topic,
         subscribed_ms=request.subscribed_ms,
         layout_epoch=request.layout_epoch,
+        entry_formats=request.entry_formats,
     )
 
 

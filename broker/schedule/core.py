@@ -42,7 +42,7 @@ from broker.schedule.records import BatchScheduled, Cancelled, Header, Moved, Sc
 from broker.schedule.runs.due import Due
 from broker.schedule.runs.run import Run
 from broker.schedule.tombstones import TombstoneStream
-from magnetar.entry import Codec, ScheduleMark, SchedulePlace
+from magnetar.entry import ScheduleMark, SchedulePlace
 from magnetar.runtime.network import Buffer
 
 NOTHING: Final = ScheduleMark(-1, -1)
@@ -466,7 +466,7 @@ class ScheduleCore:
         """
         barrier = self._in_flight.barrier
         messages: list[Due] = []
-        size_bytes, codec = 0, Codec.NONE
+        size_bytes, kind = 0, None
         while len(messages) < max_messages:
             head = self._head()
             if head is None or not self._is_due(head, now_ms):
@@ -485,12 +485,13 @@ class ScheduleCore:
                     self.taken_up_to = ScheduleMark(*head)
                     continue
             due = source.current()
-            if messages and due.view.header.codec is not codec:
+            group = due.view.batch_group(due.batch_index)
+            if messages and (group is None or (due.view.header.codec, group) != kind):
                 break
             size_bytes += due.view.message_bytes(due.batch_index)
             if messages and size_bytes > max_bytes:
                 break
-            codec = due.view.header.codec
+            kind = due.view.header.codec, group
             messages.append(due)
             self.taken_up_to = ScheduleMark(*head)
             source.advance()

@@ -183,8 +183,11 @@ class Schedule:
         record was not flushed to a sorted run yet, so it is also loaded into the memtable.
         """
         times_ms: Sequence[int] = ()
-        if isinstance(record, BatchScheduled) and record.header.copied is None:
-            header = parse_header(record.batch)
+        if (
+            isinstance(record, BatchScheduled)
+            and record.header.copied is None
+            and (header := parse_header(record.batch)).deduplicated
+        ):
             self._positions.sources.replay(
                 header.producer_name,
                 header.first_sequence_id,

@@ -20,6 +20,7 @@ from collections.abc import Callable, Iterable
 
 from broker.state.state_records import SourceProgress, StoredBatch
 from ledger.position import Position
+from magnetar.entry import EntryHeader
 from magnetar.errors import InvalidArgument, ProducerFenced, SequenceOverlap
 
 CERTAIN_BATCHES = 1_024
@@ -109,10 +110,11 @@ class Source:
             if stored.first_sequence_id <= first and last <= stored.last_sequence_id:
                 return stored
         self._expect_all(range(first, last + 1) if ids is None else ids)
-        if self.in_flight and last >= self.in_flight[0].first:
+        numbered = [pending for pending in self.in_flight if pending.last >= 0]
+        if numbered and last >= numbered[0].first:
             # Batched differently than before, and partly in flight: the receipt must wait until the
             # last part is stored.
-            return next(pending for pending in self.in_flight if last <= pending.last)
+            return next(pending for pending in numbered if last <= pending.last)
         return StoredBatch(first, last, 0, -1)
 
     def _expect_all(self, ids: Iterable[int]) -> None:
@@ -125,7 +127,7 @@ class Source:
         ranges = sorted(
             [
                 *((one.first_sequence_id, one.last_sequence_id) for one in self.confirmed),
-                *((one.first, one.last) for one in self.in_flight),
+                *((one.first, one.last) for one in self.in_flight if one.last >= 0),
             ]
         )
         at = 0
@@ -148,6 +150,13 @@ class Source:
         self.last_pushed = last
         pending = BatchInFlight(first, last, count)
         self.in_flight.append(pending)
+        return pending
+
+    def push_batch(self, header: EntryHeader) -> BatchInFlight:
+        """Record that this batch is being written, with its sequence ids if they count."""
+        if header.deduplicated:
+            return self.push(header.first_sequence_id, header.last_sequence_id, header.count)
+        self.in_flight.append(pending := BatchInFlight(-1, -1))
         return pending
 
     def overlapping(self, first: int, last: int) -> list[StoredBatch]:
@@ -258,8 +267,9 @@ class Deduplication:
     def stored(self, source: Source, batch: BatchInFlight, ledger_id: int, entry_id: int) -> None:
         """Record that a producer's oldest batch in flight is now stored."""
         assert source.in_flight.popleft() is batch, "batches were stored out of order"
-        source.store(batch.first, batch.last, ledger_id, entry_id, self._keep, batch.count)
-        self._dirty[source.name] = source
+        if batch.last >= 0:
+            source.store(batch.first, batch.last, ledger_id, entry_id, self._keep, batch.count)
+            self._dirty[source.name] = source
 
     def replay(
         self, name: str, first: int, last: int, ledger_id: int, entry_id: int, count: int = 0

@@ -435,6 +435,7 @@ class Subscription:
                 self._limits.frame_bytes,
             )
             session.host, session.whole_topic = request.host, request.whole_topic
+            session.entry_formats = request.entry_formats
             self.absences.admit(session, request, self._log.epoch)
             self.epoch_order.refresh()
             self.read_epoch(request.layout_epoch)

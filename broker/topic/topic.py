@@ -136,7 +136,9 @@ class Topic:
             self.state.replication,
         )
         self.replication = TopicReplication(Replica(self, self.state, context.site))
-        self.publishing = Publishing(self, log, self.state, self.schedule, limits, clock, counters)
+        self.publishing = Publishing(
+            self, log, self.state, self.schedule, limits, clock, counters, context.level
+        )
         self.forward_queues = TopicQueues(self, log, context.forwarding)
         self.dead_letters = TopicDeadLetters(self, self.forward_queues)
         self.layout = PartitionLayout(self, limits, clock)

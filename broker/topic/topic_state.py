@@ -110,7 +110,7 @@ class TopicState:
                 header = parse_header(batch)
                 after = entry.position
                 self.replication.entry_replayed(after.ledger_id, prefix, header.count, batch)
-                if prefix.mark is None and prefix.origin is None:
+                if prefix.mark is None and prefix.origin is None and header.deduplicated:
                     self.sources.replay(
                         header.producer_name,
                         header.first_sequence_id,

@@ -103,6 +103,11 @@ class Message(Generic[Value]):
         return self.entry.view.payload(self.index)
 
     @property
+    def is_null(self) -> bool:
+        """Whether the message has no value, as a tombstone. `data` is then empty."""
+        return self.entry.view.is_null(self.index)
+
+    @property
     def value(self) -> Value:
         """The payload as decoded by the consumer's `schema`, or its bytes if there is none.
 
@@ -122,6 +127,11 @@ class Message(Generic[Value]):
     def partition_key(self) -> str | None:
         """The key that selects the partition, or None."""
         return self.entry.view.partition_key(self.index)
+
+    @property
+    def key_bytes(self) -> bytes | None:
+        """The partition key as bytes. `partition_key` has a binary key in base64."""
+        return self.entry.view.partition_key_bytes(self.index)
 
     @property
     def ordering_key(self) -> str | None:

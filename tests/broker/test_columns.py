@@ -15,9 +15,11 @@ from broker.schedule.interface import ScheduleResult
 from broker.selector import parse_filter
 from magnetar.cluster_names import CLUSTERS_PROPERTY
 from magnetar.entry import (
+    Attribute,
     Columns,
     EntryView,
     Flag,
+    Formats,
     Provenance,
     encode_batch,
     encode_provenance,
@@ -25,6 +27,7 @@ from magnetar.entry import (
     parse_provenance,
     select,
 )
+from magnetar.entry.headers import encode_headers
 from magnetar.entry.layout import COLUMNS, Column
 from magnetar.receiving.picked_view import PickedView
 from magnetar.runtime.clock import SystemClock
@@ -50,15 +53,24 @@ SAMPLES: dict[str, list[Any]] = {
     "tags": ["red", "green"],
     "provenance": [encode_provenance(Provenance("first", number, 5)) for number in (40, 41)],
     "properties": [{CLUSTERS_PROPERTY: "east"}, {"size": "9"}],
+    "attributes": [Attribute.BINARY_PARTITION_KEY, Attribute.BINARY_ORDERING_KEY],
+    "priorities": [1, 2],
+    "schema_versions": [4, 5],
+    "transactions": [6, 7],
+    "headers": [encode_headers([(b"h", value)]) for value in (None, b"\xff")],
+    "envelopes": [b"\x03first", b"\x03second"],
 }
 
 ALREADY_DUE = {"deliver_at_ms": "only messages that are due are in the log"}
 RENUMBERED = {"sequence_ids": "the broker numbers its batch; the provenance has the producer's id"}
 NO_EXPIRY = {"expires_after_ms": "a dead letter must not expire before it is examined"}
+NOT_STORED = {"transactions": "brokers refuse a batch that has the column"}
 
 
-def batch(*, delayed: bool = False) -> bytes:
+def batch(*, delayed: bool = False, transactions: bool = False) -> bytes:
     columns = Columns(**SAMPLES)
+    if not transactions:
+        columns.transactions = None
     if not delayed:
         columns.deliver_at_ms = None
     return encode_batch("p", 3, PAYLOADS, publish_time_ms=1, columns=columns)
@@ -79,7 +91,9 @@ async def selected() -> Message:
 async def filtered() -> Message:
     async with world() as made:
         node = await made.broker()
-        subscriber = await Subscriber.open(node, filter=parse_filter("green", ""))
+        subscriber = await Subscriber.open(
+            node, filter=parse_filter("green", ""), entry_formats=Formats.ALL
+        )
         await publish(node)
         await subscriber.receive(1)
         [delivery] = subscriber.deliveries
@@ -177,9 +191,10 @@ def survived(column: Column, view: EntryView, index: int) -> bool:
 
 def test_the_table_has_every_column_of_the_format() -> None:
     flags = {value for name, value in vars(Flag).items() if name.isupper()}
+    others = {Flag.LENGTHS, Flag.DERIVED, Flag.FOREIGN, Flag.NO_DEDUPLICATION}
     names = sorted(column.name for column in COLUMNS)
 
-    assert sorted(column.flag for column in COLUMNS) == sorted(flags - {Flag.LENGTHS, Flag.DERIVED})
+    assert sorted(column.flag for column in COLUMNS) == sorted(flags - others)
     assert sorted(field.name for field in fields(Columns)) == names
     assert sorted(SAMPLES) == names
 
@@ -189,7 +204,10 @@ def test_a_column_is_decoded_as_it_was_encoded(column: Column) -> None:
     first, second = SAMPLES[column.name]
 
     assert len({repr(first), repr(second), repr(column.default)}) == 3
-    assert EntryView(batch(delayed=True)).values(column, [0, 1]) == [first, second]
+    assert EntryView(batch(delayed=True, transactions=True)).values(column, [0, 1]) == [
+        first,
+        second,
+    ]
 
 
 @pytest.mark.parametrize("copy", DROPPED)
@@ -201,5 +219,5 @@ async def test_a_copy_lacks_only_the_columns_that_are_dropped_on_purpose(
     assert view.header.flags & Flag.DERIVED
     assert view.payload(index) == PAYLOADS[1]
     assert {column.name for column in COLUMNS if not survived(column, view, index)} == set(
-        DROPPED[copy]
+        DROPPED[copy] | NOT_STORED
     )

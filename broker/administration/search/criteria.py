@@ -40,9 +40,10 @@ class Criteria:
         rules out most batches without decoding them.
         """
         key, contains = self._query.key, self._query.contains
-        if self._key_bytes not in encoded:
-            return ()
-        if view.header.codec is Codec.NONE and contains not in encoded:
+        if not view.converted and (
+            self._key_bytes not in encoded
+            or (view.header.codec is Codec.NONE and contains not in encoded)
+        ):
             return ()
         found: Sequence[int] = indexes
         if key is not None:

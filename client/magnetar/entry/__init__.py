@@ -11,6 +11,9 @@ Modules, in reading order:
 - `encode`: encodes a batch
 - `header`: parses the header and validates a batch
 - `view`: reads the messages of a batch
+- `headers`: ordered binary headers and binary keys
+- `foreign`, `pulsar`: read the batches of other protocols
+- `convert`: encodes a batch again for a reader of an older format
 - `compression`: compresses and decompresses payloads
 - `prefix`: the metadata that the broker stores before each batch
 - `select`: builds a batch from some messages of another
@@ -19,15 +22,20 @@ Modules, in reading order:
 - `retime`: replaces the delivery times of a batch
 """
 
-from magnetar.entry.encode import Columns, encode_batch
+from magnetar.entry.convert import convert, formats_needed
+from magnetar.entry.encode import Columns, encode_batch, encode_foreign
 from magnetar.entry.gather import gather
 from magnetar.entry.header import EntryHeader, check, parse_header
 from magnetar.entry.layout import (
     FORMAT_VERSION,
     MAX_MESSAGES_A_BATCH,
     MAX_UNCOMPRESSED_BYTES,
+    NO_SCHEMA_VERSION,
+    Attribute,
     Codec,
     Flag,
+    Formats,
+    WireProtocol,
 )
 from magnetar.entry.prefix import (
     Origin,
@@ -46,21 +54,28 @@ __all__ = [
     "FORMAT_VERSION",
     "MAX_MESSAGES_A_BATCH",
     "MAX_UNCOMPRESSED_BYTES",
+    "NO_SCHEMA_VERSION",
+    "Attribute",
     "Codec",
     "Columns",
     "EntryHeader",
     "EntryView",
     "Flag",
+    "Formats",
     "Origin",
     "Prefix",
     "Provenance",
     "ScheduleMark",
     "SchedulePlace",
+    "WireProtocol",
     "batch_flags",
     "check",
+    "convert",
     "encode_batch",
+    "encode_foreign",
     "encode_prefix",
     "encode_provenance",
+    "formats_needed",
     "gather",
     "indexes_of",
     "parse_header",

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import zlib
+from collections.abc import Callable
 from typing import Any
 
 from magnetar.entry.layout import MAX_UNCOMPRESSED_BYTES, Codec
@@ -10,6 +12,9 @@ from magnetar.errors import InvalidFrame, NotSupported
 ZSTD_LEVEL = 3
 LZ4_MAX_RATIO = 256
 """The most output bytes that LZ4 can produce from one input byte."""
+
+Decompress = Callable[[memoryview, int], bytes]
+"""Decompresses the bytes, allocating little more than the given size. Raises InvalidFrame."""
 
 
 def _library(name: str) -> Any:
@@ -40,12 +45,18 @@ def decompress(stored: memoryview, codec: Codec, uncompressed_bytes: int) -> byt
     """
     if codec is Codec.NONE:
         return bytes(stored)
+    method = lz4_block if codec is Codec.LZ4 else zstd_frame
+    return decompress_exactly(method, stored, uncompressed_bytes)
+
+
+def decompress_exactly(method: Decompress, stored: memoryview, uncompressed_bytes: int) -> bytes:
+    """Decompress with this method. Raises InvalidFrame unless the result has exactly this size."""
     if uncompressed_bytes > MAX_UNCOMPRESSED_BYTES:
         raise InvalidFrame(
             f"payload section too large: {uncompressed_bytes} bytes, the limit is"
             f" {MAX_UNCOMPRESSED_BYTES}"
         )
-    content = (_lz4 if codec is Codec.LZ4 else _zstd)(stored, uncompressed_bytes)
+    content = method(stored, uncompressed_bytes)
     if len(content) != uncompressed_bytes:
         raise InvalidFrame(
             f"invalid payload section: expected {uncompressed_bytes} bytes after decompression, got"
@@ -54,8 +65,10 @@ def decompress(stored: memoryview, codec: Codec, uncompressed_bytes: int) -> byt
     return content
 
 
-def _lz4(stored: memoryview, uncompressed_bytes: int) -> bytes:
+def lz4_block(stored: memoryview, uncompressed_bytes: int) -> bytes:
     block = _library("lz4.block")
+    if not uncompressed_bytes:  # the library would look for a size in the data
+        return b""
     if uncompressed_bytes > (len(stored) + 1) * LZ4_MAX_RATIO:
         raise InvalidFrame(
             "invalid payload section: the batch header claims an uncompressed size that so little"
@@ -67,11 +80,14 @@ def _lz4(stored: memoryview, uncompressed_bytes: int) -> bytes:
         raise InvalidFrame(f"cannot decompress the payload section: {error}") from error
 
 
-def _zstd(stored: memoryview, uncompressed_bytes: int) -> bytes:
+def zstd_frame(stored: memoryview, uncompressed_bytes: int) -> bytes:
+    if not stored:  # Go's library writes no frame for empty input
+        return b""
     zstandard = _library("zstandard")
     try:
         # The library prefers the frame's size to `max_output_size`, so check that size first.
-        if zstandard.get_frame_parameters(stored).content_size != uncompressed_bytes:
+        stated_bytes = zstandard.get_frame_parameters(stored).content_size
+        if stated_bytes not in (uncompressed_bytes, zstandard.CONTENTSIZE_UNKNOWN):
             raise InvalidFrame(
                 "invalid payload section: the zstd frame and the batch header state different"
                 " uncompressed sizes"
@@ -79,4 +95,24 @@ def _zstd(stored: memoryview, uncompressed_bytes: int) -> bytes:
         decompressor = zstandard.ZstdDecompressor(max_window_size=MAX_UNCOMPRESSED_BYTES)
         return bytes(decompressor.decompress(stored, max_output_size=uncompressed_bytes))
     except (zstandard.ZstdError, ValueError, MemoryError) as error:
+        raise InvalidFrame(f"cannot decompress the payload section: {error}") from error
+
+
+def zlib_stream(stored: memoryview, uncompressed_bytes: int) -> bytes:
+    try:
+        return zlib.decompressobj().decompress(stored, uncompressed_bytes + 1)
+    except zlib.error as error:
+        raise InvalidFrame(f"cannot decompress the payload section: {error}") from error
+
+
+def snappy_block(stored: memoryview, uncompressed_bytes: int) -> bytes:
+    cramjam = _library("cramjam")
+    try:
+        if cramjam.snappy.decompress_raw_len(stored) != uncompressed_bytes:
+            raise InvalidFrame(
+                "invalid payload section: the Snappy block and the batch header state different"
+                " uncompressed sizes"
+            )
+        return bytes(cramjam.snappy.decompress_raw(stored))
+    except cramjam.DecompressionError as error:
         raise InvalidFrame(f"cannot decompress the payload section: {error}") from error

@@ -11,7 +11,9 @@ from crc32c import crc32c
 
 from magnetar.entry.compression import compress
 from magnetar.entry.layout import (
+    BYTES,
     CRC_BYTES,
+    EXTENDED_VERSION,
     FORMAT_VERSION,
     HEADER,
     I64,
@@ -21,9 +23,11 @@ from magnetar.entry.layout import (
     NO_TEXT,
     PAIRS,
     TEXT,
+    U8,
     U32,
     Codec,
     Flag,
+    WireProtocol,
     column_bytes,
     columns_except,
 )
@@ -48,6 +52,14 @@ class Columns:
     properties: Properties | None = None
     checksums: Sequence[int] | None = None
     """The CRC32C of each payload. If None, `encode_batch` computes them."""
+    attributes: Sequence[int] | None = None
+    """`Attribute` bits. This and the following columns make the batch one of version 2."""
+    priorities: Sequence[int] | None = None
+    schema_versions: Sequence[int] | None = None
+    transactions: Sequence[int] | None = None
+    headers: Sequence[bytes | None] | None = None
+    """Each message's headers, from `encode_headers`."""
+    envelopes: Sequence[bytes | None] | None = None
 
 
 def _text_column(texts: Texts) -> bytes:
@@ -55,9 +67,12 @@ def _text_column(texts: Texts) -> bytes:
         present = cast("Sequence[str]", texts)
         if (joined := "".join(present)).isascii():
             return column_bytes(array("I", map(len, present))) + joined.encode()
-    encoded = [None if text is None else text.encode() for text in texts]
-    lengths = array("I", [NO_TEXT if text is None else len(text) for text in encoded])
-    return column_bytes(lengths) + b"".join([text for text in encoded if text is not None])
+    return _bytes_column([None if text is None else text.encode() for text in texts])
+
+
+def _bytes_column(values: Sequence[bytes | None]) -> bytes:
+    lengths = array("I", [NO_TEXT if value is None else len(value) for value in values])
+    return column_bytes(lengths) + b"".join([value for value in values if value is not None])
 
 
 def _properties_block(properties: Mapping[str, str] | None) -> bytes:
@@ -79,9 +94,11 @@ def _properties_section(properties: Properties) -> bytes:
 
 
 _ENCODERS: dict[str, Callable[[Any], bytes]] = {
+    U8: bytes,
     U32: lambda numbers: column_bytes(array(U32, numbers)),
     I64: lambda numbers: column_bytes(array(I64, numbers)),
     TEXT: _text_column,
+    BYTES: _bytes_column,
     PAIRS: _properties_section,
 }
 _OPTIONAL_COLUMNS = tuple(
@@ -99,6 +116,7 @@ def encode_batch(
     codec: Codec = Codec.NONE,
     columns: Columns = _NO_COLUMNS,
     derived: bool = False,
+    deduplicated: bool = True,
 ) -> bytes:
     """Encode messages as one batch, which is an entry without the broker's prefix.
 
@@ -136,6 +154,8 @@ def encode_batch(
             properties = parts[-1]
     if derived:
         flags |= Flag.DERIVED
+    if not deduplicated:
+        flags |= Flag.NO_DEDUPLICATION
     stored = size
     if codec and len(compressed := compress(b"".join(payloads), codec)) < size:
         stored = len(compressed)
@@ -143,23 +163,43 @@ def encode_batch(
     else:
         codec = Codec.NONE
         parts += payloads
-    name = producer_name.encode()
-    parts[0] = (
-        HEADER.pack(
-            0,
-            FORMAT_VERSION,
-            codec,
-            flags,
-            first_sequence_id,
-            last_sequence_id,
-            count,
-            publish_time_ms,
-            size,
-            stored,
-            len(properties),
-            len(name),
-        )[CRC_BYTES:]
-        + name
-    )
+    numbers = (first_sequence_id, last_sequence_id, count, publish_time_ms)
+    return _join(parts, producer_name, codec, flags, numbers, (size, stored, len(properties)))
+
+
+def encode_foreign(
+    protocol: WireProtocol,
+    batch: bytes | memoryview,
+    producer_name: str,
+    sequence_ids: tuple[int, int] | None,
+    *,
+    count: int,
+    publish_time_ms: int,
+    uncompressed_bytes: int,
+) -> bytes:
+    """Put a header before a batch of another protocol, whose bytes stay unchanged.
+
+    `sequence_ids` is the range by which the broker finds duplicates, or None to store it anyway.
+    """
+    flags = Flag.FOREIGN | (Flag.NO_DEDUPLICATION if sequence_ids is None else 0)
+    numbers = (*(sequence_ids or (0, 0)), count, publish_time_ms)
+    sizes = (uncompressed_bytes, len(batch) + 1, 0)
+    return _join([b"", bytes([protocol]), batch], producer_name, Codec.NONE, flags, numbers, sizes)
+
+
+def _join(
+    parts: list[Any],
+    producer_name: str,
+    codec: Codec,
+    flags: int,
+    numbers: tuple[int, int, int, int],
+    sizes: tuple[int, int, int],
+) -> bytes:
+    """Replace `parts[0]` with the header, and return the batch with its checksum."""
+    name, version, upper = producer_name.encode(), FORMAT_VERSION, b""
+    if flags > 0xFFFF:
+        version, upper = EXTENDED_VERSION, (flags >> 16).to_bytes(2, "little")
+    header = HEADER.pack(0, version, codec, flags & 0xFFFF, *numbers, *sizes, len(name))
+    parts[0] = header[CRC_BYTES:] + name + upper
     body = b"".join(parts)
     return crc32c(body).to_bytes(CRC_BYTES, "little") + body

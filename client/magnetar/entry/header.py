@@ -10,8 +10,10 @@ from operator import lt
 from crc32c import crc32c
 
 from magnetar.entry.layout import (
+    BYTES_COLUMNS,
     CODECS,
     CRC_BYTES,
+    EXTENDED_VERSION,
     FORMAT_VERSION,
     HEADER,
     ITEM_BYTES,
@@ -28,6 +30,9 @@ from magnetar.entry.layout import (
 from magnetar.errors import InvalidFrame
 
 Buffer = bytes | bytearray | memoryview
+
+_FOREIGN_FLAGS = Flag.FOREIGN | Flag.NO_DEDUPLICATION
+_SIZED_COLUMNS = TEXT_COLUMNS + BYTES_COLUMNS
 
 
 @dataclass(slots=True, unsafe_hash=True)  # not frozen, which would slow down every batch
@@ -57,6 +62,11 @@ class EntryHeader:
         """Whether the batch has per-message times to live."""
         return bool(self.flags & Flag.EXPIRES)
 
+    @property
+    def deduplicated(self) -> bool:
+        """Whether the broker checks and remembers the batch's sequence ids."""
+        return not self.flags & Flag.NO_DEDUPLICATION
+
 
 def parse_header(buffer: Buffer) -> EntryHeader:
     """Parse the header in constant time, without verifying the checksum.
@@ -81,29 +91,42 @@ def parse_header(buffer: Buffer) -> EntryHeader:
         properties,
         name_bytes,
     ) = HEADER.unpack_from(buffer)
+    name_end = columns_start = HEADER.size + name_bytes
     if version != FORMAT_VERSION:
-        raise InvalidFrame(f"unsupported entry format version {version}; upgrade the reader")
+        if version != EXTENDED_VERSION:
+            raise InvalidFrame(f"unsupported entry format version {version}; upgrade the reader")
+        columns_start += 2
+        flags |= int.from_bytes(buffer[name_end:columns_start], "little") << 16
+        if flags <= 0xFFFF:
+            raise InvalidFrame("invalid batch header: version 2 needs one of the upper flags")
     if codec >= len(CODECS) or flags & ~KNOWN_FLAGS:
         raise InvalidFrame(f"invalid batch header: unknown codec {codec} or flags {flags:#x}")
     if not 1 <= count <= MAX_MESSAGES_A_BATCH:
         raise InvalidFrame(
             f"invalid batch size: expected 1 to {MAX_MESSAGES_A_BATCH} messages, got {count}"
         )
-    if uncompressed > MAX_UNCOMPRESSED_BYTES or (codec == 0 and uncompressed != stored):
+    if uncompressed > MAX_UNCOMPRESSED_BYTES or (
+        codec == 0 and uncompressed != stored and not flags & Flag.FOREIGN
+    ):
         raise InvalidFrame(
             f"invalid payload size: {uncompressed} bytes uncompressed, {stored} bytes stored; the"
             f" limit is {MAX_UNCOMPRESSED_BYTES} bytes, and both sizes must be equal without"
             " compression"
         )
-    columns_start = HEADER.size + name_bytes
     columns_bytes = len(buffer) - columns_start - properties - stored
     if columns_bytes < 0:
         raise InvalidFrame(
             "invalid batch: the section sizes in the header exceed the size of the batch"
         )
-    _check_numbers(first, last, count, flags, properties, uncompressed)
+    if not flags & Flag.FOREIGN:
+        _check_numbers(first, last, count, flags, properties, uncompressed)
+    elif flags & ~_FOREIGN_FLAGS or codec or properties or not (0 <= first <= last and stored):
+        raise InvalidFrame(
+            "invalid foreign batch: it needs a payload section and ascending sequence ids, and can"
+            " have neither columns nor a codec"
+        )
     try:
-        name = str(buffer[HEADER.size : columns_start], "utf-8")
+        name = str(buffer[HEADER.size : name_end], "utf-8")
     except UnicodeDecodeError as error:
         raise InvalidFrame("the producer name is not valid UTF-8") from error
     return EntryHeader(
@@ -187,7 +210,7 @@ def check_columns(view: memoryview, header: EntryHeader) -> dict[int, int]:
             at += count * ITEM_BYTES[typecode]
     if at > end:
         raise InvalidFrame("invalid batch: the columns extend beyond the column section")
-    for flag in TEXT_COLUMNS:
+    for flag in _SIZED_COLUMNS:
         if flags & flag:
             starts[flag] = at
             at += count * 4 + text_bytes(read_column(columns, at, "I", count))
@@ -219,7 +242,12 @@ def check_columns(view: memoryview, header: EntryHeader) -> dict[int, int]:
 
 
 def max_payload_bytes(buffer: Buffer, header: EntryHeader) -> int:
-    """Return the uncompressed size of the largest payload. Raises InvalidFrame."""
+    """Return the uncompressed size of the largest payload. Raises InvalidFrame.
+
+    The messages of a foreign batch count as stored, as they do in their own protocol.
+    """
+    if header.flags & Flag.FOREIGN:
+        return header.stored_bytes
     if not header.flags & Flag.LENGTHS:
         return header.uncompressed_bytes // header.count
     return max(read_column(memoryview(buffer), header.columns_start, "I", header.count))

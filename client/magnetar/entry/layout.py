@@ -1,7 +1,7 @@
-"""The format of a batch (the client part of an entry), version 1. All numbers are little-endian.
+"""The format of a batch (the client part of an entry). All numbers are little-endian.
 
     u32 crc32c      over everything after it
-    u8  version     1
+    u8  version     1, or 2 if the batch has one of the upper 16 flags
     u8  codec       of the payload section
     u16 flags       which columns are present, and whether the batch is derived
     i64 first sequence id, i64 last sequence id
@@ -10,15 +10,19 @@
     u32 payload bytes before compression, u32 payload bytes as stored
     u32 bytes of the properties section
     u16 bytes of the producer name, then the name
+    u16 upper flags, only in version 2
     the payload lengths, then the numeric and text columns in the order of `COLUMNS`,
         each with one value per message
     properties section (its own sizes array, then blocks), never compressed
     payload section
 
-A numeric column is `count` numbers. A text column is `count` u32 lengths (`NO_TEXT` for a missing
-value), then the UTF-8 bytes. An absent column means the default: payloads of equal size,
+A numeric column is `count` numbers. A text or bytes column is `count` u32 lengths (`NO_TEXT` for a
+missing value), then the bytes. An absent column means the default: payloads of equal size,
 consecutive sequence ids, no keys, no times. A message's properties block is the number of pairs as
 a u16, then a u32 length and UTF-8 bytes for each key and each value.
+
+A foreign batch has no columns. Its payload section is one byte for its `WireProtocol`, and then the
+batch as that protocol's producer sent it.
 """
 
 from __future__ import annotations
@@ -32,6 +36,7 @@ from typing import Final, NamedTuple
 from magnetar.errors import InvalidFrame
 
 FORMAT_VERSION: Final = 1
+EXTENDED_VERSION: Final = 2
 HEADER: Final = struct.Struct("<IBBHqqIqIIIH")
 CRC_BYTES: Final = 4
 NO_TEXT: Final = 0xFFFFFFFF
@@ -51,6 +56,39 @@ class Codec(IntEnum):
     NONE = 0
     LZ4 = 1
     ZSTD = 2
+
+
+class WireProtocol(IntEnum):
+    """The protocol of a foreign batch or of an envelope."""
+
+    PULSAR = 1
+    KAFKA = 2
+    AMQP = 3
+    MQTT = 4
+    ROCKETMQ = 5
+
+
+class Formats:
+    """The bits by which a client or peer says what it can read besides version 1.
+
+    Bit n, for n from 1, stands for the foreign batches of `WireProtocol` n.
+    """
+
+    EXTENDED: Final = 1
+    PULSAR: Final = 1 << WireProtocol.PULSAR
+    ALL: Final = EXTENDED | PULSAR
+
+
+class Attribute:
+    """The bits of a message's value in the column `attributes`. Readers ignore unknown bits."""
+
+    NULL_VALUE: Final = 1
+    """The message has no value, which differs from an empty one. Its payload is empty."""
+    BINARY_PARTITION_KEY: Final = 2
+    """The partition key is bytes, and its column has them in base64."""
+    BINARY_ORDERING_KEY: Final = 4
+    OPAQUE: Final = 8
+    """The payload is encrypted or is a chunk, so it can be read only with the envelope."""
 
 
 class Flag:
@@ -81,13 +119,28 @@ class Flag:
     """The column with each message's original producer. It is used when a broker copies
     messages.
     """
+    ATTRIBUTES: Final = 1 << 16
+    PRIORITIES: Final = 1 << 17
+    SCHEMA_VERSIONS: Final = 1 << 18
+    TRANSACTIONS: Final = 1 << 19
+    HEADERS: Final = 1 << 20
+    """The column of ordered binary headers, for messages whose properties cannot express them."""
+    ENVELOPES: Final = 1 << 21
+    """The column with each message's `WireProtocol` byte, and fields only that protocol has."""
+    FOREIGN: Final = 1 << 22
+    NO_DEDUPLICATION: Final = 1 << 23
+    """The broker neither checks nor remembers the batch's sequence ids."""
 
 
+NO_SCHEMA_VERSION: Final = -1
+
+U8: Final = "B"
 U32: Final = "I"
 I64: Final = "q"
 TEXT: Final = "text"
+BYTES: Final = "bytes"
 PAIRS: Final = "pairs"
-ITEM_BYTES: Final = {U32: 4, I64: 8}
+ITEM_BYTES: Final = {U8: 1, U32: 4, I64: 8}
 
 
 class Column(NamedTuple):
@@ -97,7 +150,7 @@ class Column(NamedTuple):
     """The field of `Columns` that holds the values."""
     flag: int
     kind: str
-    """The type of the values: U32 or I64 (which are `array` typecodes), TEXT or PAIRS."""
+    """The type of the values: U8, U32 or I64 (`array` typecodes), TEXT, BYTES or PAIRS."""
     default: int | None = None
     """The value of each message in a batch that lacks the column."""
 
@@ -108,10 +161,16 @@ COLUMNS: Final = (
     Column("event_times_ms", Flag.EVENT_TIMES, I64, 0),
     Column("deliver_at_ms", Flag.DELIVER_AT, I64, 0),
     Column("expires_after_ms", Flag.EXPIRES, I64, 0),
+    Column("attributes", Flag.ATTRIBUTES, U8, 0),
+    Column("priorities", Flag.PRIORITIES, U8, 0),
+    Column("schema_versions", Flag.SCHEMA_VERSIONS, I64, NO_SCHEMA_VERSION),
+    Column("transactions", Flag.TRANSACTIONS, I64, 0),
     Column("partition_keys", Flag.PARTITION_KEYS, TEXT),
     Column("ordering_keys", Flag.ORDERING_KEYS, TEXT),
     Column("tags", Flag.TAGS, TEXT),
     Column("provenance", Flag.PROVENANCE, TEXT),
+    Column("headers", Flag.HEADERS, BYTES),
+    Column("envelopes", Flag.ENVELOPES, BYTES),
     Column("properties", Flag.PROPERTIES, PAIRS),
 )
 """All columns that follow the payload lengths, in stored order.
@@ -126,13 +185,20 @@ def columns_except(*flags: int) -> tuple[Column, ...]:
     return tuple(column for column in COLUMNS if column.flag not in flags)
 
 
-KNOWN_FLAGS: Final = Flag.LENGTHS | Flag.DERIVED | sum(column.flag for column in COLUMNS)
+KNOWN_FLAGS: Final = (
+    Flag.LENGTHS
+    | Flag.DERIVED
+    | Flag.FOREIGN
+    | Flag.NO_DEDUPLICATION
+    | sum(column.flag for column in COLUMNS)
+)
 CODECS: Final = tuple(Codec)
 NUMERIC_COLUMNS: Final = (
     (Flag.LENGTHS, U32),
     *((column.flag, column.kind) for column in COLUMNS if column.kind in ITEM_BYTES),
 )
 TEXT_COLUMNS: Final = tuple(column.flag for column in COLUMNS if column.kind == TEXT)
+BYTES_COLUMNS: Final = tuple(column.flag for column in COLUMNS if column.kind == BYTES)
 
 if array("I").itemsize != 4 or array("q").itemsize != 8:  # pragma: no cover
     raise ImportError(

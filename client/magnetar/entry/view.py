@@ -2,23 +2,32 @@
 
 from __future__ import annotations
 
+from base64 import b64decode
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from itertools import accumulate, pairwise
 from typing import Any
 
 from crc32c import crc32c
 
 from magnetar.entry.compression import decompress
+from magnetar.entry.foreign import columns_of_foreign
 from magnetar.entry.header import Buffer, EntryHeader, check, check_columns, parse_header
+from magnetar.entry.headers import Header, parse_headers
 from magnetar.entry.layout import (
+    BYTES,
+    BYTES_COLUMNS,
+    NO_SCHEMA_VERSION,
     NO_TEXT,
     NUMERIC_COLUMNS,
     PAIRS,
     TEXT,
     TEXT_COLUMNS,
+    Attribute,
     Codec,
     Column,
     Flag,
+    WireProtocol,
     read_column,
 )
 from magnetar.entry.provenance import Provenance, parse_provenance
@@ -34,6 +43,8 @@ class EntryView:
     The constructor verifies the batch's checksum and column sizes. Each payload's own checksum is
     verified too if the batch is compressed or was rebuilt from other batches. Every method raises
     InvalidFrame for malformed data.
+
+    A foreign batch is converted to columns first, and `header` describes the result.
     """
 
     picked = False
@@ -41,13 +52,28 @@ class EntryView:
     batch indexes.
     """
 
-    __slots__ = ("_buffer", "_columns", "_offsets", "_payload", "_size", "_starts", "header")
+    __slots__ = (
+        "_buffer",
+        "_columns",
+        "_offsets",
+        "_payload",
+        "_size",
+        "_starts",
+        "converted",
+        "header",
+    )
 
     def __init__(self, buffer: Buffer, *, verify: bool = True) -> None:
         self._buffer = memoryview(buffer)
         self.header: EntryHeader = check(self._buffer) if verify else parse_header(self._buffer)
+        self.converted = False
+        """Whether the view reads a conversion of the given batch."""
+        if self.header.flags & Flag.FOREIGN:
+            with suppress(InvalidFrame):  # raised again when a payload is read
+                self._buffer = memoryview(columns_of_foreign(self._buffer, self.header))
+                self.header, self.converted = parse_header(self._buffer), True
         self._starts: dict[int, int] | None = None
-        self._columns: dict[int, Sequence[int] | Sequence[str | None]] = {}
+        self._columns: dict[int, Sequence[Any]] = {}
         self._payload: bytes | None = None
         self._offsets: list[int] | None = None
         self._size = self.header.uncompressed_bytes // self.header.count
@@ -83,6 +109,8 @@ class EntryView:
         for flag in _PRODUCER_TEXTS:
             if flags & flag:
                 size += len((self._text(flag, index) or "").encode())
+        if flags > 0xFFFF:
+            size += sum(len(self._bytes(flag, index) or b"") for flag in BYTES_COLUMNS)
         return size
 
     def _place(self, index: int) -> int:
@@ -158,6 +186,53 @@ class EntryView:
     def tag(self, index: int) -> str | None:
         return self._text(Flag.TAGS, index)
 
+    def attributes(self, index: int) -> int:
+        """Return a message's `Attribute` bits."""
+        return self._number_or_zero(Flag.ATTRIBUTES, index)
+
+    def is_null(self, index: int) -> bool:
+        return bool(self.attributes(index) & Attribute.NULL_VALUE)
+
+    def partition_key_bytes(self, index: int) -> bytes | None:
+        return self._key_bytes(Flag.PARTITION_KEYS, Attribute.BINARY_PARTITION_KEY, index)
+
+    def ordering_key_bytes(self, index: int) -> bytes | None:
+        return self._key_bytes(Flag.ORDERING_KEYS, Attribute.BINARY_ORDERING_KEY, index)
+
+    def _key_bytes(self, flag: int, binary: int, index: int) -> bytes | None:
+        if (text := self._text(flag, index)) is None:
+            return None
+        if self.attributes(index) & binary:
+            with suppress(ValueError):
+                return b64decode(text, validate=True)
+        return text.encode()
+
+    def schema_version(self, index: int) -> int:
+        """Return the version of the topic's schema that wrote a message, or NO_SCHEMA_VERSION."""
+        if not self.header.flags & Flag.SCHEMA_VERSIONS:
+            return NO_SCHEMA_VERSION
+        return self.numbers(Flag.SCHEMA_VERSIONS)[self._place(index)]
+
+    def headers(self, index: int) -> list[Header]:
+        """Return a message's headers in their order. By default, these are its properties."""
+        if (block := self._bytes(Flag.HEADERS, index)) is not None:
+            return parse_headers(block)
+        return [(name.encode(), value.encode()) for name, value in self.properties(index).items()]
+
+    def envelope(self, index: int, protocol: WireProtocol) -> bytes | None:
+        """Return a message's fields that only this protocol has, or None."""
+        found = self._bytes(Flag.ENVELOPES, index)
+        return found[1:] if found and found[0] == protocol else None
+
+    def batch_group(self, index: int) -> int | None:
+        """Return a value that all messages of a log entry must share, or None if it must be alone.
+
+        A Pulsar consumer gets one schema version and one envelope for a whole entry.
+        """
+        if self.header.flags <= 0xFFFF:
+            return NO_SCHEMA_VERSION
+        return None if self.attributes(index) & Attribute.OPAQUE else self.schema_version(index)
+
     def provenance(self, index: int) -> str | None:
         """Return a message's original producer in encoded form, or None if the message is not a
         copy.
@@ -195,9 +270,7 @@ class EntryView:
                     " section"
                 )
             self._columns[Flag.PROPERTIES] = ends
-        first, last = ends[index], ends[index + 1]
-        assert isinstance(first, int) and isinstance(last, int)
-        return start + first, start + last
+        return start + ends[index], start + ends[index + 1]
 
     def verify_messages(self) -> None:
         """Decode every message once, so that no later read can fail.
@@ -218,9 +291,14 @@ class EntryView:
             for text in self._read_texts(Flag.PROVENANCE):
                 if text is not None:
                     parse_provenance(text)
+        if self.header.flags & Flag.HEADERS:
+            for block in self._blobs(Flag.HEADERS):
+                parse_headers(block or b"")
 
     def _open_payload(self) -> bytes:
         header = self.header
+        if header.flags & Flag.FOREIGN:
+            columns_of_foreign(self._buffer, header)  # raises the constructor's error
         stored = self._buffer[len(self._buffer) - header.stored_bytes :]
         payload = decompress(stored, header.codec, header.uncompressed_bytes)
         if header.flags & Flag.LENGTHS:
@@ -254,15 +332,33 @@ class EntryView:
             return default
         if kind == PAIRS:
             return self.properties(index)
-        return (self.texts(flag) if kind == TEXT else self.numbers(flag))[self._place(index)]
+        return self._column(flag, kind)[self._place(index)]
 
     def values(self, column: Column, indexes: Sequence[int]) -> list[Any]:
         """Return the values of several messages in one column. The batch must have the column."""
         _, flag, kind, _ = column
         if kind == PAIRS:
             return [self.properties(index) for index in indexes]
-        values = self.texts(flag) if kind == TEXT else self.numbers(flag)
+        values = self._column(flag, kind)
         return [values[place] for place in (map(self._place, indexes) if self.picked else indexes)]
+
+    def _column(self, flag: int, kind: str) -> Sequence[Any]:
+        if kind == TEXT:
+            return self.texts(flag)
+        return self._blobs(flag) if kind == BYTES else self.numbers(flag)
+
+    def _bytes(self, flag: int, index: int) -> bytes | None:
+        return self._blobs(flag)[self._place(index)] if self.header.flags & flag else None
+
+    def _blobs(self, flag: int) -> Sequence[bytes | None]:
+        column = self._columns.get(flag)
+        if column is None:
+            at, column = self._start(flag) + self.count * 4, []
+            for length in read_column(self._buffer, self._start(flag), "I", self.count):
+                column.append(None if length == NO_TEXT else bytes(self._buffer[at : at + length]))
+                at += 0 if length == NO_TEXT else length
+            self._columns[flag] = column
+        return column
 
     def numbers(self, flag: int) -> Sequence[int]:
         """Return the numeric column with this flag. The batch must have it."""
@@ -270,7 +366,7 @@ class EntryView:
         if column is None:
             column = read_column(self._buffer, self._start(flag), _TYPECODES[flag], self.count)
             self._columns[flag] = column
-        return column  # type: ignore[return-value]
+        return column
 
     def _number_or_zero(self, flag: int, index: int) -> int:
         return self.numbers(flag)[index] if self.header.flags & flag else 0
@@ -283,7 +379,7 @@ class EntryView:
         column = self._columns.get(flag)
         if column is None:
             column = self._columns[flag] = self._read_texts(flag)
-        return column  # type: ignore[return-value]
+        return column
 
     def _read_texts(self, flag: int) -> list[str | None]:
         at = self._start(flag)

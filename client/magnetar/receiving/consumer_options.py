@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from magnetar.argument_range import check_range
 from magnetar.batch_receive_policy import BatchReceivePolicy
 from magnetar.dead_letter_policy import DeadLetterPolicy
+from magnetar.entry import Formats
 from magnetar.enums import ConsumerType, InitialPosition, check_choice
 from magnetar.errors import InvalidArgument
 from magnetar.interceptors import ConsumerInterceptor
@@ -131,6 +132,7 @@ class ConsumerOptions:
             type=_TYPES[self.consumer_type],
             initial_position=pb.EARLIEST if earliest else pb.LATEST,
             durable=True,
+            entry_formats=Formats.ALL,
             consumer_name=self.consumer_name,
             filter=self.filter,
             tags=self.tags,

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Generic
 
 from magnetar.concurrency.closable import Closable, in_own_loop
+from magnetar.entry import Formats
 from magnetar.enums import InitialPosition
 from magnetar.errors import EndOfTopic, MagnetarError, MessageNotFound, NotSupported
 from magnetar.links.connection import Connections
@@ -266,6 +267,7 @@ class Reader(ConsumerLink, Closable, Generic[Value]):
             durable=False, consumer_name=self._reader_name, filter=self._filter, tags=self._tags
         )
         opening.whole_topic = self._on_next_epoch is not None
+        opening.entry_formats = Formats.ALL
         opening.layout_epoch = self._layout_epoch
         read = self._queue.last_handed_out
         if read is not None:

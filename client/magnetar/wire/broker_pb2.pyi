@@ -818,6 +818,7 @@ class ProducerOpened(_message.Message):
     COUNTS_DELAYS_FIELD_NUMBER: _builtins.int
     FIRST_PARTITIONS_FIELD_NUMBER: _builtins.int
     TOPIC_CREATED_MS_FIELD_NUMBER: _builtins.int
+    ENTRY_FORMATS_FIELD_NUMBER: _builtins.int
     producer_name: _builtins.str
     producer_epoch: _builtins.int
     last_sequence_id: _builtins.int
@@ -838,6 +839,8 @@ class ProducerOpened(_message.Message):
     """
     topic_created_ms: _builtins.int
     """It changes if a partition is removed and added again."""
+    entry_formats: _builtins.int
+    """The batches that the cluster stores; see OpenConsumer."""
     def __init__(
         self,
         *,
@@ -851,10 +854,11 @@ class ProducerOpened(_message.Message):
         counts_delays: _builtins.bool = ...,
         first_partitions: _builtins.int = ...,
         topic_created_ms: _builtins.int = ...,
+        entry_formats: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["counts_delays", b"counts_delays", "first_partitions", b"first_partitions", "keep_alive_ms", b"keep_alive_ms", "last_sequence_id", b"last_sequence_id", "max_message_size_bytes", b"max_message_size_bytes", "producer_epoch", b"producer_epoch", "producer_name", b"producer_name", "topic", b"topic", "topic_created_ms", b"topic_created_ms", "topic_epoch", b"topic_epoch"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["counts_delays", b"counts_delays", "entry_formats", b"entry_formats", "first_partitions", b"first_partitions", "keep_alive_ms", b"keep_alive_ms", "last_sequence_id", b"last_sequence_id", "max_message_size_bytes", b"max_message_size_bytes", "producer_epoch", b"producer_epoch", "producer_name", b"producer_name", "topic", b"topic", "topic_created_ms", b"topic_created_ms", "topic_epoch", b"topic_epoch"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1083,6 +1087,7 @@ class OpenConsumer(_message.Message):
     SUBSCRIBED_MS_FIELD_NUMBER: _builtins.int
     REPLICATE_SUBSCRIPTION_FIELD_NUMBER: _builtins.int
     LAYOUT_EPOCH_FIELD_NUMBER: _builtins.int
+    ENTRY_FORMATS_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     subscription: _builtins.str
     """Empty for a reader, which has no stored cursor."""
@@ -1134,6 +1139,10 @@ class OpenConsumer(_message.Message):
     """Replicate acknowledgements to the topic's other clusters."""
     layout_epoch: _builtins.int
     """When a reader reconnects, its last ConsumeRequest.layout_epoch."""
+    entry_formats: _builtins.int
+    """The batches that the client reads besides version 1, as bits: 1 for version 2, and 2 for those
+    of Pulsar's producers. The broker converts all others.
+    """
     @_builtins.property
     def start(self) -> Global___Position:
         """For readers. Overrides initial_position."""
@@ -1170,10 +1179,11 @@ class OpenConsumer(_message.Message):
         subscribed_ms: _builtins.int = ...,
         replicate_subscription: _builtins.bool = ...,
         layout_epoch: _builtins.int = ...,
+        entry_formats: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["start", b"start"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer_name", b"consumer_name", "dead_letter_topic", b"dead_letter_topic", "durable", b"durable", "filter", b"filter", "hold_failed_keys", b"hold_failed_keys", "in_hand", b"in_hand", "initial_position", b"initial_position", "keep_alive_ms", b"keep_alive_ms", "layout_epoch", b"layout_epoch", "max_deliveries", b"max_deliveries", "must_exist", b"must_exist", "reconnecting", b"reconnecting", "relay", b"relay", "replicate_subscription", b"replicate_subscription", "return_token", b"return_token", "site_changed", b"site_changed", "start", b"start", "start_inclusive", b"start_inclusive", "subscribed_ms", b"subscribed_ms", "subscription", b"subscription", "tags", b"tags", "tells_beginnings", b"tells_beginnings", "topic", b"topic", "type", b"type", "whole_topic", b"whole_topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer_name", b"consumer_name", "dead_letter_topic", b"dead_letter_topic", "durable", b"durable", "entry_formats", b"entry_formats", "filter", b"filter", "hold_failed_keys", b"hold_failed_keys", "in_hand", b"in_hand", "initial_position", b"initial_position", "keep_alive_ms", b"keep_alive_ms", "layout_epoch", b"layout_epoch", "max_deliveries", b"max_deliveries", "must_exist", b"must_exist", "reconnecting", b"reconnecting", "relay", b"relay", "replicate_subscription", b"replicate_subscription", "return_token", b"return_token", "site_changed", b"site_changed", "start", b"start", "start_inclusive", b"start_inclusive", "subscribed_ms", b"subscribed_ms", "subscription", b"subscription", "tags", b"tags", "tells_beginnings", b"tells_beginnings", "topic", b"topic", "type", b"type", "whole_topic", b"whole_topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2332,12 +2342,15 @@ class ReplicateReply(_message.Message):
     TOPIC_CREATED_MS_FIELD_NUMBER: _builtins.int
     HOLDINGS_FIELD_NUMBER: _builtins.int
     IGNORES_SUBSCRIPTIONS_FIELD_NUMBER: _builtins.int
+    ENTRY_FORMATS_FIELD_NUMBER: _builtins.int
     confirmed_frames: _builtins.int
     """The number of durable frames, not counting the opening frame."""
     topic_created_ms: _builtins.int
     """Set in the first reply. It changes if the receiver has lost its copies."""
     ignores_subscriptions: _builtins.bool
     """Set in the first reply if the receiver's policy does not list the sender."""
+    entry_formats: _builtins.int
+    """Set in the first reply; see OpenConsumer.entry_formats."""
     @_builtins.property
     def error(self) -> Global___Error:
         """Ends the stream."""
@@ -2354,10 +2367,11 @@ class ReplicateReply(_message.Message):
         topic_created_ms: _builtins.int = ...,
         holdings: Global___Holdings | None = ...,
         ignores_subscriptions: _builtins.bool = ...,
+        entry_formats: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "holdings", b"holdings"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["confirmed_frames", b"confirmed_frames", "error", b"error", "holdings", b"holdings", "ignores_subscriptions", b"ignores_subscriptions", "topic_created_ms", b"topic_created_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["confirmed_frames", b"confirmed_frames", "entry_formats", b"entry_formats", "error", b"error", "holdings", b"holdings", "ignores_subscriptions", b"ignores_subscriptions", "topic_created_ms", b"topic_created_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,0 +1,23 @@
+"""Converts the batches of other protocols to columns."""
+
+from __future__ import annotations
+
+from magnetar.entry.header import Buffer, EntryHeader
+from magnetar.entry.layout import WireProtocol
+from magnetar.errors import InvalidFrame
+
+
+def foreign_part(buffer: Buffer, header: EntryHeader) -> tuple[int, memoryview]:
+    """Return the `WireProtocol` number of a foreign batch, and the bytes that its producer sent."""
+    section = memoryview(buffer)[len(buffer) - header.stored_bytes :]
+    return section[0], section[1:]
+
+
+def columns_of_foreign(buffer: Buffer, header: EntryHeader) -> bytes:
+    """Return an uncompressed batch with the messages of a foreign one. Raises InvalidFrame."""
+    protocol, batch = foreign_part(buffer, header)
+    if protocol != WireProtocol.PULSAR:
+        raise InvalidFrame(f"unsupported batch of protocol {protocol}; upgrade the reader")
+    from magnetar.entry import pulsar  # most programs never load its protobuf definitions
+
+    return pulsar.to_columns(*pulsar.split(batch), header.producer_name, header.count)

@@ -1,0 +1,116 @@
+"""Batches of version 2 work with every feature, and reach only those who can read them."""
+
+from __future__ import annotations
+
+import pytest
+
+from broker.selector import parse_filter
+from magnetar.entry import Attribute, EntryView, Formats, formats_needed, parse_prefix
+from magnetar.errors import NotSupported
+from magnetar.runtime.clock import SystemClock
+from metadata.levels import EXTENDED_ENTRIES
+from tests.broker.dead_lettering import DeadLetterSource, dead_letters
+from tests.broker.redriving import messages
+from tests.broker.replication.clusters import clusters
+from tests.broker.schedule.scheduled import HOUR_MS, pass_time, until_stored
+from tests.broker.world import TOPIC, Publisher, Subscriber, until, world
+from tests.client.entry.pulsar_batches import batch, foreign
+
+SENT = batch(
+    [
+        (b"red one", {"properties": [{"key": b"color", "value": b"red"}]}),
+        (b"", {"partition_key": b"\xff", "null_value": True}),
+    ],
+    compression=4,
+)
+
+
+async def published(publisher: Publisher, encoded: bytes):
+    expected = len(publisher.receipts) + 1
+    publisher.session.publish(encoded)
+    await until(lambda: len(publisher.receipts) == expected)
+    return publisher.receipts[-1]
+
+
+@pytest.mark.parametrize("formats", [0, Formats.EXTENDED, Formats.ALL])
+async def test_a_consumer_gets_the_best_format_that_it_reads(formats):
+    async with world() as made:
+        node = await made.broker()
+        subscriber = await Subscriber.open(node, entry_formats=formats)
+        filtered = await Subscriber.open(node, "f", filter=parse_filter("", "color = 'red'"))
+        await published(await Publisher.open(node, "p"), foreign(*SENT))
+
+        assert await subscriber.receive(2) == [b"red one", b""]
+        assert await filtered.receive(1) == [b"red one"]
+        assert formats_needed(parse_prefix(subscriber.deliveries[0].entry)[1]) == formats
+        assert formats_needed(parse_prefix(filtered.deliveries[0].entry)[1]) == 0
+
+
+async def test_version_2_is_refused_while_a_broker_cannot_read_it_and_so_are_transactions():
+    async with world() as made:
+        node = await made.broker()
+        publisher = await Publisher.open(node, "p")
+        receipts = [await published(publisher, publisher.batch(b"x", transactions=[1]))]
+        node.broker.parts.level.hold(EXTENDED_ENTRIES - 1, 0)
+        receipts.append(await published(publisher, foreign(*SENT)))
+
+        assert [type(one.error) for one in receipts] == [NotSupported, NotSupported]
+        assert not await messages(node)
+
+
+async def test_a_batch_without_deduplication_neither_counts_nor_is_taken_for_a_duplicate():
+    async with world() as made:
+        node = await made.broker()
+        publisher = await Publisher.open(node, "p")
+        for ids in (None, (0, 1), None, (0, 1)):
+            assert (await published(publisher, foreign(*SENT, ids=ids))).error is None
+
+        assert len(await messages(node)) == 6
+        assert (await Publisher.open(node, "p")).session.last_sequence_id == 1
+
+
+@pytest.mark.parametrize("is_older", [False, True])
+async def test_a_peer_gets_what_all_its_brokers_read_and_search_finds_it(is_older):
+    async with clusters("east", "west") as (east, west):
+        if is_older:
+            west.node.broker.parts.level.hold(EXTENDED_ENTRIES - 1, 0)
+        producer = await east.client.create_producer(TOPIC, producer_name="p")
+        await producer.send_batch(foreign(*SENT, ids=(0, 1)))
+        await east.drained()
+
+        first, second = await west.messages()
+        assert (first.data, first.entry.view.converted) == (b"red one", not is_older)
+        assert second.is_null or second.properties == {"magnetar.null_value": "true"}
+        found = east.client.admin.messages.search(TOPIC, contains=b"red o")
+        assert [one.data async for one in found] == [b"red one"]
+
+
+MIXED = {"schema_versions": [1, 1, 2, 2, 2], "attributes": [0, 0, 0, Attribute.OPAQUE, 0]}
+
+
+def batch_sizes(found: list[tuple[EntryView, int]]) -> list[int]:
+    return [view.count for view, index in found if not index]
+
+
+async def test_due_messages_share_an_entry_only_with_those_of_their_schema_version():
+    async with world() as made:
+        node = await made.broker()
+        publisher = await Publisher.open(node, "p")
+        due_ms = [SystemClock().wall_ms() + HOUR_MS] * 5
+        await published(publisher, publisher.batch(*[b"x"] * 5, deliver_at_ms=due_ms, **MIXED))
+        await pass_time(node, 2 * HOUR_MS)
+        await until_stored(node, 5)
+
+        assert batch_sizes(await messages(node)) == [2, 1, 1, 1]
+
+
+async def test_dead_letters_share_an_entry_only_with_those_of_their_schema_version():
+    async with world() as made:
+        node = await made.broker()
+        publisher = await Publisher.open(node, "p")
+        receipt = await published(publisher, publisher.batch(*[b"x"] * 5, **MIXED))
+        source = await DeadLetterSource.open(node)
+        await source.give(receipt.ledger_id, receipt.entry_id, 0b11111)
+        await source.wait_done()
+
+        assert batch_sizes(await dead_letters(node)) == [2, 1, 1, 1]
