@@ -82,7 +82,7 @@ async def test_a_peer_gets_what_all_its_brokers_read_and_search_finds_it(is_olde
         assert (first.data, first.entry.view.converted) == (b"red one", not is_older)
         assert second.is_null or second.properties == {"magnetar.null_value": "true"}
         found = east.client.admin.messages.search(TOPIC, contains=b"red o")
-        assert [one.data async for one in found] == [b"red one"]
+        assert [one.data async for page in found for one in page.messages] == [b"red one"]
 
 
 MIXED = {"schema_versions": [1, 1, 2, 2, 2], "attributes": [0, 0, 0, Attribute.OPAQUE, 0]}
