@@ -82,6 +82,7 @@ if TYPE_CHECKING:
     from magnetar.redrive import RedriveReport
     from magnetar.scheduled_id import ScheduledId
     from magnetar.sending.partitioned_producer import PartitionedProducer
+    from magnetar.sending.payloads import TOMBSTONE
     from magnetar.sending.producer import Producer
     from magnetar.sending.ticket import Ticket, Tickets
     from magnetar.topic import TopicName
@@ -91,6 +92,7 @@ if TYPE_CHECKING:
 __version__ = "0.3.0.dev0"
 
 __all__ = [
+    "TOMBSTONE",
     "Acknowledgement",
     "App",
     "AuthenticationBasic",
@@ -130,6 +132,7 @@ __all__ = [
 ]
 
 _MODULES = {
+    "TOMBSTONE": "sending.payloads",
     "Acknowledgement": "receiving.acknowledgements",
     "App": "worker.app",
     "AuthenticationBasic": "authentication",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Generic
 
-from magnetar.entry import EntryView
+from magnetar.entry import Attribute, EntryView
 from magnetar.errors import InvalidArgument
 from magnetar.message_id import MessageId, stored_id
 from magnetar.scheduled_id import ScheduledId
@@ -106,6 +106,14 @@ class Message(Generic[Value]):
     def is_null(self) -> bool:
         """Whether the message has no value, as a tombstone. `data` is then empty."""
         return self.entry.view.is_null(self.index)
+
+    @property
+    def is_tombstone(self) -> bool:
+        """Whether the message deletes its key from a compacted topic.
+
+        Its value is null, or it is empty and comes from a Pulsar producer.
+        """
+        return bool(self.entry.view.attributes(self.index) & Attribute.TOMBSTONE)
 
     @property
     def value(self) -> Value:

@@ -89,6 +89,10 @@ class Attribute:
     BINARY_ORDERING_KEY: Final = 4
     OPAQUE: Final = 8
     """The payload is encrypted or is a chunk, so it can be read only with the envelope."""
+    EMPTY_TOMBSTONE: Final = 16
+    """The value is empty, which in its producer's protocol (Pulsar's) deletes the key."""
+    TOMBSTONE: Final = NULL_VALUE | EMPTY_TOMBSTONE
+    """A mask of the bits that make a message delete its key from a compacted topic."""
 
 
 class Flag:

@@ -108,6 +108,13 @@ def to_columns(
     if opaque:
         columns.attributes = [(columns.attributes or [0])[0] | Attribute.OPAQUE]
         columns.envelopes = [bytes([WireProtocol.PULSAR]) + metadata.SerializeToString()]
+    elif columns.partition_keys and not all(value for _, value in messages):
+        columns.attributes = [
+            bits | Attribute.EMPTY_TOMBSTONE * (key is not None and not (value or one.null_value))
+            for bits, key, (one, value) in zip(
+                columns.attributes or [0] * count, columns.partition_keys, messages, strict=True
+            )
+        ]
     if deliver_at_ms:
         columns.deliver_at_ms = [deliver_at_ms] * count
     try:

@@ -488,7 +488,7 @@ class PartitionedProducer(Closable, Generic[Content]):
     def _route_again(self, old: int, payload: bytes, options: Options | None) -> int:
         """Return the partition for a pending message after a resize."""
         count = self._partitions.count
-        properties, key, ordering_key, _, _, tag, _, _ = options or Options()
+        properties, key, ordering_key, _, _, tag, *_ = options or Options()
         if self._router is not None:
             message = OutgoingMessage(payload, properties, key, ordering_key, None, tag)
             try:

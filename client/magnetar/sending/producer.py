@@ -15,13 +15,16 @@ from magnetar.admin.schedule_values import ScheduleOutcome
 from magnetar.cluster_names import with_clusters
 from magnetar.concurrency.closable import Closable, in_own_loop
 from magnetar.concurrency.waiters import Waiters
+from magnetar.entry import Attribute, Formats
 from magnetar.enums import ProducerAccessMode
 from magnetar.errors import (
     AlreadyClosed,
     ConnectionFailed,
+    InvalidArgument,
     InvalidFrame,
     MagnetarError,
     NotEnoughBookies,
+    NotSupported,
     OperationTimeout,
     ProducerBusy,
     ProducerQueueFull,
@@ -34,7 +37,7 @@ from magnetar.scheduled_id import ScheduledId
 from magnetar.schema import Content, Schema
 from magnetar.sending.batch import Batch, Options, StoredPart
 from magnetar.sending.failures import Failures
-from magnetar.sending.payloads import payload_of, payloads_of
+from magnetar.sending.payloads import TOMBSTONE, payload_of, payloads_of
 from magnetar.sending.producer_core import ProducerCore, reason_suffix
 from magnetar.sending.send_options import options_of
 from magnetar.sending.ticket import Ticket, Tickets, notify_waiters, settled
@@ -82,6 +85,7 @@ class Producer(KeptLink, Closable, Generic[Content]):
         self._properties = dict(properties)
         self._access_mode = access_mode
         self._topic_epoch = 0
+        self._entry_formats = 0
         self._topic_partitions = self._first_partitions = 0
         """The topic's current partition count, and its count when this producer name was first
         used.
@@ -201,7 +205,8 @@ class Producer(KeptLink, Closable, Generic[Content]):
         """Queue a message and return immediately. Await the ticket to wait until it is durable.
 
         Args:
-            content: The payload, or a value of the producer's schema.
+            content: The payload, a value of the producer's schema, or `magnetar.TOMBSTONE` to
+                delete the `partition_key` from a compacted topic.
             properties: String keys and values, on which consumers can filter.
             partition_key: Selects the partition. Messages with the same key stay in order.
             ordering_key: Replaces `partition_key` as the key that a subscription keeps in order.
@@ -228,6 +233,7 @@ class Producer(KeptLink, Closable, Generic[Content]):
                 send again.
             MessageTooLarge: The message exceeds the topic's size limit.
             InvalidArgument: An argument is invalid.
+            NotSupported: The message is a tombstone, and the cluster is not fully upgraded.
             AlreadyClosed: The producer is closed.
             MagnetarError: The producer has ended with this error, such as `ProducerFenced` or
                 `TopicTerminated`.
@@ -261,12 +267,24 @@ class Producer(KeptLink, Closable, Generic[Content]):
                 tag,
                 time_to_live,
             )
+        if payload is TOMBSTONE:
+            options = self._tombstone_options(options)
         if self._waker is not None:
             self._connections.enter()
         batch = self._core.add(payload, options, sequence_id)
         if self._waker is not None and not self._core.joined:
             self._wake()
         return Ticket(batch, len(batch.payloads) - 1, self._partition)
+
+    def _tombstone_options(self, options: Options | None) -> Options:
+        if options is None or options.partition_key is None:
+            raise InvalidArgument("a tombstone needs a partition_key, which is the key to delete")
+        if not self._entry_formats & Formats.EXTENDED:
+            raise NotSupported(
+                f"cannot send a tombstone to {self.topic}: its cluster stores no null values;"
+                " upgrade all servers, and create the producer again ten minutes later"
+            )
+        return options._replace(attributes=Attribute.NULL_VALUE)
 
     async def ready(self) -> None:
         """Wait until the queue has space again after `send` raised `ProducerQueueFull`.
@@ -569,6 +587,7 @@ class Producer(KeptLink, Closable, Generic[Content]):
         opened = reply.opened
         self._core.counts_delays = opened.counts_delays
         self._first_partitions = opened.first_partitions
+        self._entry_formats = opened.entry_formats
         self._core.opened(
             opened.producer_name,
             opened.producer_epoch,

@@ -78,6 +78,7 @@ def _messages(batch: Batch, clock: Clock) -> Iterator[tuple[bytes, Options | Non
             event_time_ms=view.event_time_ms(at) or None,
             deliver_at_ms=due_ms[at] if due_ms else None,
             time_to_live_ms=view.expires_after_ms(at) or None,
+            attributes=view.attributes(at) or None,
         )
         yield payload, options
 

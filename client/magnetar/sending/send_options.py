@@ -36,7 +36,7 @@ def options_of(
         and not properties
         and partition_key.isascii()
     ):  # the most common options
-        fields = None, partition_key, None, None, None, None, None, len(partition_key)
+        fields = None, partition_key, None, None, None, None, None, None, len(partition_key)
         return tuple.__new__(Options, fields)
     if tag is not None and not _is_tag(tag):
         raise InvalidArgument(
@@ -64,7 +64,7 @@ def options_of(
         _delivery_time_ms(clock, deliver_at, deliver_after),
         tag,
         None if time_to_live is None else _time_to_live_ms(time_to_live),
-        size_bytes,
+        size_bytes=size_bytes,
     )
 
 
