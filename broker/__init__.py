@@ -26,6 +26,7 @@ Modules, in reading order:
 Subpackages (each may import only the ones below it):
 
 - `http`, `rpc`: the handlers for HTTP, including the web console, and for gRPC.
+- `protocols`: the handlers for the clients of other systems.
 - `administration`: the operations of the admin API, including search and trace.
 - `gateway`: publishes to and consumes from any topic, for clients that know only this broker.
 - `doctor`: the rules that turn statistics into findings.

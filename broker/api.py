@@ -95,6 +95,8 @@ class Principal:
     They are never forwarded to another broker.
     """
     login: Login | None = field(default=None, compare=False, repr=False)
+    protocol: str = ""
+    """The caller's protocol, for statistics. Empty means Magnetar's own."""
 
     @property
     def current(self) -> Principal:
@@ -105,6 +107,10 @@ class Principal:
     def roles(self) -> tuple[str, ...]:
         """The caller's role and groups. The caller has their combined permissions."""
         return (self.role, *self.groups) if self.role else ()
+
+    def has_roles_of(self, other: Principal) -> bool:
+        """Return whether these credentials may replace the other's on an open stream."""
+        return (self.role, {*self.groups}, self.via) == (other.role, {*other.groups}, other.via)
 
     @property
     def host(self) -> str:
@@ -190,7 +196,9 @@ class MessagePosition:
     """A reference to one, several or all messages of an entry.
 
     A `batch_index` of -1 selects the whole entry. A non-zero `batch_mask` overrides the index, and
-    has one bit set for each selected message.
+    has one bit set for each selected message. A negative mask is the complement of the messages
+    that are left out. If one of those is beyond the entry, as in an encrypted batch that counts as
+    one message, nothing is selected.
     """
 
     ledger_id: int
@@ -204,6 +212,8 @@ class MessagePosition:
     """
     append_time_ms: int = 0
     """If not 0, the entry must have this time, because a restored cluster uses ledger ids again."""
+    or_next: bool = False
+    """If true, a start or a seek to a message that does not exist goes to the next message."""
 
     def mask_of(self, count: int) -> int:
         """Return a bitmap with one bit set for each message that this position selects.
@@ -211,6 +221,8 @@ class MessagePosition:
         `count` is the number of messages in the entry. Raises InvalidArgument if a selected message
         is out of range.
         """
+        if self.batch_mask < 0:
+            return 0 if ~self.batch_mask >> count else self.batch_mask & ((1 << count) - 1)
         if self.batch_mask:
             if self.batch_mask.bit_length() <= count:
                 return self.batch_mask
@@ -326,6 +338,10 @@ class Access:
     """True if the producer has a layout, but would use this partition after a shrink, too."""
     topic_created_ms: int = 0
     """The partition's creation time from the previous connection of a producer with a layout."""
+    takes_name_over: bool = True
+    """If false, the producer is refused while another producer has its name."""
+    has_generated_name: bool = False
+    """True if a protocol handler has generated the name, so it may have the reserved prefix."""
 
 
 SHARED_ACCESS = Access()
@@ -398,6 +414,10 @@ class OpenConsumer:
     """The layout epoch that a reconnecting reader of a whole topic has been reading."""
     entry_formats: int = 0
     """The `Formats` bits of the batches that the client can read. The broker converts others."""
+    whole_entries: bool = False
+    """If true, an entry is not split to fit permits or limits, and its bytes are never cut."""
+    start_ordinal: int | None = None
+    """The ordinal at which a new subscription starts. It overrides the other start fields."""
 
 
 @dataclass(frozen=True, slots=True)

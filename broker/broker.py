@@ -153,6 +153,14 @@ class Broker:
             return ""
         return (await self.resolver.resolve(TopicName.parse(topic))).standby(self.peers.own_name)
 
+    async def list_topics(self, principal: Principal, namespace: str) -> dict[str, int]:
+        """Return the number of readable partitions of each persistent topic of a namespace."""
+        tenant, local = namespace_of(namespace)
+        self._membership.check_serving()
+        await self.permit(principal, WATCH, Resource(tenant, local))
+        await self.resolver.resolve(TopicName(True, tenant, local, "any"))
+        return await self.catalog.partitions_by_topic(tenant, local)
+
     async def watch_topics(
         self,
         principal: Principal,
@@ -208,7 +216,7 @@ class Broker:
         session = await opened.publishing.open_producer(
             producer_name, producer_epoch, reply, ended, access
         )
-        session.host = principal.host
+        session.host, session.protocol = principal.host, principal.protocol
         self._reauthorizer.add(principal, PRODUCE, Resource.of(name), session)
         return session
 
@@ -234,6 +242,7 @@ class Broker:
             opened, replace(request, host=principal.host, peer=principal.peer)
         )
         session = await opened.open_consumer(request, deliver, ended, backlog_bytes, on_event)
+        session.protocol = principal.protocol
         self._reauthorizer.add(principal, CONSUME, Resource.of(name, request.subscription), session)
         return session
 

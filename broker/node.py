@@ -47,7 +47,7 @@ from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address, Network, announced
 from magnetar.runtime.tls import Tls, TlsSettings
 from metadata.bookies import BookieDirectory, BookieRepository
-from metadata.brokers import GRPC, GRPC_TLS, HTTP
+from metadata.brokers import GRPC, GRPC_TLS, HTTP, PULSAR, listener_key
 from metadata.cluster import ClusterKeys, read_cluster
 from metadata.ledgers import LedgerRepository
 from metadata.store import MetadataStore
@@ -126,6 +126,11 @@ class BrokerNode:
                     self._tls,
                 )
             )
+        if settings.pulsar_port is not None:
+            from broker.protocols.pulsar.handler import PulsarHandler
+
+            address = Address(settings.listen.host, settings.pulsar_port)
+            handlers.append(PulsarHandler(address, self._tls))
         return handlers
 
     @property
@@ -142,6 +147,11 @@ class BrokerNode:
     def admin_address(self) -> Address | None:
         """The address of the HTTP port, or None if it is not open."""
         return self._listening.get(HTTP)
+
+    @property
+    def pulsar_address(self) -> Address | None:
+        """The advertised address for Pulsar's clients, or None if that port is not open."""
+        return self._announced(PULSAR) if PULSAR in self._listening else None
 
     async def start(self) -> None:
         """Open the ports and join the cluster.
@@ -203,9 +213,7 @@ class BrokerNode:
             random=self._random,
             probe=GrpcProbe(self._open_channel),
             address=self.address,
-            more_addresses={
-                name: self._announced(name) for name in self._listening if name != GRPC
-            },
+            more_addresses=self._more_addresses(),
             access=self._access,
             forwarder=self._forwarder,
             connect=partial(GrpcPeer, self._peers, self.settings.limits),
@@ -242,6 +250,12 @@ class BrokerNode:
             ),
             "bookie links",
         )
+
+    def _more_addresses(self) -> dict[str, Address]:
+        found = {name: self._announced(name) for name in self._listening if name != GRPC}
+        for listener, address in self.settings.pulsar_listeners.items():
+            found[listener_key(PULSAR, listener)] = address
+        return found
 
     def _connections_for_callers(self, own_address: Address) -> Connections:
         tls = self._client_tls()

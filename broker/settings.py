@@ -167,6 +167,34 @@ class GatewayLimits:
 
 
 @dataclass(frozen=True, slots=True)
+class PulsarLimits:
+    """Limits for the connections of Pulsar's clients."""
+
+    max_connections: int = setting(
+        10_000, 1, 1_000_000, "Maximum number of connections per broker.", section="Pulsar clients"
+    )
+    max_streams: int = setting(
+        50_000, 1, 1_000_000, "Maximum number of producers and consumers per connection."
+    )
+    max_requests: int = setting(
+        1_000, 1, 100_000, "Concurrent requests of a connection above which it is not read."
+    )
+    pending_bytes: int = setting(
+        16 * MIB,
+        KIB,
+        GIB,
+        "Bytes of a connection that wait for congested topics, above which it is not read.",
+    )
+    keep_alive_s: float = setting(
+        30.0,
+        0.1,
+        3_600,
+        "Interval of pings. A connection is closed if it is silent for two, or has not logged in"
+        " after one.",
+    )
+
+
+@dataclass(frozen=True, slots=True)
 class QueueLimits:
     """Limits for one subscription's queue of dead letters that are waiting to be published."""
 
@@ -860,3 +888,8 @@ class BrokerSettings:
     bookie_links: BookieClientLimits = group(BookieClientLimits, "bookie_links")
     access: AccessSettings = group(AccessSettings)
     gateway: GatewayLimits = group(GatewayLimits, "gateway")
+    pulsar_port: int | None = None
+    """The port for Pulsar's binary protocol, or None to leave it off."""
+    pulsar_listeners: Mapping[str, Address] = field(default_factory=dict, hash=False)
+    """The address that lookups return to the Pulsar clients of each named listener."""
+    pulsar: PulsarLimits = group(PulsarLimits, "pulsar")

@@ -21,6 +21,12 @@ from metadata.store import Cancel, MetadataStore
 GRPC: Final = "grpc"
 GRPC_TLS: Final = "grpc+tls"
 HTTP: Final = "http"
+PULSAR: Final = "pulsar"
+
+
+def listener_key(protocol: str, listener: str) -> str:
+    """Return the key in `more_addresses` of a protocol's address for a listener, or for none."""
+    return f"{protocol}@{listener}" if listener else protocol
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,6 +69,14 @@ class BrokerRegistration:
     def plain_address(self) -> Address | None:
         """The address for gRPC without TLS, or None if the broker requires TLS."""
         return None if self.address == self.tls_address else self.address
+
+    def pulsar_urls(self, listener: str = "") -> tuple[str, str]:
+        """Return the URLs for Pulsar's clients without and with TLS. Either may be empty."""
+        address = self.more_addresses.get(listener_key(PULSAR, listener))
+        return (
+            f"pulsar://{address}" if address and self.plain_address else "",
+            f"pulsar+ssl://{address}" if address and self.tls_address else "",
+        )
 
 
 def broker_at(brokers: Iterable[BrokerRegistration], address: str) -> BrokerRegistration | None:

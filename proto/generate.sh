@@ -12,3 +12,5 @@ PATH="$plugins:$PATH" "$python" -m grpc_tools.protoc \
   proto/magnetar/wire/*.proto
 PATH="$plugins:$PATH" "$python" -m grpc_tools.protoc \
   --proto_path=proto --python_out=client --mypy_out=client proto/magnetar/entry/*.proto
+PATH="$plugins:$PATH" "$python" -m grpc_tools.protoc \
+  --proto_path=proto --python_out=. --mypy_out=. proto/broker/protocols/*/*.proto

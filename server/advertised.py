@@ -48,7 +48,7 @@ def advertised_address(
     return replaced
 
 
-def named_listeners(options: Iterable[str]) -> dict[str, Address]:
+def named_listeners(options: Iterable[str], flag: str = "--listener") -> dict[str, Address]:
     """Parse the `--listener` options into addresses by listener name.
 
     Each option may be a comma-separated list. Raises InvalidArgument for an invalid listener.
@@ -63,7 +63,7 @@ def named_listeners(options: Iterable[str]) -> dict[str, Address]:
                     " name"
                 )
         except (ValueError, InvalidArgument) as error:
-            raise InvalidArgument(f"--listener {text.strip()}: {error}") from None
+            raise InvalidArgument(f"{flag} {text.strip()}: {error}") from None
     return listeners
 
 

@@ -73,6 +73,7 @@ class Standalone:
     accept_loss: bool = False
     settings: Settings = field(default_factory=dict)
     security: Security = field(default_factory=Security)
+    pulsar_port: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,6 +114,8 @@ class Broker:
     listeners: Mapping[str, Address] = field(default_factory=dict)
     settings: Settings = field(default_factory=dict)
     security: Security = field(default_factory=Security)
+    pulsar_port: int | None = None
+    pulsar_listeners: Mapping[str, Address] = field(default_factory=dict)
 
 
 def _folder(path: Path) -> Path:
@@ -229,6 +232,8 @@ async def _running_broker(
             machine=boot_id(),
             access=settings.security.access,
             tls_port=settings.security.tls_port,
+            pulsar_port=settings.pulsar_port,
+            pulsar_listeners=settings.pulsar_listeners,
         ),
         settings.settings,
     )
@@ -356,6 +361,7 @@ async def serve_standalone(settings: Standalone) -> AsyncIterator[str]:
             broker_id="standalone",
             settings=settings.settings,
             security=settings.security,
+            pulsar_port=settings.pulsar_port,
         )
         node = await stack.enter_async_context(
             _running_broker(

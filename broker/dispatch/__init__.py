@@ -12,6 +12,7 @@ may be sent now.
 - `ordered_turn`: runs a turn for a subscription with key ordering.
 - `sender`: sends messages to a consumer, up to its capacity.
 - `picker`: picks the consumer for the next message.
+- `chunk_router`: sends all chunks of a message to one consumer.
 - `ring`: the round-robin order of consumers.
 - `failover`: chooses the active consumer of a failover subscription.
 - `in_flight`: tracks the messages in flight.

@@ -16,7 +16,10 @@ from broker.api import (
     OnEvent,
     masks_by_entry,
 )
+from broker.log.stored_entry import StoredEntry
 from broker.on_done import OnDone
+from broker.state.cursor import Cursor
+from ledger.position import Position
 from magnetar.errors import AlreadyClosed, ConnectionFailed, MagnetarError, Unauthorized
 
 if TYPE_CHECKING:
@@ -34,6 +37,7 @@ class ConsumerHost(Protocol):
 
     name: str
     dispatcher: Dispatcher
+    cursor: Cursor
 
     @property
     def topic_name(self) -> str: ...
@@ -74,6 +78,10 @@ class ConsumerHost(Protocol):
     ) -> int: ...
 
     async def last_message(self) -> MessagePosition | None: ...
+
+    async def last_entry(self) -> StoredEntry | None: ...
+
+    async def acknowledged_through(self) -> Position: ...
 
     def read_epoch(self, layout_epoch: int) -> None: ...
 
@@ -118,10 +126,12 @@ class ConsumerSession:
         "name",
         "parked",
         "permits",
+        "protocol",
         "reports_begun",
         "return_token",
         "skipped_messages",
         "unacknowledged",
+        "whole_entries",
         "whole_topic",
     )
 
@@ -142,6 +152,8 @@ class ConsumerSession:
         self.host = ""
         self.whole_topic = False
         self.entry_formats = 0
+        self.whole_entries = False
+        self.protocol = ""
         self._deliver = deliver
         self._ended = ended
         self._on_event = on_event
@@ -269,6 +281,11 @@ class ConsumerSession:
         """Redeliver these messages, and increment their redelivery count."""
         self.negative(positions)
 
+    def redeliver_all(self, *, counted: bool) -> bool:
+        """Redeliver all that this consumer holds. Return False if the broker has not tracked it."""
+        self.negative([MessagePosition(*key) for key in self.held], counted=counted)
+        return not self._subscription.dispatcher.has_untracked
+
     def give_back(self, positions: Sequence[MessagePosition]) -> None:
         """Redeliver prefetched messages in order, without incrementing their redelivery count."""
         self.negative(positions, counted=False)
@@ -304,6 +321,19 @@ class ConsumerSession:
         """Return the position of the topic's newest message, or None if it is empty."""
         return await self._subscription.last_message()
 
+    async def last_entry(self) -> StoredEntry | None:
+        """Return the topic's newest entry, or None if it is empty."""
+        return await self._subscription.last_entry()
+
+    async def acknowledged_through(self) -> Position:
+        """Return the position before the first entry with an unacknowledged message."""
+        return await self._subscription.acknowledged_through()
+
+    @property
+    def first_unacknowledged(self) -> int:
+        """The ordinal of the subscription's first unacknowledged message."""
+        return self._subscription.cursor.floor
+
     async def unsubscribe(self) -> None:
         """Delete the subscription and its cursor. Raises ConsumerBusy if it has other consumers."""
         await self._subscription.unsubscribe(self)
@@ -327,17 +357,17 @@ class ConsumerSession:
             self.flush()
             self._on_event(event)
 
-    def close(self, in_progress: Sequence[MessagePosition] = ()) -> None:
+    def close(self, in_progress: Sequence[MessagePosition] = (), *, counted: bool = True) -> None:
         """Close the session at the client's request, and redeliver its unacknowledged messages.
 
         If `self.reports_begun` is true, the redelivery count is incremented only for the messages
         in `in_progress`, because the application never saw the remaining messages. Otherwise the
-        count is incremented for every unacknowledged message.
+        count is incremented for every unacknowledged message, unless `counted` is false.
         """
         if not self.closed:
             self.closed = True
             self._outgoing.clear()
-            if self.reports_begun:
+            if self.reports_begun or not counted:
                 self._subscription.dispatcher.outcomes.take_back_unused(
                     self, masks_by_entry(in_progress)
                 )

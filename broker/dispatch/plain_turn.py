@@ -39,9 +39,11 @@ class PlainTurn:
         mask = sender.deliverable(entry, full_mask(entry.count))
         if entry.first_ordinal in sender.host.counts:
             self._queue_redelivered(entry, mask)
+        elif mask and sender.may_be_chunk(entry):
+            sender.unsent.append(Piece(entry, mask, 0, "", None, True))
         elif mask:
             capacity = sender.throttle.affordable(entry, min(capacity, sender.last_capacity))
-            if mask.bit_count() > capacity:
+            if mask.bit_count() > capacity and not consumer.whole_entries:
                 now = lowest_bits(mask, capacity)
                 sender.unsent.append(Piece(entry, mask ^ now, 0, "", None, True))
                 mask = now

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import NamedTuple, Protocol
 
 from broker.api import Delivery
+from broker.dispatch.chunk_router import ChunkRouter
 from broker.dispatch.consumer_session import ConsumerSession
 from broker.dispatch.entry_cache import EntryCache
 from broker.dispatch.expiry import Expiry
@@ -125,6 +126,7 @@ class Sender:
         self.last_capacity = 0
         """The capacity, in messages, that the last call of `has_capacity` computed."""
         self.opened = OpenedEntry()
+        self._chunks = ChunkRouter()
         self.reading = False
         """Whether dispatch is waiting for the next entry to be read from storage."""
         self._consumer_bound = NO_BOUND
@@ -183,6 +185,8 @@ class Sender:
         if capacity <= 0:
             self._found_at_bound[consumer] = None
             return 0
+        if consumer.whole_entries:
+            return NO_BOUND
         if self.mode.sharing or consumer.exact:
             return min(capacity, consumer.permits)
         return capacity
@@ -297,6 +301,10 @@ class Sender:
         runs = in_order([piece.mask for piece in pieces])
         return [pieces[place]._replace(mask=run) for place, run in runs]
 
+    def may_be_chunk(self, entry: StoredEntry) -> bool:
+        """Return whether the entry must be sent by `serve`, which keeps chunks together."""
+        return entry.count == 1 and self.mode.sharing and entry.is_extended
+
     def serve(self, pieces: deque[Piece]) -> bool:
         """Send the next consumer as many messages from `pieces[0]` as it can take.
 
@@ -315,7 +323,11 @@ class Sender:
         entry = piece.entry
         mask = self.deliverable(entry, piece.mask)
         rest, capacity = 0, self.throttle.affordable(entry, capacity)
-        if mask.bit_count() > capacity:
+        if mask and self.may_be_chunk(entry):
+            consumer = self._chunks.consumer_for(entry, consumer, self.is_writable)
+            if consumer is None:
+                return False
+        if mask.bit_count() > capacity and not consumer.whole_entries:
             taken = lowest_bits(mask, capacity)
             mask, rest = taken, mask ^ taken
         if mask:
@@ -385,7 +397,7 @@ class Sender:
 
     def _should_cut(self, consumer: ConsumerSession, entry: StoredEntry, mask: int) -> bool:
         """Return whether to send only the messages in `mask` rather than the whole entry."""
-        return (
+        return not consumer.whole_entries and (
             self.reader.filter is not None
             or consumer.exact
             or bool(self.throttle.queues)

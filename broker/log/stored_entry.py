@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from ledger.position import Position
-from magnetar.entry import Flag, batch_flags, parse_header, parse_prefix
+from magnetar.entry import FORMAT_VERSION, Flag, batch_flags, parse_header, parse_prefix
+from magnetar.entry.prefix import batch_version
 from magnetar.errors import CorruptRecord, InvalidFrame
 from magnetar.ids import EntryId, LedgerId
 
@@ -44,6 +45,11 @@ class StoredEntry:
     def expires(self) -> bool:
         """Whether any message of the entry has its own time to live."""
         return bool(batch_flags(self.body) & Flag.EXPIRES)
+
+    @property
+    def is_extended(self) -> bool:
+        """Whether the batch has version 2."""
+        return batch_version(self.body) != FORMAT_VERSION
 
 
 def parse_stored(position: Position, body: bytes) -> StoredEntry:

@@ -306,6 +306,16 @@ class TopicLog:
         """Remove trimmed ledgers from the index."""
         self.index.forget(info.ledger_id for info in self.managed.record.ledgers)
 
+    async def _locate_or_next(self, position: MessagePosition) -> tuple[Position, int]:
+        wanted = (position.ledger_id, position.entry_id)
+        after = await self._before(lambda entry: (entry.ledger_id, entry.entry_id) < wanted)
+        entry = await self.next_readable(after)
+        if entry is None:
+            return after, await self.ordinal_after(after)
+        is_found = (entry.ledger_id, entry.entry_id) == wanted
+        index = min(max(position.batch_index, 0), entry.count - 1) if is_found else 0
+        return after, entry.first_ordinal + index
+
     async def _before(self, earlier: Callable[[StoredEntry], bool]) -> Position:
         """Return the position just before the first entry for which `earlier` returns False."""
         while True:
@@ -383,6 +393,8 @@ class TopicLog:
         message to deliver. If the requested message was trimmed, the oldest remaining message is
         used. Raises InvalidArgument for a message of another topic.
         """
+        if position is not None and position.or_next:
+            return await self._locate_or_next(position)
         if position is not None and not self.was_trimmed(position.ledger_id):
             entry = await self.entry_of(position)
             mask = position.mask_of(entry.count)

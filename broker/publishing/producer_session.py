@@ -40,6 +40,10 @@ class PublishHost(Protocol):
 
     def pace_of(self, session: ProducerSession) -> Pace: ...
 
+    def source_of(self, session: ProducerSession, *, delayed: bool) -> Source: ...
+
+    def quota_refusal(self) -> MagnetarError | None: ...
+
 
 class Arrived(NamedTuple):
     """A validated batch whose write has not started."""
@@ -73,7 +77,9 @@ class ProducerSession:
         "on_pace",
         "outdated",
         "producer_epoch",
+        "protocol",
         "source",
+        "stops_at_refusal",
         "topic_created_ms",
     )
 
@@ -116,7 +122,9 @@ class ProducerSession:
         store such a batch. Storing a later batch would then put the producer's messages out of
         order.
         """
-        self.host = ""
+        self.stops_at_refusal = False
+        """Whether a refused batch bars the session, because its client would send it again."""
+        self.host = self.protocol = ""
         self.topic_created_ms = 0
         self.layout: Layout | None = None
         """The layout by which the producer routes, or None if it chooses partitions itself."""
@@ -176,6 +184,14 @@ class ProducerSession:
     @property
     def pace(self) -> Pace:
         return self._host.pace_of(self)
+
+    def source_for(self, *, delayed: bool) -> Source:
+        """Return the state by which this producer's delayed or other batches are deduplicated."""
+        return self._host.source_of(self, delayed=delayed)
+
+    def quota_refusal(self) -> MagnetarError | None:
+        """Return the error with which the backlog quota would reject a batch now, or None."""
+        return self._host.quota_refusal()
 
     async def ready(self) -> None:
         """Wait until the topic can take more batches.

@@ -67,6 +67,10 @@ class PublishGate:
         refuse(error)
         return True
 
+    def quota_refusal(self) -> MagnetarError | None:
+        """Return the error with which the backlog quota would reject a batch now, or None."""
+        return self._quota.refusal()
+
     def check_open(self) -> None:
         """Raise TopicTerminated if new producers are not accepted."""
         error = self._termination()

@@ -251,8 +251,8 @@ class Publishing:
         begins = not epoch  # a reconnecting producer still needs its receipts
         if begins:
             self._host.publish_gate.check_open()
-        new_name = not name
-        if new_name:
+        new_name = not name or access.has_generated_name
+        if not name:
             self._generated_names += 1
             name = f"~{self._log.managed.owner.epoch}-{self._generated_names}"
         elif len(name.encode()) > 1024:
@@ -262,6 +262,7 @@ class Publishing:
                 f"producer limit of {self.name} reached ({self._limits.producers_per_topic:,} per"
                 " topic; setting producers_per_topic)"
             )
+        self._check_name(name, access)
         self.opening += 1
         try:
             grant = await self.admission.enter(name, access)
@@ -270,6 +271,7 @@ class Publishing:
                 if begins:
                     self._host.publish_gate.check_open()
                 self._check_producer_limit(name)
+                self._check_name(name, access)
                 known = self._state.sources.get(name)
                 # A producer receives its epoch only once the epoch is durable.
                 new_epoch = begins or known is None or known.epoch != epoch
@@ -296,6 +298,21 @@ class Publishing:
         finally:
             self.opening -= 1
         return session
+
+    def _check_name(self, name: str, access: Access) -> None:
+        if not access.takes_name_over and name in self.producers:
+            raise ProducerBusy(
+                f"a producer named {name!r} is connected to {self.name} already; close it, or use"
+                " another name"
+            )
+
+    def source_of(self, session: ProducerSession, *, delayed: bool) -> Source:
+        """Return a producer's deduplication state in the schedule or in the log."""
+        source = session.source
+        return self._state.schedule.sources.counterpart(source) if delayed else source
+
+    def quota_refusal(self) -> MagnetarError | None:
+        return self._host.publish_gate.quota_refusal()
 
     def _check_producer_limit(self, name: str) -> None:
         limit = self._host.policies.max_producers_per_topic
@@ -557,6 +574,7 @@ class Publishing:
 
     def _refuse(self, session: ProducerSession, receipt: Receipt, error: MagnetarError) -> None:
         self._counters.refused_batches += 1
+        session.barred |= session.stops_at_refusal
         session.settle(receipt, error=error)
 
     def _batch_stored(

@@ -160,8 +160,7 @@ def _refusal(login: Login, caller: Principal) -> str:
     """
     if login.ended:
         return _ENDED
-    before = login.principal
-    if (caller.role, {*caller.groups}, caller.via) != (before.role, {*before.groups}, before.via):
+    if not caller.has_roles_of(login.principal):
         return (
             "the new credentials have other roles than the stream; the stream will reconnect with"
             " them when its current credentials expire"

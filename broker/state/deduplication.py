@@ -117,6 +117,17 @@ class Source:
             return next(pending for pending in numbered if last <= pending.last)
         return StoredBatch(first, last, 0, -1)
 
+    def has(self, sequence_id: int, *, if_forgotten: bool) -> bool:
+        """Return whether a stored or pending batch covers this id.
+
+        For an id that is older than the remembered batches, return `if_forgotten`.
+        """
+        if any(one.first <= sequence_id <= one.last for one in self.in_flight):
+            return True
+        if self.history_truncated and sequence_id < self.confirmed[0].first_sequence_id:
+            return if_forgotten
+        return bool(self.overlapping(sequence_id, sequence_id))
+
     def _expect_all(self, ids: Iterable[int]) -> None:
         """Raise InvalidArgument if one of these sequence ids was never stored although higher ids
         were.

@@ -436,6 +436,7 @@ class Subscription:
             )
             session.host, session.whole_topic = request.host, request.whole_topic
             session.entry_formats = request.entry_formats
+            session.whole_entries = request.whole_entries
             self.absences.admit(session, request, self._log.epoch)
             self.epoch_order.refresh()
             self.read_epoch(request.layout_epoch)
@@ -923,3 +924,12 @@ class Subscription:
     async def last_message(self) -> MessagePosition | None:
         """Return the position of the topic's newest message, or None if it is empty."""
         return await self._log.last_message()
+
+    async def last_entry(self) -> StoredEntry | None:
+        """Return the topic's newest entry, or None if it is empty."""
+        last = await self._log.last_message()
+        return None if last is None else await self._log.entry_at(last.ledger_id, last.entry_id)
+
+    async def acknowledged_through(self) -> Position:
+        """Return the position before the first entry with an unacknowledged message."""
+        return await self._log.before_ordinal(self.cursor.floor)

@@ -395,6 +395,8 @@ class Topic:
                 request.start_time_ms,
                 inclusive=request.start_inclusive,
             )
+            if request.start_ordinal is not None:
+                floor = min(request.start_ordinal, self.log.end_ordinal)
             if name not in self.state.subscriptions:
                 self.check_subscription_limit()
         found = await self.obtain_subscription(

@@ -43,6 +43,7 @@ class Machine:
         listeners: dict[str, Address] | None = None,
         limits: BrokerLimits | None = None,
         gateway: GatewayLimits | None = None,
+        **settings,
     ) -> AsyncIterator[BrokerNode]:
         session = self.store.open_session()
         own_tls = None if tls is None else Tls(tls)
@@ -57,6 +58,7 @@ class Machine:
                 tls_port=0 if own_tls and not own_tls.required else None,
                 access=access or AccessSettings(),
                 listeners=listeners or {},
+                **settings,
             ),
             session,
             TcpNetwork(),

@@ -120,14 +120,16 @@ async def _lookup(call: Call) -> Lookup:
     brokers = await call.administration.members.registrations()
     owners = [one for one in brokers if str(one.address) == found.owner_address]
     listener = call.query.listener_name.lower()
-    if listener and not all(listener in one.listeners for one in owners):
+    pulsar = next((one.pulsar_urls(listener) for one in owners), ("", ""))
+    if listener and not any(pulsar) and not all(listener in one.listeners for one in owners):
         raise InvalidArgument(
             f"the topic's broker has no listener {listener!r}; start it with --listener"
         )
     urls = urls_of(owners, listener)
+    broker_url, broker_url_tls = pulsar if any(pulsar) else (urls.grpc, urls.grpc_tls)
     return Lookup(
-        broker_url=urls.grpc,
-        broker_url_tls=urls.grpc_tls,
+        broker_url=broker_url,
+        broker_url_tls=broker_url_tls,
         native_url=urls.grpc or urls.grpc_tls,
         http_url=urls.http,
         http_url_tls=urls.https,

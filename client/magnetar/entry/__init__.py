@@ -13,6 +13,7 @@ Modules, in reading order:
 - `view`: reads the messages of a batch
 - `headers`: ordered binary headers and binary keys
 - `foreign`, `pulsar`: read the batches of other protocols
+- `chunks`: reads the parts of a message that a Pulsar producer has split
 - `convert`: encodes a batch again for a reader of an older format
 - `compression`: compresses and decompresses payloads
 - `prefix`: the metadata that the broker stores before each batch

@@ -24,6 +24,7 @@ _WATERMARK = struct.Struct("<q")
 _ORIGIN = struct.Struct("<QqB")
 _MARK = struct.Struct("<qq")
 _SIZE_AT = 6
+_BATCH_VERSION_AT = 4
 _BATCH_FLAGS_AT = 6
 _VERSION = 1
 _HAS_WATERMARK = 1
@@ -122,12 +123,17 @@ def parse_prefix(body: Buffer) -> tuple[Prefix, memoryview]:
 
 
 def batch_flags(body: Buffer) -> int:
-    """Return the flags of the batch in a stored entry, faster than `parse_header`.
+    """Return the lower 16 flags of the batch in a stored entry, faster than `parse_header`.
 
     Nothing is validated, so the entry must have been parsed before.
     """
     at = (body[_SIZE_AT] | body[_SIZE_AT + 1] << 8) + _BATCH_FLAGS_AT
     return body[at] | body[at + 1] << 8
+
+
+def batch_version(body: Buffer) -> int:
+    """Return the version of the batch in a stored entry, as `batch_flags` returns its flags."""
+    return body[(body[_SIZE_AT] | body[_SIZE_AT + 1] << 8) + _BATCH_VERSION_AT]
 
 
 def _parse_optional(view: memoryview, flags: int, prefix: Prefix) -> Prefix:

@@ -50,14 +50,18 @@ AnyMetadata = Metadata | MessageMetadata
 
 def split(batch: memoryview) -> tuple[Metadata, memoryview]:
     """Return a batch's metadata and payload. Raises InvalidFrame; the checksum is not verified."""
+    magic, _, size = PREFIX.unpack_from(batch) if len(batch) >= PREFIX.size else (0, 0, 0)
+    end = PREFIX.size + size
+    if magic != MAGIC or end > len(batch):
+        raise InvalidFrame("invalid Pulsar batch: it must begin with a checksum and its metadata")
+    return parse_metadata(bytes(batch[PREFIX.size : end])), batch[end:]
+
+
+def parse_metadata(encoded: bytes) -> Metadata:
     try:
-        magic, _, size = PREFIX.unpack_from(batch)
-        end = PREFIX.size + size
-        if magic == MAGIC and end <= len(batch):
-            return Metadata.FromString(bytes(batch[PREFIX.size : end])), batch[end:]
-    except (struct.error, DecodeError):
-        pass
-    raise InvalidFrame("invalid Pulsar batch: its metadata is malformed")
+        return Metadata.FromString(encoded)
+    except DecodeError as error:
+        raise InvalidFrame(f"invalid Pulsar batch: {error}") from error
 
 
 def is_opaque(metadata: Metadata) -> bool:

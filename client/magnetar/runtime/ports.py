@@ -16,6 +16,8 @@ use `open_every_interface` instead.
 """
 BACKLOG: Final = 1024
 
+Sockets = list[socket.socket]
+
 
 def open_every_interface(port: int) -> socket.socket:
     """Return a socket that listens on all interfaces, for IPv6 and, if possible, IPv4."""
@@ -27,7 +29,7 @@ def open_every_interface(port: int) -> socket.socket:
     )
 
 
-def open_sockets(address: Address) -> list[socket.socket]:
+def open_sockets(address: Address) -> Sockets:
     """Return a listening socket for each local address of the host, all on the same port."""
     if address.host == EVERY_INTERFACE:
         return [open_every_interface(address.port)]

@@ -16,7 +16,7 @@ from typing import Final
 
 from magnetar.runtime.log_throttle import LogThrottle
 from magnetar.runtime.network import Address
-from magnetar.runtime.ports import open_sockets
+from magnetar.runtime.ports import Sockets, open_sockets
 
 HANDSHAKE_TIMEOUT_S: Final = 10.0
 MAX_HANDSHAKES: Final = 1_024
@@ -36,12 +36,13 @@ class TlsServer:
     """A TLS server that listens until it is closed.
 
     The callback `admit_plain` receives a client's host, and decides whether to accept its
-    connection without TLS. The constructor raises OSError if the port cannot be opened.
+    connection without TLS. The constructor takes listening sockets or opens them, and raises
+    OSError if the port cannot be opened.
     """
 
     def __init__(
         self,
-        address: Address,
+        address: Address | Sockets,
         protocol: Callable[[], asyncio.BaseProtocol],
         context: Callable[[], ssl.SSLContext],
         admit_plain: Callable[[str], bool],
@@ -52,7 +53,7 @@ class TlsServer:
         self._loop = asyncio.get_running_loop()
         self._handshakes: dict[asyncio.Task[None], None] = {}
         self._failed = LogThrottle()
-        self.sockets = open_sockets(address)
+        self.sockets = address if isinstance(address, list) else open_sockets(address)
         for listening in self.sockets:
             listening.setblocking(False)
             self._listen(listening)

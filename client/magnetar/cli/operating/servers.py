@@ -81,6 +81,23 @@ Listeners = Annotated[
         help="This broker's address for clients with that listener name; can be repeated.",
     ),
 ]
+PulsarPort = Annotated[
+    int | None,
+    typer.Option(
+        "--pulsar-port",
+        min=0,
+        max=65535,
+        help="Serve Pulsar's clients on this port; 0 picks a free port. Default: off.",
+    ),
+]
+PulsarListeners = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--pulsar-listener",
+        metavar="NAME=HOST:PORT",
+        help="This broker's address for Pulsar's clients with that listener name; can be repeated.",
+    ),
+]
 SessionTimeout = Annotated[
     float,
     typer.Option(
@@ -199,6 +216,7 @@ def standalone(
     host: Host = LOOPBACK,
     port: Port = 6650,
     http_port: Annotated[int, _http_port("STANDALONE")] = 8080,
+    pulsar_port: PulsarPort = None,
     advertised: Advertised = "",
     accept_loss: AcceptLoss = False,
     config: ConfigFile = None,
@@ -222,6 +240,7 @@ def standalone(
         accept_loss,
         _set_values(context, "standalone", changes),
         _security(context),
+        pulsar_port,
     )
     run(lambda: serve_standalone(settings))
 
@@ -311,6 +330,8 @@ def broker(
     id: NodeId = "",
     advertised: Advertised = "",
     listener: Listeners = None,
+    pulsar_port: PulsarPort = None,
+    pulsar_listener: PulsarListeners = None,
     session_timeout_s: SessionTimeout = 6.0,
     config: ConfigFile = None,
     changes: Changes = None,
@@ -327,6 +348,8 @@ def broker(
     from server.parts import Broker, serve_broker
     from server.process import run
 
+    if pulsar_listener and pulsar_port is None:
+        raise typer.BadParameter("--pulsar-listener opens no port; give --pulsar-port too")
     host = listening_host(host)
     settings = Broker(
         metadata_url=metadata,
@@ -338,6 +361,8 @@ def broker(
         listeners=named_listeners(listener or ()),
         settings=_set_values(context, "broker", changes),
         security=_security(context),
+        pulsar_port=pulsar_port,
+        pulsar_listeners=named_listeners(pulsar_listener or (), "--pulsar-listener"),
     )
     run(lambda: serve_broker(settings))
 

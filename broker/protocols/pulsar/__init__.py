@@ -1,0 +1,20 @@
+"""Pulsar's binary protocol. `proto/broker/protocols/pulsar/commands.proto` has its commands.
+
+The codec, without I/O:
+
+- `frames`: splits a byte stream into commands, and encodes them.
+- `message_ids`: converts message ids and bitmaps.
+- `inbound`: turns a producer's batch into the batch of an entry.
+- `outbound`: turns a delivered entry into the batches for a consumer.
+- `errors`: chooses Pulsar's code for an error.
+
+The sessions:
+
+- `handler`: opens the port.
+- `connection`: reads a client's commands, and passes each to its session.
+- `link`: what the sessions of a connection share: responses, tasks and flow control.
+- `login`: authenticates a connection, and asks for new credentials before they expire.
+- `lookups`: finds partitions, owners and the topics of a namespace.
+- `producers`, `consumers`: the producers and consumers of a connection.
+- `schemas`: the schemas of topics.
+"""

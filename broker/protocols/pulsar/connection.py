@@ -1,0 +1,177 @@
+"""Reads the commands of one client, and passes each to its session."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from typing import Any, Final
+
+from broker.protocol_handler import HandlerContext
+from broker.protocols.pulsar import commands_pb2 as pb
+from broker.protocols.pulsar.consumers import Consumers, Seeks
+from broker.protocols.pulsar.errors import error_fields
+from broker.protocols.pulsar.frames import MAX_COMMAND_BYTES, FrameReader
+from broker.protocols.pulsar.link import NO_REQUEST, Link
+from broker.protocols.pulsar.login import ConnectionLogin
+from broker.protocols.pulsar.lookups import Lookups
+from broker.protocols.pulsar.producers import Producers
+from broker.protocols.pulsar.schemas import Schemas
+from magnetar import __version__
+from magnetar.errors import ConnectionFailed, InvalidFrame, MagnetarError, NotSupported
+
+PROTOCOL_VERSION: Final = 20
+MIN_PROTOCOL_VERSION: Final = 12
+METADATA_BYTES: Final = 8 << 10
+"""How much less than the policy allows is announced, because clients count only the payload."""
+
+_log = logging.getLogger(__name__)
+
+
+class Connection(asyncio.Protocol):
+    """One client's connection. `connections` has all that are open at this broker."""
+
+    def __init__(self, context: HandlerContext, seeks: Seeks, connections: set[Connection]) -> None:
+        self._context = context
+        self._seeks = seeks
+        self._connections = connections
+        self._reader = FrameReader()
+        self._commands: dict[str, Callable[[Any], None]] = {"connect": self._connect}
+        self._is_connected = self._has_received = False
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.link = link = Link(self._context, transport)  # type: ignore[arg-type]
+        tls = transport.get_extra_info("ssl_object")
+        self._login = login = ConnectionLogin(link, (tls and tls.getpeercert(True)) or b"")
+        self._schemas = Schemas(link, login)
+        self._producers = Producers(link, login, self._schemas)
+        self._consumers = Consumers(link, login, self._schemas, self._seeks)
+        link.on_drained = self._consumers.resume
+        self._connections.add(self)
+        if len(self._connections) > link.limits.max_connections:
+            link.abort(
+                f"limit of connections reached ({link.limits.max_connections:,} per broker; setting"
+                " pulsar.max_connections)"
+            )
+        else:
+            link.spawn(self._keep_alive())
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._connections.discard(self)
+        self.link.closed()
+        self._producers.connection_lost()
+        self._consumers.connection_lost()
+
+    def resume_writing(self) -> None:
+        self._consumers.resume()
+
+    def data_received(self, data: bytes) -> None:
+        self._has_received = True
+        try:
+            for name, body, batch in self._reader.feed(data):
+                if name == "send" and self._is_connected:
+                    self._producers.send(body, batch)
+                elif (handle := self._commands.get(name)) is not None:
+                    handle(body)
+                else:
+                    raise InvalidFrame(f"unexpected command {name}")
+        except InvalidFrame as error:
+            self.link.abort(str(error))
+        except Exception:
+            _log.exception("a command of Pulsar client %s failed", self.link.address)
+            self.link.abort()
+
+    # --- logging in
+
+    def _connect(self, request: pb.Connect) -> None:
+        self._commands = {"ping": self._pong, "pong": _ignore}
+        self.link.spawn(self._log_in(request))
+
+    async def _log_in(self, request: pb.Connect) -> None:
+        link = self.link
+        try:
+            if request.protocol_version < MIN_PROTOCOL_VERSION:
+                raise NotSupported(
+                    f"protocol version {request.protocol_version} is too old; use a client of"
+                    " Pulsar 2.0 or later"
+                )
+            await self._login.connect(request)
+            max_bytes = (await link.broker.resolver.of_cluster()).max_message_size_bytes
+        except Exception as error:
+            self._refuse(error)
+            return
+        link.max_message_bytes = max(max_bytes - METADATA_BYTES, max_bytes // 2)
+        self._reader.max_frame_bytes = max_bytes + MAX_COMMAND_BYTES
+        self._commands, self._is_connected = self._all_commands(), True
+        link.send(
+            "connected",
+            server_version=f"Magnetar {__version__}",
+            protocol_version=min(request.protocol_version, PROTOCOL_VERSION),
+            max_message_bytes=link.max_message_bytes,
+            features={"partitions_without_creation": True},
+        )
+
+    async def _refresh(self, response: pb.AuthExchange) -> None:
+        try:
+            await self._login.refresh(response)
+        except ConnectionFailed:
+            return  # the provider is unavailable, and the next challenge tries again
+        except MagnetarError as error:
+            self._refuse(error)
+
+    def _refuse(self, error: Exception) -> None:
+        self.link.send("error", request_id=NO_REQUEST, **error_fields(error))
+        self.link.close()
+
+    def _all_commands(self) -> dict[str, Callable[[Any], Any]]:
+        link, producers, consumers = self.link, self._producers, self._consumers
+        lookups = Lookups(link, self._login)
+        return {
+            "ping": self._pong,
+            "pong": _ignore,
+            "auth_response": lambda response: link.request(NO_REQUEST, self._refresh(response)),
+            "get_partitions": lookups.get_partitions,
+            "lookup": lookups.lookup,
+            "get_topics": lookups.get_topics,
+            "open_producer": producers.open,
+            "close_producer": producers.close,
+            "subscribe": consumers.subscribe,
+            "flow": consumers.flow,
+            "ack": consumers.acknowledge,
+            "redeliver": consumers.redeliver,
+            "seek": consumers.seek,
+            "unsubscribe": consumers.unsubscribe,
+            "get_last_id": consumers.get_last_id,
+            "get_consumer_stats": consumers.get_stats,
+            "close_consumer": consumers.close,
+            "get_schema": self._schemas.get,
+            "register_schema": self._schemas.register,
+            "new_transaction": self._unsupported,
+            "connect_coordinator": self._unsupported,
+            "watch_topics": self._unsupported,
+        }
+
+    def _unsupported(self, request: pb.Success) -> None:
+        error = NotSupported("transactions and watches of topic lists are not supported")
+        self.link.send("error", request_id=request.request_id, **error_fields(error))
+
+    # --- keeping alive
+
+    def _pong(self, _ping: pb.Empty) -> None:
+        self.link.send("pong")
+
+    async def _keep_alive(self) -> None:
+        link = self.link
+        interval_s = link.limits.keep_alive_s
+        await link.broker.clock.sleep(interval_s)
+        while self._is_connected and self._has_received:
+            self._has_received = link.is_paused
+            link.send("ping")
+            await link.broker.clock.sleep(interval_s)
+            self._has_received |= link.is_paused
+        problem = "answered a ping" if self._is_connected else "logged in"
+        link.abort(f"it has not {problem} for {interval_s:g} s (setting pulsar.keep_alive_s)")
+
+
+def _ignore(_body: object) -> None:
+    """Do nothing."""

@@ -1,0 +1,459 @@
+"""The consumers of one connection. A reader is a consumer whose subscription is not durable."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from broker.access.rules import Resource
+from broker.administration.requests import AuditEntry
+from broker.api import (
+    ConsumerEvent,
+    CredentialsEnded,
+    Delivery,
+    InitialPosition,
+    MessagePosition,
+    Notification,
+    OpenConsumer,
+    Repositioned,
+    SubscriptionKind,
+)
+from broker.dispatch.consumer_session import ConsumerSession
+from broker.protocols.pulsar import commands_pb2 as pb
+from broker.protocols.pulsar.errors import ConsumerNotFound, error_fields
+from broker.protocols.pulsar.frames import encode, text
+from broker.protocols.pulsar.link import NO_REQUEST, Link, Work
+from broker.protocols.pulsar.login import ConnectionLogin
+from broker.protocols.pulsar.message_ids import (
+    acknowledged_position,
+    id_fields,
+    start_position,
+    words_of,
+)
+from broker.protocols.pulsar.outbound import UNREADABLE, Outbound, batches_of, messages_of
+from broker.protocols.pulsar.schemas import Schemas
+from magnetar.entry import Formats, parse_header, parse_prefix
+from magnetar.errors import InvalidArgument, InvalidFrame, MagnetarError, NotOwner, NotSupported
+from magnetar.topic import TopicName
+
+MAX_PERMITS: Final = 1 << 31
+MAX_SEEKS: Final = 10_000
+CUMULATIVE: Final = 1
+TYPES: Final = {
+    SubscriptionKind.EXCLUSIVE: "Exclusive",
+    SubscriptionKind.SHARED: "Shared",
+    SubscriptionKind.FAILOVER: "Failover",
+    SubscriptionKind.KEY_SHARED: "Key_Shared",
+}
+"""Pulsar's subscription types have the same numbers."""
+
+Seeks = dict[tuple[str, str, str], int]
+"""The ordinal that a reader has sought, by role, topic and subscription, until it reconnects."""
+
+_log = logging.getLogger(__name__)
+
+
+class Consumers:
+    def __init__(self, link: Link, login: ConnectionLogin, schemas: Schemas, seeks: Seeks) -> None:
+        self.link = link
+        self.login = login
+        self.schemas = schemas
+        self.seeks = seeks
+        self._all: dict[int, Consumer] = {}
+
+    def subscribe(self, request: pb.Subscribe) -> None:
+        if (before := self._all.get(request.consumer_id)) is not None:
+            before.discard()  # the client has given up waiting for it
+        consumer = self._all[request.consumer_id] = Consumer(self, request)
+        self.link.streams += 1
+        consumer.start()
+
+    def remove(self, consumer: Consumer) -> None:
+        del self._all[consumer.id]
+        self.link.streams -= 1
+        self.login.forget(consumer)
+
+    def connection_lost(self) -> None:
+        for consumer in [*self._all.values()]:
+            consumer.discard()
+
+    def resume(self) -> None:
+        """Continue to deliver, because the connection accepts more bytes."""
+        for consumer in [*self._all.values()]:
+            if consumer.session is not None:
+                consumer.session.resume()
+
+    def flow(self, request: pb.Flow) -> None:
+        consumer = self._all.get(request.consumer_id)
+        if consumer is not None and (session := consumer.session) is not None:
+            session.add_permits(min(request.permits, MAX_PERMITS - session.permits))
+
+    def acknowledge(self, request: pb.Ack) -> None:
+        def respond(error: MagnetarError | None) -> None:
+            if request.HasField("request_id"):
+                self.link.send(
+                    "ack_result",
+                    consumer_id=request.consumer_id,
+                    request_id=request.request_id,
+                    **({} if error is None else error_fields(error)),
+                )
+
+        consumer = self._all.get(request.consumer_id)
+        if consumer is None or consumer.session is None:
+            respond(_not_found())
+        elif request.transaction_low or request.transaction_high:
+            respond(NotSupported("transactions are not supported; acknowledge without"))
+        else:
+            consumer.acknowledge(consumer.session, request, respond)
+
+    def redeliver(self, request: pb.Redeliver) -> None:
+        consumer = self._all.get(request.consumer_id)
+        if consumer is not None and consumer.session is not None:
+            consumer.redeliver(consumer.session, request)
+
+    def seek(self, request: pb.Seek) -> None:
+        self._request(
+            request.consumer_id, request.request_id, lambda one, session: one.seek(session, request)
+        )
+
+    def unsubscribe(self, request: pb.Unsubscribe) -> None:
+        self._request(
+            request.consumer_id,
+            request.request_id,
+            lambda one, session: one.unsubscribe(session, request),
+        )
+
+    def get_last_id(self, request: pb.StreamRequest) -> None:
+        self._request(
+            request.stream_id,
+            request.request_id,
+            lambda one, session: one.send_last_id(session, request),
+        )
+
+    def get_stats(self, request: pb.GetConsumerStats) -> None:
+        self._request(
+            request.consumer_id,
+            request.request_id,
+            lambda one, session: one.send_stats(session, request),
+        )
+
+    def close(self, request: pb.StreamRequest) -> None:
+        if (consumer := self._all.get(request.stream_id)) is None:
+            self.link.send("success", request_id=request.request_id)
+        else:
+            consumer.close(request.request_id)
+
+    def _request(
+        self, consumer_id: int, request_id: int, work: Callable[[Consumer, ConsumerSession], Work]
+    ) -> None:
+        consumer = self._all.get(consumer_id)
+        if consumer is None or consumer.session is None:
+            self.link.send("error", request_id=request_id, **error_fields(_not_found()))
+        else:
+            self.link.request(request_id, work(consumer, consumer.session))
+
+
+class Consumer:
+    """Connects one consumer of a client to a `ConsumerSession`."""
+
+    def __init__(self, consumers: Consumers, request: pb.Subscribe) -> None:
+        self.id = request.consumer_id
+        self.session: ConsumerSession | None = None
+        self._consumers = consumers
+        self._link = consumers.link
+        self._request = request
+        self._is_shared = request.type in (SubscriptionKind.SHARED, SubscriptionKind.KEY_SHARED)
+        self._epoch = request.consumer_epoch if request.HasField("consumer_epoch") else None
+        self._partition = -1
+        self._seek_key = ("", "", "")
+        self._opening: asyncio.Task[None] | None = None
+        self._early: list[Notification] = []
+        self._pending_acknowledgements = 0
+        self._close_request: int | None = None
+        self._is_discarded = False
+
+    # --- opening
+
+    def start(self) -> None:
+        self._opening = self._link.request(self._request.request_id, self._open())
+
+    async def _open(self) -> None:
+        link, consumers = self._link, self._consumers
+        try:
+            link.check_stream_limit()
+            opening = self._open_request()
+            await consumers.schemas.admit_consumer(self._request)
+            self.session = await link.broker.open_consumer(
+                consumers.login.principal_for(self),
+                opening,
+                self._deliver,
+                self._on_ended,
+                link.unsent_bytes,
+                self._on_event,
+            )
+            if self.session.closed:
+                raise NotOwner(f"{opening.topic} closed the new consumer; subscribe again")
+        except BaseException:
+            self._opening = None
+            self.discard()
+            raise
+        self._opening = None
+        consumers.seeks.pop(self._seek_key, None)
+        link.send("success", request_id=self._request.request_id)
+        for event in self._early:
+            self._on_event(event)
+
+    def _open_request(self) -> OpenConsumer:
+        request = self._request
+        name, subscription = TopicName.parse(text(request.topic)), text(request.subscription)
+        _check_supported(request)
+        self._partition = name.partition
+        self._seek_key = (self._consumers.login.principal.role, name.full, subscription)
+        start, time_ms = None, 0
+        if request.start_ago_s:
+            time_ms = max(self._link.broker.clock.wall_ms() - request.start_ago_s * 1000, 1)
+        elif request.HasField("start") and not request.durable:
+            start = start_position(request.start)
+        return OpenConsumer(
+            name.full,
+            subscription,
+            SubscriptionKind(request.type),
+            InitialPosition(bool(request.initial_position)),
+            request.durable,
+            text(request.consumer_name),
+            start,
+            start_inclusive=True,
+            start_time_ms=time_ms,
+            start_ordinal=None if request.durable else self._consumers.seeks.get(self._seek_key),
+            must_exist=not request.may_create,
+            replicated=request.replicated,
+            entry_formats=Formats.ALL,
+            whole_entries=True,
+        )
+
+    # --- delivering
+
+    def _deliver(self, deliveries: list[Delivery]) -> None:
+        link, session = self._link, self.session
+        if session is None or self._close_request is not None:
+            return
+        for delivery in deliveries:
+            batches = self._batches_of(delivery)
+            if delivery.skip or batches[0].messages > 1:
+                # The client returns permits also for messages that it skips or decrypts.
+                count = parse_header(parse_prefix(delivery.entry)[1]).count
+                charged = count - int.from_bytes(delivery.skip, "little").bit_count()
+                session.permits -= sum(one.messages for one in batches) - charged
+            for entry_id, batch, _, pending in batches:
+                link.write(
+                    encode(
+                        "deliver",
+                        len(batch),
+                        consumer_id=self.id,
+                        message_id=id_fields(
+                            delivery.ledger_id, entry_id, partition=self._partition
+                        ),
+                        redelivery_count=delivery.redelivery_count,
+                        pending=words_of(pending) if pending else None,
+                        consumer_epoch=self._epoch,
+                    )
+                )
+                link.write(batch)
+
+    def _batches_of(self, delivery: Delivery) -> list[Outbound]:
+        try:
+            return batches_of(
+                delivery, may_split=self._is_shared, max_bytes=self._link.max_message_bytes
+            )
+        except (InvalidFrame, NotSupported) as error:
+            return [self._unreadable(delivery, error)]
+
+    def _unreadable(self, delivery: Delivery, error: MagnetarError) -> Outbound:
+        """Return a batch with a wrong checksum, which the client reports and does not pass on."""
+        _log.error(
+            "%s: entry %d:%d cannot be converted for a Pulsar consumer: %s",
+            self._seek_key[1],
+            delivery.ledger_id,
+            delivery.entry_id,
+            error,
+        )
+        return Outbound(delivery.entry_id, UNREADABLE, 1)
+
+    def _on_event(self, event: Notification) -> None:
+        if self._opening is not None:
+            self._early.append(event)
+        elif self.session is None:
+            return
+        elif event in (ConsumerEvent.BECAME_ACTIVE, ConsumerEvent.STANDS_BY):
+            is_active = event is ConsumerEvent.BECAME_ACTIVE
+            self._link.send("active_changed", consumer_id=self.id, is_active=is_active)
+        elif event is ConsumerEvent.END_OF_TOPIC:
+            self._link.send("end_of_topic", consumer_id=self.id)
+        elif isinstance(event, Repositioned):
+            # A client drops its queue only when it reconnects. The seek is still using the session.
+            self._remember_position(self.session)
+            self._finish(close_soon=True)
+
+    def _remember_position(self, session: ConsumerSession) -> None:
+        seeks = self._consumers.seeks
+        if not self._request.durable:
+            seeks[self._seek_key] = session.first_unacknowledged
+            if len(seeks) > MAX_SEEKS:
+                del seeks[next(iter(seeks))]
+
+    # --- the client's requests
+
+    def acknowledge(
+        self,
+        session: ConsumerSession,
+        request: pb.Ack,
+        respond: Callable[[MagnetarError | None], None],
+    ) -> None:
+        def done(error: MagnetarError | None) -> None:
+            self._pending_acknowledgements -= 1
+            respond(error)
+            self._finish_if_done()
+
+        positions = _positions(request.message_ids)
+        if request.HasField("validation_error"):
+            _log.warning(
+                "%s: consumer %r of %r has discarded %s, which it cannot read (Pulsar's error %d)",
+                session.topic,
+                session.name,
+                session.subscription_name,
+                ", ".join(f"{one.ledger_id}:{one.entry_id}" for one in positions[:10]),
+                request.validation_error,
+            )
+        self._pending_acknowledgements += 1
+        if request.type == CUMULATIVE:
+            session.acknowledge((), positions[-1] if positions else None, done)
+        else:
+            session.acknowledge(positions, None, done)
+
+    def redeliver(self, session: ConsumerSession, request: pb.Redeliver) -> None:
+        if request.message_ids:
+            session.redeliver(_positions(request.message_ids))
+            return
+        if request.HasField("consumer_epoch"):
+            self._epoch = request.consumer_epoch
+        if not session.redeliver_all(counted=self._is_shared):
+            self._finish()
+
+    async def seek(self, session: ConsumerSession, request: pb.Seek) -> None:
+        if request.HasField("message_id"):
+            await session.seek(start_position(request.message_id))
+        elif request.HasField("time_ms"):
+            await session.seek(None, InitialPosition.EARLIEST, request.time_ms)
+        else:
+            raise InvalidArgument("a seek needs a message id or a time")
+        self._link.send("success", request_id=request.request_id)
+
+    async def unsubscribe(self, session: ConsumerSession, request: pb.Unsubscribe) -> None:
+        if request.force:
+            self.discard()
+            topic, name = session.topic, session.subscription_name
+            async with self._link.context.administration.request(
+                self._consumers.login.principal,
+                "subscriptions.delete",
+                Resource.of(TopicName.parse(topic), name),
+                audit=AuditEntry(f"delete subscription {name!r} of {topic}"),
+            ) as api:
+                await api.topics.subscriptions.delete(topic, name, force=True)
+        else:
+            await session.unsubscribe()
+            self.discard()
+        self._link.send("success", request_id=request.request_id)
+
+    async def send_last_id(self, session: ConsumerSession, request: pb.StreamRequest) -> None:
+        entry, through = await session.last_entry(), await session.acknowledged_through()
+        last = id_fields(-1, -1)
+        if entry is not None:
+            messages = messages_of(entry.body)
+            index = messages - 1 if messages > 1 else -1
+            last = id_fields(entry.ledger_id, entry.entry_id, batch_index=index)
+        self._link.send(
+            "last_id",
+            request_id=request.request_id,
+            last={**last, "partition": self._partition},
+            acknowledged_through=id_fields(through.ledger_id, through.entry_id),
+        )
+
+    async def send_stats(self, session: ConsumerSession, request: pb.GetConsumerStats) -> None:
+        self._link.send(
+            "consumer_stats",
+            request_id=request.request_id,
+            consumer_name=session.name,
+            permits=max(session.permits, 0),
+            unacknowledged=session.unacknowledged,
+            address=str(self._link.address),
+            type=TYPES[SubscriptionKind(self._request.type)],
+            backlog=session.backlog_messages,
+        )
+
+    # --- ending
+
+    def close(self, request_id: int) -> None:
+        """Close at the client's request, once its acknowledgements are durable."""
+        self._close_request = request_id
+        self._finish_if_done()
+
+    def _finish_if_done(self) -> None:
+        if self._close_request is not None and not self._pending_acknowledgements:
+            self._finish()
+
+    def _finish(self, *, close_soon: bool = False) -> None:
+        if self._is_discarded:
+            return
+        self.discard(close_soon=close_soon)
+        if self._close_request is None:
+            self._link.send("close_consumer", stream_id=self.id, request_id=NO_REQUEST)
+        else:
+            self._link.send("success", request_id=self._close_request)
+
+    def _on_ended(self, error: MagnetarError) -> None:
+        if self._opening is None:
+            self._finish()
+        if isinstance(error, CredentialsEnded):
+            self._link.close()
+
+    def discard(self, *, close_soon: bool = False) -> None:
+        """Forget the consumer without telling its client.
+
+        Its messages do not count as failed: clients send dead letters by that count, and would
+        include messages that they had only prefetched.
+        """
+        if self._is_discarded:
+            return
+        self._is_discarded = True
+        self._consumers.remove(self)
+        if self._opening is not None:
+            self._opening.cancel()
+        session, self.session = self.session, None
+        if session is not None and close_soon:
+            session.permits = 0
+            asyncio.get_running_loop().call_soon(lambda: session.close(counted=False))
+        elif session is not None:
+            session.close(counted=False)
+
+
+def _check_supported(request: pb.Subscribe) -> None:
+    if not request.subscription:
+        raise InvalidArgument("the subscription name is missing")
+    if request.type not in TYPES:
+        raise NotSupported(f"unknown subscription type {request.type}")
+    if request.read_compacted:
+        raise NotSupported("compacted topics are not supported; read without read_compacted")
+    if request.key_shared.mode:
+        raise NotSupported("sticky hash ranges are not supported; use the policy AUTO_SPLIT")
+    if request.priority_level:
+        raise NotSupported("priority levels are not supported; leave the level at 0")
+
+
+def _positions(message_ids: Iterable[pb.MessageId]) -> list[MessagePosition]:
+    return [found for one in message_ids if (found := acknowledged_position(one)) is not None]
+
+
+def _not_found() -> ConsumerNotFound:
+    return ConsumerNotFound("the consumer is reconnecting; try again")

@@ -1,0 +1,71 @@
+"""Chooses Pulsar's code for an error. The code decides whether a client retries."""
+
+from __future__ import annotations
+
+import logging
+from enum import IntEnum
+from typing import Any, Final
+
+from broker.api import NotPermitted, NotServing
+from broker.request_limits import shortened
+from magnetar import errors
+
+_log = logging.getLogger(__name__)
+
+
+class Code(IntEnum):
+    UNKNOWN = 0
+    METADATA = 1
+    PERSISTENCE = 2
+    AUTHENTICATION = 3
+    AUTHORIZATION = 4
+    CONSUMER_BUSY = 5
+    SERVICE_NOT_READY = 6
+    QUOTA_EXCEEDED = 8
+    CHECKSUM = 9
+    TOPIC_NOT_FOUND = 11
+    CONSUMER_NOT_FOUND = 13
+    TOPIC_TERMINATED = 15
+    PRODUCER_BUSY = 16
+    INCOMPATIBLE_SCHEMA = 18
+    NOT_ALLOWED = 22
+    PRODUCER_FENCED = 25
+
+
+class ConsumerNotFound(errors.MagnetarError):
+    """The broker has closed the consumer, and its client has not subscribed again yet."""
+
+
+# Clients retry after Pulsar's own codes for an invalid name and for a missing subscription.
+_CODES: Final[dict[type, Code]] = {
+    ConsumerNotFound: Code.CONSUMER_NOT_FOUND,
+    NotPermitted: Code.AUTHORIZATION,
+    NotServing: Code.SERVICE_NOT_READY,
+    errors.BacklogQuotaExceeded: Code.QUOTA_EXCEEDED,
+    errors.ConnectionFailed: Code.METADATA,
+    errors.ConsumerBusy: Code.CONSUMER_BUSY,
+    errors.InvalidArgument: Code.NOT_ALLOWED,
+    errors.LedgerError: Code.PERSISTENCE,
+    errors.MetadataError: Code.METADATA,
+    errors.NotOwner: Code.SERVICE_NOT_READY,
+    errors.NotSupported: Code.NOT_ALLOWED,
+    errors.ProducerBusy: Code.PRODUCER_BUSY,
+    errors.ProducerFenced: Code.PRODUCER_FENCED,
+    errors.ResourceInUse: Code.CONSUMER_BUSY,
+    errors.ResourceNotFound: Code.TOPIC_NOT_FOUND,
+    errors.SubscriptionNotFound: Code.NOT_ALLOWED,
+    errors.TopicNotFound: Code.TOPIC_NOT_FOUND,
+    errors.TopicTerminated: Code.TOPIC_TERMINATED,
+    errors.Unauthorized: Code.AUTHENTICATION,
+}
+
+
+def error_fields(error: Exception) -> dict[str, Any]:
+    """Return the fields `code` and `message` of a response."""
+    if isinstance(error, TimeoutError):
+        return {"code": Code.UNKNOWN, "message": "the request timed out; try again"}
+    if not isinstance(error, errors.MagnetarError):
+        _log.error("a request of a Pulsar client failed", exc_info=error)
+        return {"code": Code.UNKNOWN, "message": "internal error; see the broker's log"}
+    code = next((_CODES[kind] for kind in type(error).__mro__ if kind in _CODES), Code.UNKNOWN)
+    return {"code": code, "message": shortened(str(error))}

@@ -1,0 +1,146 @@
+"""What the sessions of one connection share: responses, tasks and flow control."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Coroutine
+from typing import Any, Final
+
+from broker.protocol_handler import HandlerContext
+from broker.protocols.pulsar.errors import error_fields
+from broker.protocols.pulsar.frames import encode
+from magnetar.errors import InvalidArgument
+from magnetar.runtime.network import Address
+
+NO_REQUEST: Final = (1 << 64) - 1
+"""The request id of a command that the broker sends on its own."""
+MAX_UNSENT_BYTES: Final = 256 << 20
+"""A client that leaves this much more than `consumer_backlog_bytes` unread is disconnected."""
+
+_log = logging.getLogger(__name__)
+
+Work = Coroutine[Any, Any, None]
+
+
+class Link:
+    """The broker's end of a connection. Frames from one turn of the event loop share a write."""
+
+    def __init__(self, context: HandlerContext, transport: asyncio.Transport) -> None:
+        self.context = context
+        self.broker = broker = context.broker
+        self.limits = broker.settings.pulsar
+        self.address = Address(*(transport.get_extra_info("peername") or ("", 0))[:2])
+        self.max_message_bytes = 0
+        self.streams = 0
+        """The number of producers and consumers, including those that are opening."""
+        self.is_closed = False
+        self.on_drained: Callable[[], None] = lambda: None
+        self._transport = transport
+        self._loop = asyncio.get_running_loop()
+        self._backlog_limit = broker.settings.limits.consumer_backlog_bytes
+        self._frames: list[bytes | memoryview] = []
+        self._frames_bytes = 0
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._requests = 0
+        self._pauses: set[str] = set()
+        transport.set_write_buffer_limits(self._backlog_limit // 4)
+
+    # --- writing
+
+    def send(self, name: str, **fields: Any) -> None:
+        self.write(encode(name, **fields))
+
+    def write(self, data: bytes | memoryview) -> None:
+        if not self._frames:
+            self._loop.call_soon(self._flush)
+        self._frames.append(data)
+        self._frames_bytes += len(data)
+
+    def unsent_bytes(self) -> int:
+        return self._frames_bytes + (
+            0 if self.is_closed else self._transport.get_write_buffer_size()
+        )
+
+    def _flush(self) -> None:
+        before_bytes = self.unsent_bytes()
+        frames, self._frames, self._frames_bytes = self._frames, [], 0
+        if self.is_closed or not frames or self._transport.is_closing():
+            return
+        self._transport.write(b"".join(frames))
+        after_bytes = self.unsent_bytes()
+        if after_bytes > self._backlog_limit + MAX_UNSENT_BYTES:
+            self.abort("it does not read its responses")
+        elif after_bytes <= self._backlog_limit // 4 < before_bytes:
+            self.on_drained()
+
+    # --- reading
+
+    @property
+    def is_paused(self) -> bool:
+        return bool(self._pauses)
+
+    def set_paused(self, reason: str, paused: bool) -> None:
+        """Stop reading from the client while there is any reason."""
+        was_paused = self.is_paused
+        (self._pauses.add if paused else self._pauses.discard)(reason)
+        if was_paused != self.is_paused and not self._transport.is_closing():
+            (self._transport.resume_reading if was_paused else self._transport.pause_reading)()
+
+    # --- requests
+
+    def request(
+        self, request_id: int, work: Work, response: str = "error", **failed: Any
+    ) -> asyncio.Task[None]:
+        """Run a request. If it fails, send the command `response` with the error and `failed`."""
+
+        def ended(task: asyncio.Task[None]) -> None:
+            self._count_request(-1)
+            if not task.cancelled() and isinstance(error := task.exception(), Exception):
+                self.send(response, request_id=request_id, **error_fields(error), **failed)
+
+        self._count_request(1)
+        task = self.spawn(work)
+        task.add_done_callback(ended)
+        return task
+
+    def exempt_from_limit(self, task: asyncio.Task[None]) -> None:
+        """Stop counting a request that may wait without end, so that the client is still read."""
+        self._count_request(-1)
+        task.add_done_callback(lambda _task: self._count_request(1))
+
+    def _count_request(self, change: int) -> None:
+        self._requests += change
+        self.set_paused("requests", self._requests >= self.limits.max_requests)
+
+    def spawn(self, work: Work) -> asyncio.Task[None]:
+        """Start a task that is cancelled when the connection ends."""
+        task = self._loop.create_task(work, name=f"Pulsar client {self.address}")
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+    def check_stream_limit(self) -> None:
+        if self.streams > self.limits.max_streams:
+            raise InvalidArgument(
+                f"limit of producers and consumers reached ({self.limits.max_streams:,} per"
+                " connection; setting pulsar.max_streams)"
+            )
+
+    # --- ending
+
+    def close(self) -> None:
+        """Send what was written, and close the connection."""
+        self._flush()
+        self._transport.close()
+
+    def abort(self, reason: str = "") -> None:
+        if reason:
+            _log.info("closing the connection of Pulsar client %s: %s", self.address, reason)
+        self._transport.abort()
+
+    def closed(self) -> None:
+        """Cancel all tasks, because the connection has ended."""
+        self.is_closed = True
+        for task in self._tasks:
+            task.cancel()

@@ -1,0 +1,87 @@
+"""Finds the partitions and the owner of a topic, and the topics of a namespace."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from broker.protocols.pulsar import commands_pb2 as pb
+from broker.protocols.pulsar.frames import text
+from broker.protocols.pulsar.link import Link
+from broker.protocols.pulsar.login import ConnectionLogin
+from magnetar.errors import ConnectionFailed, InvalidArgument, NotSupported
+from magnetar.topic import TopicName
+from metadata.brokers import PULSAR, broker_at, listener_key
+
+PARTITIONS_FOUND, PARTITIONS_FAILED = 0, 1
+OWNER_FOUND, OWNER_FAILED = 1, 2
+PERSISTENT_TOPICS: Final = 0
+
+
+class Lookups:
+    def __init__(self, link: Link, login: ConnectionLogin) -> None:
+        self._link = link
+        self._login = login
+        self._broker = link.broker
+
+    def get_partitions(self, request: pb.GetPartitions) -> None:
+        work = self._get_partitions(request)
+        self._link.request(request.request_id, work, "partitions", outcome=PARTITIONS_FAILED)
+
+    async def _get_partitions(self, request: pb.GetPartitions) -> None:
+        found = await self._broker.lookup(
+            self._login.principal,
+            text(request.topic),
+            must_exist=not request.may_create,
+            load=False,
+        )
+        self._link.send(
+            "partitions",
+            request_id=request.request_id,
+            outcome=PARTITIONS_FOUND,
+            partitions=found.partitions,
+        )
+
+    def lookup(self, request: pb.Lookup) -> None:
+        work = self._lookup(request)
+        self._link.request(request.request_id, work, "lookup_result", outcome=OWNER_FAILED)
+
+    async def _lookup(self, request: pb.Lookup) -> None:
+        listener = text(request.listener).lower()
+        found = await self._broker.lookup(self._login.principal, text(request.topic))
+        brokers = self._broker.directory.all()
+        owner = broker_at(brokers, found.owner_address)
+        url, tls_url = ("", "") if owner is None else owner.pulsar_urls(listener)
+        if not (url or tls_url):
+            key = listener_key(PULSAR, listener)
+            if listener and not any(key in one.more_addresses for one in brokers):
+                raise InvalidArgument(
+                    f"no broker has the listener {listener!r}; start them with --pulsar-listener"
+                )
+            raise ConnectionFailed(
+                f"the owner of {found.topic}, {found.owner_address}, does not serve Pulsar's"
+                f" clients; start all brokers with --pulsar-{'listener' if listener else 'port'}"
+            )
+        self._link.send(
+            "lookup_result",
+            request_id=request.request_id,
+            outcome=OWNER_FOUND,
+            authoritative=True,
+            url=url,
+            tls_url=tls_url or None,
+        )
+
+    def get_topics(self, request: pb.GetTopics) -> None:
+        self._link.request(request.request_id, self._get_topics(request))
+
+    async def _get_topics(self, request: pb.GetTopics) -> None:
+        if request.mode != PERSISTENT_TOPICS:
+            raise NotSupported(
+                "a pattern cannot match non-persistent topics; subscribe to them by name"
+            )
+        found = await self._broker.list_topics(self._login.principal, text(request.namespace))
+        names = [
+            TopicName.parse(name).with_partition(number).full if partitions else name
+            for name, partitions in sorted(found.items())
+            for number in range(partitions or 1)
+        ]
+        self._link.send("topics", request_id=request.request_id, topics=names)

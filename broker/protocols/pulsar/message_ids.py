@@ -1,0 +1,71 @@
+"""Converts between Pulsar's message ids and positions.
+
+Both have the same ledger, entry and batch index, with one exception. Most clients never acknowledge
+a batch of which they got only a part. A shared subscription therefore sends such a part as single
+messages, with the batch index in the upper bits of the entry id.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from broker.api import WHOLE_ENTRY, MessagePosition
+from broker.protocols.pulsar.commands_pb2 import MessageId
+
+UNSIGNED: Final = (1 << 64) - 1
+LATEST: Final = (1 << 63) - 1
+_INDEX_SHIFT: Final = 40
+
+
+def id_fields(ledger_id: int, entry_id: int, **more: int) -> dict[str, Any]:
+    return {"ledger_id": ledger_id & UNSIGNED, "entry_id": entry_id & UNSIGNED, **more}
+
+
+def single_entry_id(entry_id: int, index: int) -> int:
+    """Return the entry id under which one message of a batch is sent alone."""
+    return entry_id | (index + 1) << _INDEX_SHIFT
+
+
+def acknowledged_position(message_id: MessageId) -> MessagePosition | None:
+    """Return the messages that an acknowledged id selects, or None if it is before any entry."""
+    ledger_id, entry_id = message_id.ledger_id, message_id.entry_id
+    if ledger_id >= LATEST or entry_id >= LATEST:
+        return None
+    if entry_id >> _INDEX_SHIFT:
+        return MessagePosition(ledger_id, *_split(entry_id))
+    if not message_id.pending:
+        return MessagePosition(ledger_id, entry_id)
+    return MessagePosition(ledger_id, entry_id, batch_mask=~_bits(message_id.pending))
+
+
+def start_position(message_id: MessageId) -> MessagePosition:
+    """Return where a reader or a seek begins. The client itself drops what it does not want."""
+    if message_id.ledger_id > LATEST:
+        return MessagePosition(-1, -1, or_next=True)
+    entry_id, index = message_id.entry_id, WHOLE_ENTRY
+    if entry_id > LATEST:
+        entry_id = -1
+    elif entry_id < LATEST:
+        entry_id, index = _split(entry_id)
+    if pending := _bits(message_id.pending):
+        index = (pending & -pending).bit_length() - 1
+    return MessagePosition(message_id.ledger_id, entry_id, index, or_next=True)
+
+
+def words_of(bits: int) -> list[int]:
+    """Return a bitmap as signed 64-bit words, lowest first."""
+    encoded = bits.to_bytes((bits.bit_length() + 63) // 64 * 8, "little")
+    return [
+        int.from_bytes(encoded[at : at + 8], "little", signed=True)
+        for at in range(0, len(encoded), 8)
+    ]
+
+
+def _bits(words: Sequence[int]) -> int:
+    encoded = b"".join([word.to_bytes(8, "little", signed=True) for word in words])
+    return int.from_bytes(encoded, "little")
+
+
+def _split(entry_id: int) -> tuple[int, int]:
+    return entry_id & ((1 << _INDEX_SHIFT) - 1), (entry_id >> _INDEX_SHIFT) - 1

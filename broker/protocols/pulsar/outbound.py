@@ -1,0 +1,193 @@
+"""Turns a delivered entry into the batches that a Pulsar consumer receives."""
+
+from __future__ import annotations
+
+from base64 import b64decode
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any, Final, NamedTuple
+
+from crc32c import crc32c
+
+from broker.api import Delivery
+from broker.protocols.pulsar.message_ids import single_entry_id
+from magnetar.entry import (
+    NO_SCHEMA_VERSION,
+    Attribute,
+    Codec,
+    EntryView,
+    Flag,
+    WireProtocol,
+    indexes_of,
+    parse_header,
+    parse_prefix,
+    pulsar,
+)
+from magnetar.entry.compression import compress
+from magnetar.entry.convert import ENVELOPE_PROPERTY, NULL_PROPERTY
+from magnetar.entry.foreign import foreign_part
+from magnetar.entry.pulsar_message_pb2 import MessageMetadata, Metadata
+
+TAG_PROPERTY: Final = b"magnetar.tag"
+ZSTD: Final = 3
+_NO_METADATA: Final = Metadata(
+    producer_name=b"", sequence_id=0, publish_time_ms=0
+).SerializeToString()
+UNREADABLE: Final = pulsar.PREFIX.pack(pulsar.MAGIC, 0, len(_NO_METADATA)) + _NO_METADATA
+"""A batch with a wrong checksum."""
+
+_WITHOUT_FIELDS: Final = Flag.LENGTHS | Flag.CHECKSUMS | Flag.DERIVED | Flag.SCHEMA_VERSIONS
+
+
+class Outbound(NamedTuple):
+    """A batch for a consumer.
+
+    `messages` is the number of permits that the client will return for it. `pending` is a bitmap of
+    the messages that are for this consumer, or 0 for all.
+    """
+
+    entry_id: int
+    batch: bytes | memoryview
+    messages: int
+    pending: int = 0
+
+
+def batches_of(delivery: Delivery, *, may_split: bool, max_bytes: int) -> list[Outbound]:
+    """Return the batches for a delivery. Raises InvalidFrame if the entry cannot be decoded.
+
+    `may_split` allows single messages with their own entry ids, which are not ordered like others.
+    A converted batch of more than `max_bytes` is compressed.
+    """
+    _, stored = parse_prefix(delivery.entry)
+    header = parse_header(stored)
+    everything = (1 << header.count) - 1
+    wanted = everything & ~int.from_bytes(delivery.skip, "little")
+    pending = 0 if wanted == everything else wanted
+    if header.flags & Flag.FOREIGN and not (pending and may_split):
+        protocol, batch = foreign_part(stored, header)
+        if protocol == WireProtocol.PULSAR:
+            return [Outbound(delivery.entry_id, batch, messages_of(delivery.entry), pending)]
+    view = EntryView(stored, verify=False)
+    if view.count == 1:
+        return [_single(view, 0, delivery.entry_id, max_bytes)]
+    # Copies can come from different producers and times, which one batch cannot express.
+    if not (may_split and (pending or view.header.flags & Flag.PROVENANCE)):
+        converted = _batch(view, max_bytes)
+        if len(converted) <= max_bytes or not may_split:
+            return [Outbound(delivery.entry_id, converted, view.count, pending)]
+    return [
+        _single(view, index, single_entry_id(delivery.entry_id, index), max_bytes)
+        for index in indexes_of(wanted)
+    ]
+
+
+def messages_of(entry: bytes) -> int:
+    """Return the number of messages that a client finds in an entry, after decrypting it."""
+    _, stored = parse_prefix(entry)
+    header = parse_header(stored)
+    if header.count == 1 and header.flags & Flag.FOREIGN:
+        protocol, batch = foreign_part(stored, header)
+        if protocol == WireProtocol.PULSAR:
+            return pulsar.split(batch)[0].messages
+    return header.count
+
+
+def _single(view: EntryView, index: int, entry_id: int, max_bytes: int) -> Outbound:
+    fields, payload = _message_fields(view, index), view.payload(index)
+    if (envelope := _envelope(view, index)) is None:
+        metadata = Metadata(**_batch_fields(view, index), **fields)
+        return Outbound(entry_id, _compressed(metadata, payload, max_bytes), 1)
+    metadata = pulsar.parse_metadata(envelope)
+    metadata.ClearField("properties")
+    metadata.MergeFrom(Metadata(properties=fields.get("properties", ())))
+    return Outbound(entry_id, _framed(metadata, payload), metadata.messages)
+
+
+def _envelope(view: EntryView, index: int) -> bytes | None:
+    """Return the metadata of an opaque payload, also one that an older site has passed on."""
+    if view.attributes(index) & Attribute.OPAQUE:
+        return view.envelope(index, WireProtocol.PULSAR)
+    with suppress(ValueError):
+        found = b64decode(view.properties(index).get(ENVELOPE_PROPERTY, ""))
+        if found and found[0] == WireProtocol.PULSAR:
+            return found[1:]
+    return None
+
+
+def _batch(view: EntryView, max_bytes: int) -> bytes:
+    payloads, parts = view.payloads(), list[bytes]()
+    first = view.origin(0).sequence_id
+    if view.header.flags & ~_WITHOUT_FIELDS:
+        for index, payload in enumerate(payloads):
+            described = MessageMetadata(
+                payload_bytes=len(payload),
+                sequence_id=max(view.origin(index).sequence_id, 0),
+                **_message_fields(view, index),
+            ).SerializeToString()
+            parts += (len(described).to_bytes(4, "big"), described, payload)
+    else:
+        plain = MessageMetadata()
+        for sequence_id, payload in enumerate(payloads, first):
+            plain.payload_bytes, plain.sequence_id = len(payload), sequence_id
+            described = plain.SerializeToString()
+            parts += (len(described).to_bytes(4, "big"), described, payload)
+    metadata = Metadata(**_batch_fields(view, 0), messages=view.count)
+    if not _have_one_schema(view, range(view.count)):
+        metadata.ClearField("schema_version")
+    return _compressed(metadata, b"".join(parts), max_bytes)
+
+
+def _have_one_schema(view: EntryView, indexes: Sequence[int]) -> bool:
+    has_column = view.header.flags & Flag.SCHEMA_VERSIONS
+    return not has_column or len({*map(view.schema_version, indexes)}) == 1
+
+
+def _batch_fields(view: EntryView, index: int) -> dict[str, Any]:
+    name, sequence_id, time_ms, _ = view.origin(index)
+    fields = {
+        "producer_name": name.encode(),
+        "sequence_id": max(sequence_id, 0),
+        "publish_time_ms": max(time_ms, 0),
+    }
+    if (version := view.schema_version(index)) != NO_SCHEMA_VERSION:
+        fields["schema_version"] = version.to_bytes(8, "big", signed=True)
+    return fields
+
+
+def _message_fields(view: EntryView, index: int) -> dict[str, Any]:
+    """Return the fields that a message has both in a batch and alone."""
+    fields: dict[str, Any] = {}
+    texts = view.properties(index)
+    texts.pop(ENVELOPE_PROPERTY, None)
+    if texts.pop(NULL_PROPERTY, None) or view.is_null(index):
+        fields["null_value"] = True
+    pairs = {name.encode(): value.encode() for name, value in texts.items()}
+    if view.header.flags & Flag.HEADERS:
+        pairs = {name: value or b"" for name, value in view.headers(index)} | pairs
+    if (tag := view.tag(index)) is not None:
+        pairs[TAG_PROPERTY] = tag.encode()
+    if pairs:
+        fields["properties"] = [{"key": name, "value": value} for name, value in pairs.items()]
+    if (key := view.partition_key(index)) is not None:
+        fields["partition_key"] = key.encode()
+        if view.attributes(index) & Attribute.BINARY_PARTITION_KEY:
+            fields["partition_key_is_base64"] = True
+    if (ordering_key := view.ordering_key_bytes(index)) is not None:
+        fields["ordering_key"] = ordering_key
+    if (time_ms := view.event_time_ms(index)) > 0:
+        fields["event_time_ms"] = time_ms
+    return fields
+
+
+def _compressed(metadata: Metadata, payload: bytes, max_bytes: int) -> bytes:
+    metadata.uncompressed_bytes = len(payload)
+    if len(payload) + metadata.ByteSize() > max_bytes:
+        metadata.compression, payload = ZSTD, compress(payload, Codec.ZSTD)
+    return _framed(metadata, payload)
+
+
+def _framed(metadata: Metadata, payload: bytes) -> bytes:
+    encoded = metadata.SerializeToString()
+    checked = len(encoded).to_bytes(4, "big") + encoded
+    checksum = crc32c(payload, crc32c(checked))
+    return pulsar.PREFIX.pack(pulsar.MAGIC, checksum, len(encoded)) + encoded + payload

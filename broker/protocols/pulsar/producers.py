@@ -1,0 +1,314 @@
+"""The producers of one connection.
+
+After a refused batch, the broker stores no later one and closes the producer. Its client then sends
+again all that has no receipt, so the order holds.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from contextlib import suppress
+from typing import Final
+
+from broker.access.rules import Resource
+from broker.administration.requests import AuditEntry
+from broker.api import Access, AccessMode, ChecksumMismatch, CredentialsEnded, Receipt
+from broker.protocols.pulsar import commands_pb2 as pb
+from broker.protocols.pulsar.errors import Code, error_fields
+from broker.protocols.pulsar.frames import text
+from broker.protocols.pulsar.inbound import check_batch
+from broker.protocols.pulsar.link import NO_REQUEST, Link
+from broker.protocols.pulsar.login import ConnectionLogin
+from broker.protocols.pulsar.message_ids import id_fields
+from broker.protocols.pulsar.schemas import Schemas
+from broker.publishing.producer_session import ProducerSession
+from broker.publishing.unordered_ids import UnorderedIds
+from magnetar.entry.pulsar import MAX_NUMBER
+from magnetar.enums import InitialPosition
+from magnetar.errors import (
+    AlreadyClosed,
+    BacklogQuotaExceeded,
+    InvalidArgument,
+    MagnetarError,
+    NotSupported,
+    ResourceExists,
+)
+from magnetar.topic import TopicName
+from metadata.levels import EXTENDED_ENTRIES
+
+GENERATED_PREFIX: Final = "~pulsar-"
+"""A client uses one generated name for all partitions, so a name must be unique in the cluster."""
+MAX_PAUSE_S: Final = 1.0
+"""How long congested producers may keep the acknowledgements of their connection unread."""
+SEND_OVERHEAD_BYTES: Final = 500
+
+
+class Producers:
+    def __init__(self, link: Link, login: ConnectionLogin, schemas: Schemas) -> None:
+        self.link = link
+        self.login = login
+        self.schemas = schemas
+        self._all: dict[int, Producer] = {}
+        self._waiting_bytes = 0
+        self._pause: asyncio.Task[None] | None = None
+
+    def open(self, request: pb.OpenProducer) -> None:
+        if (before := self._all.get(request.producer_id)) is not None:
+            before.discard()  # the client has given up waiting for it
+        producer = self._all[request.producer_id] = Producer(self, request.producer_id)
+        self.link.streams += 1
+        producer.start(request)
+
+    def send(self, request: pb.Send, batch: memoryview) -> None:
+        # The client may not have read yet that the producer was closed.
+        if (producer := self._all.get(request.producer_id)) is not None:
+            producer.send(request, batch)
+
+    def close(self, request: pb.StreamRequest) -> None:
+        if (producer := self._all.get(request.stream_id)) is None:
+            self.link.send("success", request_id=request.request_id)
+        else:
+            producer.close(request.request_id)
+
+    def connection_lost(self) -> None:
+        for producer in [*self._all.values()]:
+            producer.discard()
+
+    def remove(self, producer: Producer) -> None:
+        del self._all[producer.id]
+        self.link.streams -= 1
+        self.login.forget(producer)
+
+    def count_waiting(self, size_bytes: int) -> None:
+        """Count batches that wait for congested topics, and stop reading if they are too many."""
+        self._waiting_bytes += size_bytes
+        is_full = self._waiting_bytes > self.link.limits.pending_bytes
+        self.link.set_paused("producers", is_full)
+        if is_full and self._pause is None:
+            self._pause = self.link.spawn(self._limit_pause())
+        elif not is_full and self._pause is not None:
+            self._pause.cancel()
+            self._pause = None
+
+    async def _limit_pause(self) -> None:
+        """Close the waiting producers, because a backlog quota may wait for this very client."""
+        await self.link.broker.clock.sleep(MAX_PAUSE_S)
+        if self.link.streams > len(self._all):
+            for producer in [*self._all.values()]:
+                producer.drop_waiting()
+
+
+class Producer:
+    """Connects one producer of a client to a `ProducerSession`."""
+
+    def __init__(self, producers: Producers, producer_id: int) -> None:
+        self.id = producer_id
+        self._producers = producers
+        self._link = producers.link
+        self._session: ProducerSession | None = None
+        self._ids = UnorderedIds(-1)
+        self._task: asyncio.Task[None] | None = None
+        self._waiting: deque[tuple[pb.Send, memoryview]] = deque()
+        self._published: deque[pb.Send] = deque()
+        self._refused: tuple[pb.Send, MagnetarError] | None = None
+        self._close_request: int | None = None
+        self._is_discarded = False
+
+    # --- opening
+
+    def start(self, request: pb.OpenProducer) -> None:
+        self._task = self._link.request(request.request_id, self._open(request))
+
+    async def _open(self, request: pb.OpenProducer) -> None:
+        try:
+            session, schema_version = await self._open_session(request)
+        except BaseException:
+            self._task = None
+            self.discard(permanently=not request.topic_epoch)
+            raise
+        self._task, self._ids = None, UnorderedIds(session.last_sequence_id)
+        self._link.send(
+            "producer_opened",
+            request_id=request.request_id,
+            producer_name=session.producer_name,
+            last_sequence_id=session.last_sequence_id,
+            schema_version=schema_version,
+            topic_epoch=session.topic_epoch or None,
+        )
+
+    async def _open_session(self, request: pb.OpenProducer) -> tuple[ProducerSession, bytes]:
+        link, broker, topic = self._link, self._link.broker, text(request.topic)
+        link.check_stream_limit()
+        if request.access_mode not in [*AccessMode]:
+            raise NotSupported(f"unknown access mode {request.access_mode}")
+        if broker.format_level() < EXTENDED_ENTRIES:
+            raise NotSupported(
+                "cannot store the messages of Pulsar's producers yet: a broker runs an older"
+                " release; wait until ten minutes after all brokers were upgraded"
+            )
+        name = text(request.producer_name) or (
+            f"{GENERATED_PREFIX}{broker.random.getrandbits(64):016x}"
+        )
+
+        def waiting() -> None:
+            assert self._task is not None
+            link.exempt_from_limit(self._task)
+            link.send(
+                "producer_opened", request_id=request.request_id, producer_name=name, ready=False
+            )
+
+        is_generated = name.startswith(GENERATED_PREFIX)
+        access = Access(
+            AccessMode(request.access_mode),
+            request.topic_epoch if request.access_mode else 0,
+            waiting,
+            takes_name_over=is_generated,
+            has_generated_name=is_generated,
+        )
+        schema_version = await self._producers.schemas.admit_producer(request)
+        if request.initial_subscription:
+            await self._create_subscription(topic, text(request.initial_subscription))
+        principal = self._producers.login.principal_for(self)
+        self._session = session = await broker.open_producer(
+            principal, topic, name, 0, self._on_receipts, self._on_ended, access
+        )
+        session.stops_at_refusal = True
+        if (error := session.quota_refusal()) is not None:
+            raise error
+        return session, schema_version
+
+    async def _create_subscription(self, topic: str, subscription: str) -> None:
+        """Create the subscription that keeps a client's dead letters."""
+        name, principal = TopicName.parse(topic), self._producers.login.principal
+        audit = AuditEntry(f"create subscription {subscription!r} of {name.full}")
+        async with self._link.context.administration.request(
+            principal, "subscriptions.create", Resource.of(name, subscription), audit=audit
+        ) as api:
+            with suppress(ResourceExists):
+                await api.topics.subscriptions.create(
+                    name.full, subscription, InitialPosition.Earliest
+                )
+
+    # --- sending
+
+    def send(self, request: pb.Send, batch: memoryview) -> None:
+        session = self._session
+        if session is None or self._close_request is not None or session.barred:
+            return
+        if self._task is None and not session.congested:
+            self._publish(session, request, batch)
+            return
+        self._waiting.append((request, memoryview(bytes(batch))))
+        self._producers.count_waiting(len(batch) + SEND_OVERHEAD_BYTES)
+        if self._task is None:
+            self._task = self._link.spawn(self._publish_waiting(session))
+
+    async def _publish_waiting(self, session: ProducerSession) -> None:
+        with suppress(AlreadyClosed):
+            while self._waiting:
+                await session.ready()
+                request, batch = self._waiting.popleft()
+                self._producers.count_waiting(-len(batch) - SEND_OVERHEAD_BYTES)
+                self._publish(session, request, batch)
+        self._task = None
+        self._finish_if_done()
+
+    def _publish(self, session: ProducerSession, request: pb.Send, batch: memoryview) -> None:
+        if session.barred:
+            return
+        try:
+            checked = check_batch(batch, self._link.broker.clock.wall_ms())
+            (first, last), ids = checked.sequence_ids, None
+            if last <= MAX_NUMBER:
+                source = session.source_for(delayed=bool(checked.deliver_at_ms))
+                ids = self._ids.range_of(
+                    source, first, last, checked.messages, is_complete=checked.is_complete
+                )
+            session.publish(checked.encode(session.producer_name, ids))
+        except (InvalidArgument, NotSupported) as error:
+            session.barred, self._refused = True, (request, error)
+            self._finish_if_done()
+        else:
+            self._published.append(request)
+
+    def _on_receipts(self, receipts: list[Receipt]) -> None:
+        for receipt in receipts:
+            if self._is_discarded:
+                return
+            request = self._published.popleft()
+            if receipt.error is not None:
+                self._refused = request, receipt.error
+                self._finish()
+                return
+            self._link.send(
+                "send_receipt",
+                producer_id=self.id,
+                sequence_id=request.sequence_id,
+                highest_sequence_id=request.highest_sequence_id,
+                message_id=id_fields(
+                    receipt.ledger_id if receipt.entry_id >= 0 else -1, receipt.entry_id
+                ),
+            )
+        self._finish_if_done()
+
+    # --- ending
+
+    def close(self, request_id: int) -> None:
+        """Close at the client's request, once its batches have their receipts."""
+        self._close_request = request_id
+        self._finish_if_done()
+
+    def drop_waiting(self) -> None:
+        """Make the client keep the batches that wait here, and send them again later."""
+        if self._waiting and self._session is not None:
+            self._session.barred = True
+            self._forget_waiting()
+            self._finish_if_done()
+
+    def _finish_if_done(self) -> None:
+        session = self._session
+        is_barred = session is not None and session.barred
+        if self._is_discarded or not (is_barred or self._close_request is not None):
+            return
+        if not self._published and (is_barred or not self._waiting):
+            self._finish()
+
+    def _finish(self) -> None:
+        self.discard(permanently=self._close_request is not None)
+        if self._refused is not None and not isinstance(self._refused[1], BacklogQuotaExceeded):
+            request, error = self._refused
+            fields = error_fields(error)
+            if isinstance(error, ChecksumMismatch):
+                fields["code"] = Code.CHECKSUM
+            self._link.send(
+                "send_error", producer_id=self.id, sequence_id=request.sequence_id, **fields
+            )
+        if self._close_request is None:
+            self._link.send("close_producer", stream_id=self.id, request_id=NO_REQUEST)
+        else:
+            self._link.send("success", request_id=self._close_request)
+
+    def _on_ended(self, error: MagnetarError) -> None:
+        if self._session is not None and not self._is_discarded:
+            self._refused = None
+            self._finish()
+        if isinstance(error, CredentialsEnded):
+            self._link.close()
+
+    def discard(self, *, permanently: bool = False) -> None:
+        """Forget the producer without telling its client."""
+        if self._is_discarded:
+            return
+        self._is_discarded = True
+        self._producers.remove(self)
+        self._forget_waiting()
+        if self._session is not None:
+            self._session.close(permanently=permanently)
+
+    def _forget_waiting(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+            self._task = None
+        waiting, self._waiting = self._waiting, deque()
+        self._producers.count_waiting(-sum(len(one) + SEND_OVERHEAD_BYTES for _, one in waiting))

@@ -1,0 +1,39 @@
+"""Deduplicates the batches of producers whose sequence ids do not always increase.
+
+Pulsar's producers give all chunks of a message one id, and interleave the ids of batches that are
+formed by key. A low id therefore does not prove that a batch is a duplicate. Only an id that is
+known to be stored does, and any other batch is stored without deduplication.
+"""
+
+from __future__ import annotations
+
+from broker.state.deduplication import Source
+
+
+class UnorderedIds:
+    """Chooses the sequence ids for the batch headers of one producer session."""
+
+    __slots__ = ("_first_new", "_highest")
+
+    def __init__(self, last_sequence_id: int) -> None:
+        self._highest = last_sequence_id
+        self._first_new = last_sequence_id + 1
+
+    def range_of(
+        self, source: Source, first: int, last: int, count: int, *, is_complete: bool = True
+    ) -> tuple[int, int] | None:
+        """Return the ids by which to deduplicate a batch, or None to store it in any case.
+
+        `first` and `last` are ids of two of its `count` messages. `is_complete` is false for a
+        chunk other than the last.
+        """
+        if source.automatic:
+            return None
+        if last <= self._highest:
+            is_repeating = self._highest < self._first_new
+            return (last, last) if source.has(last, if_forgotten=is_repeating) else None
+        if not is_complete:
+            return None
+        lowest = max(first, self._highest + 1) if last - first + 1 == count else last
+        self._highest = last
+        return lowest, last

@@ -1,0 +1,112 @@
+"""Two brokers in a thread of their own, for Pulsar's blocking Python client."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Iterator
+from contextlib import AsyncExitStack, ExitStack, contextmanager
+from itertools import count
+from threading import Thread
+
+import pulsar
+import pytest
+
+import magnetar.sync
+from broker.node import BrokerNode
+from tests.broker.machine import machine
+
+WAIT_MS = 30_000
+QUIET_MS = 200
+EARLIEST = {"initial_position": pulsar.InitialPosition.Earliest}
+BATCHED = {"batching_enabled": True, "batching_max_publish_delay_ms": 60_000}
+
+_topics = count()
+
+
+class Cluster:
+    def __init__(self, loop: asyncio.AbstractEventLoop, stack: ExitStack) -> None:
+        self._loop = loop
+        self._stack = stack
+        self.nodes: list[BrokerNode] = []
+
+    def run(self, work):
+        return asyncio.run_coroutine_threadsafe(work, self._loop).result(60)
+
+    def pulsar_client(self, url: str = "", **options) -> pulsar.Client:
+        url = url or f"pulsar://{self.nodes[0].pulsar_address}"
+        client = pulsar.Client(url, logger=_SILENT, **options)
+        self._stack.callback(client.shutdown)
+        return client
+
+    def sdk_client(self, **options) -> magnetar.sync.Client:
+        url = options.pop("url", f"magnetar://{self.nodes[0].address}")
+        return self._stack.enter_context(magnetar.sync.Client(url, **options))
+
+
+_SILENT = pulsar.FileLogger(pulsar.LoggerLevel.Error, "/dev/null")
+
+
+@contextmanager
+def running_cluster(**options) -> Iterator[Cluster]:
+    loop, servers = asyncio.new_event_loop(), AsyncExitStack()
+    thread = Thread(target=loop.run_forever, name="brokers")
+    thread.start()
+
+    async def start() -> list[BrokerNode]:
+        made = await servers.enter_async_context(machine())
+        return [
+            await servers.enter_async_context(made.broker(name, pulsar_port=0, **options))
+            for name in ("b1", "b2")
+        ]
+
+    with ExitStack() as stack:
+        cluster = Cluster(loop, stack)
+        stack.callback(loop.close)
+        stack.callback(thread.join)
+        stack.callback(loop.call_soon_threadsafe, loop.stop)
+        stack.callback(lambda: cluster.run(servers.aclose()))
+        cluster.nodes = cluster.run(start())
+        yield cluster
+
+
+def new_topic() -> str:
+    return f"persistent://public/default/t{next(_topics)}"
+
+
+def send_batch(producer, payloads, keys=None) -> None:
+    results = []
+    for number, payload in enumerate(payloads):
+        key = {"partition_key": keys[number]} if keys else {}
+        producer.send_async(payload, lambda result, _id: results.append(result), **key)
+    producer.flush()
+    until(lambda: len(results) == len(payloads))
+    assert set(results) == {pulsar.Result.Ok}
+
+
+def received(consumer, messages: int, *, acknowledge: bool = True) -> list:
+    found = [consumer.receive(WAIT_MS) for _ in range(messages)]
+    for message in found if acknowledge else ():
+        consumer.acknowledge(message)
+    return found
+
+
+def data(messages) -> list[bytes]:
+    return [one.data() for one in messages]
+
+
+def expect_nothing(consumer) -> None:
+    with pytest.raises(pulsar.Timeout):
+        consumer.receive(QUIET_MS)
+
+
+def numbers(first: int, end: int) -> list[bytes]:
+    return [b"%d" % number for number in range(first, end)]
+
+
+def until(condition) -> None:
+    for _ in range(3_000):
+        if condition():
+            return
+        time.sleep(0.01)
+    raise AssertionError("the condition did not become true")
