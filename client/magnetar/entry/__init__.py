@@ -21,6 +21,7 @@ Modules, in reading order:
 - `gather`: builds a batch from messages of several others
 - `provenance`: records the original producer of a message that a broker has copied
 - `retime`: replaces the delivery times of a batch
+- `schema_version`: reads and replaces the schema version of a batch
 """
 
 from magnetar.entry.convert import convert, formats_needed
@@ -48,6 +49,7 @@ from magnetar.entry.prefix import (
 )
 from magnetar.entry.provenance import Provenance, SchedulePlace, encode_provenance, parse_provenance
 from magnetar.entry.retime import with_delivery_times
+from magnetar.entry.schema_version import schema_version_of, with_schema_version
 from magnetar.entry.select import indexes_of, select
 from magnetar.entry.view import EntryView
 
@@ -82,6 +84,8 @@ __all__ = [
     "parse_header",
     "parse_prefix",
     "parse_provenance",
+    "schema_version_of",
     "select",
     "with_delivery_times",
+    "with_schema_version",
 ]

@@ -26,7 +26,7 @@ from magnetar.entry.compression import (
 )
 from magnetar.entry.encode import Columns, encode_batch
 from magnetar.entry.headers import encode_headers, key_text, properties_of
-from magnetar.entry.layout import COLUMNS, Attribute, Codec, WireProtocol
+from magnetar.entry.layout import COLUMNS, NO_SCHEMA_VERSION, Attribute, Codec, WireProtocol
 from magnetar.entry.pulsar_message_pb2 import MessageMetadata, Metadata
 from magnetar.errors import InvalidArgument, InvalidFrame, MessageTooLarge
 
@@ -66,6 +66,12 @@ def parse_metadata(encoded: bytes) -> Metadata:
 
 def is_opaque(metadata: Metadata) -> bool:
     return metadata.chunks > 1 or len(metadata.encryption_keys) > 0
+
+
+def schema_version_of(metadata: Metadata) -> int:
+    if len(metadata.schema_version) != 8:
+        return NO_SCHEMA_VERSION
+    return int.from_bytes(metadata.schema_version, "big", signed=True)
 
 
 def count_of(metadata: Metadata) -> int:
@@ -185,9 +191,7 @@ def _columns(batch: Metadata, messages: Sequence[AnyMetadata]) -> Columns:
         attributes=attributes,
         headers=headers,
     )
-    if len(batch.schema_version) == 8:
-        version = int.from_bytes(batch.schema_version, "big", signed=True)
-        columns.schema_versions = [version] * len(messages)
+    columns.schema_versions = [schema_version_of(batch)] * len(messages)
     for column in COLUMNS:
         values = getattr(columns, column.name)
         if values is not None and values.count(column.default) == len(values):

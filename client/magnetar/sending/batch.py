@@ -9,6 +9,7 @@ from math import ceil
 from typing import Any, Final, NamedTuple
 
 from magnetar.entry import (
+    NO_SCHEMA_VERSION,
     Codec,
     Columns,
     EntryHeader,
@@ -16,6 +17,7 @@ from magnetar.entry import (
     encode_batch,
     select,
     with_delivery_times,
+    with_schema_version,
 )
 from magnetar.errors import MagnetarError
 from magnetar.message_id import MessageId, new_message_id
@@ -94,6 +96,7 @@ class Batch:
         "outcome",
         "payloads",
         "reported",
+        "schema_version",
         "sequence_ids",
         "size_bytes",
         "stored_parts",
@@ -119,6 +122,8 @@ class Batch:
         self.count = 0
         """The number of messages. It is 0 until the batch is encoded."""
         self.encoded: bytes | None = None
+        self.schema_version = NO_SCHEMA_VERSION
+        """The version with which the producer has encoded the batch."""
         self.outcome: tuple[int, int] | MagnetarError | None = None
         self.failure: Failure | None = None
         """The `Failure` record that tracks this batch's error, or None if the batch has not
@@ -166,13 +171,20 @@ class Batch:
         self.sequence_ids.append(sequence_id)
 
     def encode(
-        self, producer_name: str, codec: Codec, clock: Clock, *, counts_delays: bool
+        self,
+        producer_name: str,
+        codec: Codec,
+        clock: Clock,
+        *,
+        counts_delays: bool,
+        schema_version: int = NO_SCHEMA_VERSION,
     ) -> bytes:
         """Return the bytes to send. A resend has the same bytes, except for updated delays.
 
         `counts_delays` says whether the broker accepts relative delays. If so, a `deliver_after`
         delay is sent as the time that remains. Otherwise it is sent as an absolute time on this
-        machine's clock.
+        machine's clock. `schema_version` can change when the producer reconnects, because
+        another cluster or a re-created topic numbers its schemas differently.
         """
         if self.encoded is None:
             payloads, self.payloads = self.payloads, []
@@ -181,6 +193,9 @@ class Batch:
             if columns.deliver_at_ms is not None and min(columns.deliver_at_ms) < 0:
                 self.due_ms = list(columns.deliver_at_ms)
                 columns.deliver_at_ms = self._delivery_times_ms(clock, counts_delays)
+            if schema_version != NO_SCHEMA_VERSION:
+                columns.schema_versions = [schema_version] * self.count
+            self.schema_version = schema_version
             self.encoded = encode_batch(
                 producer_name,
                 self.first_sequence_id,
@@ -193,6 +208,9 @@ class Batch:
             self.encoded = with_delivery_times(
                 self.encoded, self._delivery_times_ms(clock, counts_delays)
             )
+        if schema_version != self.schema_version:
+            self.encoded = with_schema_version(self.encoded, schema_version)
+            self.schema_version = schema_version
         return self.encoded
 
     def _delivery_times_ms(self, clock: Clock, counts_delays: bool) -> list[int]:

@@ -19,7 +19,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import accumulate
 
-from magnetar.entry import Codec, parse_header
+from magnetar.entry import NO_SCHEMA_VERSION, Codec, parse_header
 from magnetar.entry.header import max_payload_bytes
 from magnetar.entry.layout import HEADER
 from magnetar.errors import (
@@ -120,6 +120,8 @@ class ProducerCore:
         """Whether the connected broker accepts relative delays, and not only absolute delivery
         times.
         """
+        self.schema_version = NO_SCHEMA_VERSION
+        """The number of the producer's schema in the connected cluster."""
         self.max_message_bytes = 5 << 20
         self._batch_bytes = self.limits.batch_bytes
         """The maximum size of a batch. The topic's message size limit applies to batches too."""
@@ -453,7 +455,11 @@ class ProducerCore:
                 self._seal()
             batch = self._queue[0]
             encoded = batch.encode(
-                self.producer_name, self._codec, self._clock, counts_delays=self.counts_delays
+                self.producer_name,
+                self._codec,
+                self._clock,
+                counts_delays=self.counts_delays,
+                schema_version=self.schema_version,
             )
             if found and size + len(encoded) > self.limits.frame_bytes:
                 break
