@@ -205,5 +205,8 @@ def test_nothing_is_lost_or_reordered_while_the_topic_moves(client, sdk, topic):
     assert set(results) == {pulsar.Result.Ok}
     assert sdk.admin.topics.stats(topic).messages == 900
     found = {}
-    until(lambda: found.setdefault(consumer.receive(WAIT_MS).data(), 1) and len(found) == 900)
+    for _ in range(9_000):
+        found[consumer.receive(WAIT_MS).data()] = None
+        if len(found) == 900:
+            break
     assert [*found] == numbers(0, 900)
