@@ -47,7 +47,9 @@ class ProcessCluster:
         environment: Mapping[str, str] | None = None,
         bookie_options: Sequence[str] = (),
         broker_options: Sequence[str] = (),
+        pulsar: bool = False,
     ) -> None:
+        self._serves_pulsar = pulsar
         self.directory = directory
         self.metadata_url = metadata_url
         self.children: dict[str, Child] = {}
@@ -58,6 +60,7 @@ class ProcessCluster:
         self._commands: dict[str, list[str]] = {}
         self.ports: dict[str, int] = {}
         self.admin_ports: dict[str, int] = {}
+        self.pulsar_ports: dict[str, int] = {}
         self._bookies = [f"bookie-{number + 1}" for number in range(bookies)]
         self._brokers = [f"broker-{number + 1}" for number in range(brokers)]
 
@@ -77,6 +80,11 @@ class ProcessCluster:
     def service_url(self) -> str:
         """The URL for clients, which lists all brokers."""
         return f"magnetar://{','.join(self.broker_addresses)}"
+
+    @property
+    def pulsar_url(self) -> str:
+        """The URL for Pulsar's clients, if the cluster was created with `pulsar=True`."""
+        return "pulsar://" + ",".join(f"{LOOPBACK}:{port}" for port in self.pulsar_ports.values())
 
     async def owner_of(self, topic: str) -> str:
         """Return the name of the broker that serves the topic. Raises MagnetarError."""
@@ -131,6 +139,9 @@ class ProcessCluster:
             kind, "--metadata", self.metadata_url, "--port", str(port),
             "--admin-port", str(admin_port), "--id", name, *more, *self._options[kind],
         )  # fmt: skip
+        if kind == "broker" and self._serves_pulsar:
+            self.pulsar_ports[name] = free_port()
+            command += ["--pulsar-port", str(self.pulsar_ports[name])]
         self._launch(name, command)
 
     def _launch(self, name: str, command: Sequence[str]) -> None:

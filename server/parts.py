@@ -323,7 +323,15 @@ async def serve_broker(settings: Broker) -> AsyncIterator[str]:
         following_keys(store, node.keys, f"broker {node.settings.broker_id}", clock),
     ):
         warn_if_loopback(node.address, settings.metadata_url)
-        yield f"magnetar broker {node.settings.broker_id} ready on {node.address}"
+        name = node.settings.broker_id
+        yield f"{_other_protocols(node)}magnetar broker {name} ready on {node.address}"
+
+
+def _other_protocols(node: BrokerNode) -> str:
+    """Return a line for each protocol of another system that the broker serves."""
+    address = node.pulsar_address
+    scheme = "pulsar" if node.tls_address is None else "pulsar+ssl"
+    return "" if address is None else f"Pulsar's clients connect to {scheme}://{address}\n"
 
 
 @asynccontextmanager
@@ -378,5 +386,5 @@ async def serve_standalone(settings: Standalone) -> AsyncIterator[str]:
         scheme, page = "http" if tls is None else "https", node.admin_address.for_local_clients
         yield (
             f"the console is at {scheme}://{page}/console\n"
-            f"magnetar standalone ready on {node.address}"
+            f"{_other_protocols(node)}magnetar standalone ready on {node.address}"
         )

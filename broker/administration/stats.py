@@ -137,6 +137,7 @@ def _producers(topic: Topic) -> tuple[ProducerStats, ...]:
             session.grant.mode.name.lower(),
             session.outstanding,
             session.source.last_stored,
+            session.protocol,
         )
         for session in topic.publishing.producers.values()
     )
@@ -246,6 +247,7 @@ def _stats(subscription: Subscription, topic: Topic, now_s: float) -> Subscripti
                 one.delivered_messages,
                 one.unacknowledged_messages,
                 one.active,
+                one.protocol,
             )
             for one in now.consumers
         ),

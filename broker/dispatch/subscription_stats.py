@@ -66,6 +66,7 @@ class ConsumerSnapshot:
     unacknowledged_messages: int
     delivered_messages: int
     active: bool = True
+    protocol: str = ""
 
 
 @dataclass(frozen=True, slots=True)

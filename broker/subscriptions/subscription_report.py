@@ -44,6 +44,7 @@ def snapshot_of(subscription: Subscription) -> SubscriptionStats:
                 one.unacknowledged,
                 one.delivered_messages,
                 dispatcher.is_active(one),
+                one.protocol,
             )
             for one in subscription.consumers
         ),

@@ -76,6 +76,7 @@ def consumer_listing(
                 one.delivered_messages + other.delivered_messages,
                 one.unacknowledged_messages + other.unacknowledged_messages,
                 one.active or other.active,
+                one.protocol,
             )
         merged[subscription, one.name] = one
     rows = [(subscription, one) for (subscription, _), one in merged.items()]

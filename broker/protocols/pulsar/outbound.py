@@ -26,6 +26,7 @@ from magnetar.entry import (
 from magnetar.entry.compression import compress
 from magnetar.entry.convert import ENVELOPE_PROPERTY, NULL_PROPERTY
 from magnetar.entry.foreign import foreign_part
+from magnetar.entry.layout import CHUNK_PROPERTY
 from magnetar.entry.pulsar_message_pb2 import MessageMetadata, Metadata
 
 TAG_PROPERTY: Final = b"magnetar.tag"
@@ -158,7 +159,8 @@ def _message_fields(view: EntryView, index: int) -> dict[str, Any]:
     """Return the fields that a message has both in a batch and alone."""
     fields: dict[str, Any] = {}
     texts = view.properties(index)
-    texts.pop(ENVELOPE_PROPERTY, None)
+    if texts.pop(ENVELOPE_PROPERTY, None) or view.attributes(index) & Attribute.OPAQUE:
+        texts.pop(CHUNK_PROPERTY, None)
     if texts.pop(NULL_PROPERTY, None) or view.is_null(index):
         fields["null_value"] = True
     pairs = {name.encode(): value.encode() for name, value in texts.items()}

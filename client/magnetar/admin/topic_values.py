@@ -133,6 +133,7 @@ class ProducerStats:
         access_mode: The access mode, such as `"shared"` or `"exclusive"`.
         pending_batches: The number of batches that were received but not yet acknowledged.
         last_sequence_id: The sequence id of the last stored message, or -1 if there is none.
+        protocol: The producer's protocol, such as `"pulsar"`, or `""` for Magnetar's own.
     """
 
     name: str
@@ -140,6 +141,7 @@ class ProducerStats:
     access_mode: str
     pending_batches: int
     last_sequence_id: int
+    protocol: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,6 +156,7 @@ class ConsumerStats:
         unacknowledged_messages: The number of delivered messages that are not yet acknowledged.
         active: Whether the consumer receives messages. False only for the standby consumers of a
             failover subscription.
+        protocol: The consumer's protocol, such as `"pulsar"`, or `""` for Magnetar's own.
     """
 
     name: str
@@ -162,6 +165,7 @@ class ConsumerStats:
     delivered_messages: int
     unacknowledged_messages: int
     active: bool = True
+    protocol: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, NamedTuple
 
+from magnetar.entry.encode import Columns, encode_batch
 from magnetar.entry.foreign import foreign_part
 from magnetar.entry.header import Buffer, parse_header
-from magnetar.entry.layout import Flag, WireProtocol
+from magnetar.entry.layout import CHUNK_PROPERTY, Attribute, Flag, WireProtocol, columns_except
 from magnetar.entry.view import EntryView
 from magnetar.errors import InvalidFrame
 
 if TYPE_CHECKING:
     from magnetar.entry.pulsar_message_pb2 import Metadata
+
+_KEPT_COLUMNS = columns_except(Flag.CHECKSUMS, Flag.ENVELOPES, Flag.SEQUENCE_IDS)
 
 
 class Chunk(NamedTuple):
@@ -38,7 +42,34 @@ def chunk_of(batch: Buffer) -> Chunk | None:
             return None
     except InvalidFrame:
         return None
-    if metadata.chunks < 2:
+    if metadata.chunks < 2 or not 0 <= metadata.chunk_index < metadata.chunks:
         return None
     is_last = metadata.chunk_index == metadata.chunks - 1
     return Chunk(metadata.chunked_message_id, metadata.chunk_index, is_last, metadata)
+
+
+def join_chunks(last: EntryView, chunk: Chunk, payloads: Mapping[int, bytes]) -> bytes:
+    """Return a batch with the message of these payloads, which are given by chunk number.
+
+    `last` and `chunk` describe the last chunk. If one is missing, the message has the bytes of the
+    others and keeps the property `magnetar.chunk`. Raises InvalidFrame.
+    """
+    from magnetar.entry import pulsar
+
+    payload = b"".join([payloads[number] for number in sorted(payloads)])
+    columns = Columns()
+    for column in _KEPT_COLUMNS:
+        if last.header.flags & column.flag:
+            setattr(columns, column.name, [last.value(column, 0)])
+    if len(payloads) == chunk.number + 1:
+        payload = pulsar.decompressed(chunk.metadata, memoryview(payload))
+        columns.attributes = [last.attributes(0) & ~Attribute.OPAQUE]
+        columns.properties = [{k: v for k, v in last.properties(0).items() if k != CHUNK_PROPERTY}]
+    header = last.header
+    return encode_batch(
+        header.producer_name,
+        last.sequence_id(0),
+        [payload],
+        publish_time_ms=header.publish_time_ms,
+        columns=columns,
+    )

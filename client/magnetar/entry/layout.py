@@ -137,6 +137,8 @@ class Flag:
 
 
 NO_SCHEMA_VERSION: Final = -1
+CHUNK_PROPERTY: Final = "magnetar.chunk"
+"""The property of a chunk, such as `2/5 ID` for the second of five chunks of a message."""
 
 U8: Final = "B"
 U32: Final = "I"

@@ -26,7 +26,14 @@ from magnetar.entry.compression import (
 )
 from magnetar.entry.encode import Columns, encode_batch
 from magnetar.entry.headers import encode_headers, key_text, properties_of
-from magnetar.entry.layout import COLUMNS, NO_SCHEMA_VERSION, Attribute, Codec, WireProtocol
+from magnetar.entry.layout import (
+    CHUNK_PROPERTY,
+    COLUMNS,
+    NO_SCHEMA_VERSION,
+    Attribute,
+    Codec,
+    WireProtocol,
+)
 from magnetar.entry.pulsar_message_pb2 import MessageMetadata, Metadata
 from magnetar.errors import InvalidArgument, InvalidFrame, MessageTooLarge
 
@@ -178,6 +185,11 @@ def _columns(batch: Metadata, messages: Sequence[AnyMetadata]) -> Columns:
             block = None if len(texts) == len(pairs) else encode_headers(pairs)
         if batch.replicate_to:
             texts = {**(texts or {}), CLUSTERS_PROPERTY: key_text(b",".join(clusters))[0]}
+        if batch.chunks > 1:
+            label = (
+                f"{batch.chunk_index + 1}/{batch.chunks} {key_text(batch.chunked_message_id)[0]}"
+            )
+            texts = {**(texts or {}), CHUNK_PROPERTY: label}
         attributes.append(bits)
         partition_keys.append(key)
         ordering_keys.append(ordering_key)

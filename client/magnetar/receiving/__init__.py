@@ -6,6 +6,7 @@
 - `consumer_link`: the base class of consumers and readers, which talks to the broker.
 - `receive_queue`, `keyed_queue`: queue prefetched messages.
 - `offer`: lets the blocking SDK take prefetched messages from its own threads.
+- `chunked_messages`: joins the chunks of a Pulsar producer's large messages.
 - `picked_view`: reads a batch from which the broker's filter has removed some messages.
 - `acknowledgements`: groups acknowledgements into requests.
 - `collecting`: delays acknowledgements so that more fit into one request.

@@ -406,7 +406,9 @@ class ConsumerLink(KeptLink):
         opening = self._open_request()
         opening.topic, opening.relay, opening.must_exist = self.topic, relay, self.must_exist
         opening.keep_alive_ms = self._connections.settings.keep_alive_ms
-        return pb.ConsumeRequest(open=opening).SerializeToString()
+        request = pb.ConsumeRequest(open=opening)
+        self._queue.chunks.expand(request)
+        return request.SerializeToString()
 
     def _opened(self, frame: bytes) -> bool:
         reply = _parsed(frame)
@@ -485,6 +487,7 @@ class ConsumerLink(KeptLink):
             if permits:
                 request.permits = permits
             if permits or anything or self._keep_alive.take_due():
+                self._queue.chunks.expand(request)
                 await stream.write(request.SerializeToString())
                 continue
             await self._until_woken()

@@ -14,9 +14,10 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from magnetar.entry import EntryView, parse_header, parse_prefix
+from magnetar.entry import EntryView, Flag, parse_header, parse_prefix
 from magnetar.errors import InvalidArgument, InvalidFrame
 from magnetar.message import Message, ReceivedEntry
+from magnetar.receiving.chunked_messages import ChunkedMessages
 from magnetar.receiving.picked_view import PickedView
 from magnetar.schema import Schema
 from magnetar.wire.frames import Delivered
@@ -127,6 +128,7 @@ class ReceiveQueue:
         self._queues = 1
         self._entries: deque[ReceivedEntry] = deque()
         self.refuse: Refuse | None = None
+        self.chunks = ChunkedMessages()
         self._held: dict[Position, Held] = {}
         self._out: dict[Position, None] = {}
         """The unacknowledged entries from which the application has received messages."""
@@ -173,6 +175,11 @@ class ReceiveQueue:
         if delivered.epoch < self.epoch:
             return
         position = (delivered.ledger_id, delivered.entry_id)
+        if view.header.flags & Flag.ENVELOPES and indexes and not view.picked:
+            joined = self.chunks.add(client_part, view, position, prefix.append_time_ms)
+            if joined is None:
+                return
+            view = joined
         if skip_through is not None and (*position, 0) <= skip_through:
             if position < skip_through[:2]:
                 return
@@ -452,6 +459,7 @@ class ReceiveQueue:
 
     def forget_positions(self) -> None:
         """Forget which messages the application has received."""
+        self.chunks = ChunkedMessages()
         self._held.clear()
         self._out.clear()
         self.last_handed_out = self.first_delivered = None
@@ -524,6 +532,7 @@ class ReceiveQueue:
         if entry.next_index:
             self.last_handed_out = (*entry.position, entry.indexes[entry.next_index - 1])
             self.last_appended_ms = entry.appended_ms
+            self.chunks.handed_out(entry.position)
         self._mark_handed_out(entry)
 
     def _mark_handed_out(self, entry: ReceivedEntry) -> None:

@@ -1843,12 +1843,15 @@ class ProducerStats(_message.Message):
     ACCESS_MODE_FIELD_NUMBER: _builtins.int
     PENDING_BATCHES_FIELD_NUMBER: _builtins.int
     LAST_SEQUENCE_ID_FIELD_NUMBER: _builtins.int
+    PROTOCOL_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     epoch: _builtins.int
     access_mode: _builtins.str
     pending_batches: _builtins.int
     """Received but not yet acknowledged."""
     last_sequence_id: _builtins.int
+    protocol: _builtins.str
+    """Such as "pulsar". Empty means Magnetar's own."""
     def __init__(
         self,
         *,
@@ -1857,10 +1860,11 @@ class ProducerStats(_message.Message):
         access_mode: _builtins.str = ...,
         pending_batches: _builtins.int = ...,
         last_sequence_id: _builtins.int = ...,
+        protocol: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_mode", b"access_mode", "epoch", b"epoch", "last_sequence_id", b"last_sequence_id", "name", b"name", "pending_batches", b"pending_batches"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_mode", b"access_mode", "epoch", b"epoch", "last_sequence_id", b"last_sequence_id", "name", b"name", "pending_batches", b"pending_batches", "protocol", b"protocol"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1876,6 +1880,7 @@ class ConsumerStats(_message.Message):
     DELIVERED_MESSAGES_FIELD_NUMBER: _builtins.int
     UNACKNOWLEDGED_MESSAGES_FIELD_NUMBER: _builtins.int
     ACTIVE_FIELD_NUMBER: _builtins.int
+    PROTOCOL_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     consumer_id: _builtins.int
     permits: _builtins.int
@@ -1884,6 +1889,8 @@ class ConsumerStats(_message.Message):
     unacknowledged_messages: _builtins.int
     active: _builtins.bool
     """False only for the standby consumers of a failover subscription."""
+    protocol: _builtins.str
+    """See ProducerStats.protocol."""
     def __init__(
         self,
         *,
@@ -1893,10 +1900,11 @@ class ConsumerStats(_message.Message):
         delivered_messages: _builtins.int = ...,
         unacknowledged_messages: _builtins.int = ...,
         active: _builtins.bool = ...,
+        protocol: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["active", b"active", "consumer_id", b"consumer_id", "delivered_messages", b"delivered_messages", "name", b"name", "permits", b"permits", "unacknowledged_messages", b"unacknowledged_messages"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["active", b"active", "consumer_id", b"consumer_id", "delivered_messages", b"delivered_messages", "name", b"name", "permits", b"permits", "protocol", b"protocol", "unacknowledged_messages", b"unacknowledged_messages"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -50,6 +50,7 @@ def report(stats: TopicStats) -> None:
                     "pending batches": one.pending_batches,
                     "last sequence id": one.last_sequence_id,
                     "epoch": one.epoch,
+                    "protocol": one.protocol or "magnetar",
                 }
                 for one in stats.producers
             ),
@@ -158,6 +159,7 @@ def report_subscription(stats: SubscriptionStats) -> None:
                     "delivered": one.delivered_messages,
                     "unacknowledged": one.unacknowledged_messages,
                     "active": one.active,
+                    "protocol": one.protocol or "magnetar",
                 }
                 for one in stats.consumers
             ),

@@ -1,0 +1,108 @@
+"""The SDK reads the chunks of a Pulsar producer as whole messages."""
+
+from __future__ import annotations
+
+import zlib
+from random import Random
+
+import pytest
+
+from magnetar import ConsumerType, DeadLetterPolicy, InitialPosition
+from tests.broker.peers.sites import eventually
+from tests.broker.protocols.pulsar.raw import connected
+from tests.broker.protocols.pulsar.test_connections import TOPIC, broker
+from tests.client.entry.pulsar_batches import framed, single
+
+WAIT_MS = 30_000
+A, B = (Random(seed).randbytes(300) * 3 for seed in (1, 2))
+
+
+async def send_chunks(node, order: str) -> None:
+    """Send compressed chunks of A and B, as in "a0 b0 a1", and for "x" a message in one piece."""
+    async with connected(node.pulsar_address) as client:
+        await client.open_producer(TOPIC)
+        for name in order.split():
+            metadata, payload = single(b"x")
+            if name != "x":
+                whole, number = {"a": A, "b": B}[name[0]], int(name[1])
+                fields = {
+                    "chunks": 3,
+                    "chunk_index": number,
+                    "chunked_message_id": name[0].encode(),
+                }
+                metadata, _ = single(whole, compression=2, properties=[{"key": b"p"}], **fields)
+                payload = zlib.compress(whole)[number * 120 :][: 120 if number < 2 else None]
+            client.send("send", framed(metadata, payload), producer_id=1)
+            await client.expect("send_receipt")
+
+
+@pytest.fixture
+async def served():
+    async with broker() as both:
+        yield both
+
+
+async def until_no_backlog(sdk) -> None:
+    async def is_empty():
+        return not (await sdk.admin.subscriptions.stats(TOPIC, "s")).backlog_messages
+
+    await eventually(is_empty)
+
+
+@pytest.mark.parametrize("kind", [ConsumerType.Exclusive, ConsumerType.Shared])
+async def test_interleaved_and_repeated_chunks_are_joined_redelivered_and_acknowledged(
+    served, kind
+):
+    node, sdk = served
+    consumer = await sdk.subscribe(TOPIC, "s", consumer_type=kind, receiver_queue_size=1)
+    await send_chunks(node, "a0 b0 a1 a1 x b1 b2 a2")
+
+    x, b, a = [await consumer.receive(WAIT_MS) for _ in range(3)]
+    assert (x.data, b.data, a.data, a.properties) == (b"x", B, A, {"p": ""})
+    await consumer.acknowledge_many([x, b.message_id])
+    consumer.negative_acknowledge(a, delay=0)
+    again = await consumer.receive(WAIT_MS)
+    await consumer.acknowledge(again)
+
+    assert (again.data, again.redelivery_count) == (A, 1)
+    await until_no_backlog(sdk)
+
+
+async def test_a_reader_that_reconnects_between_chunks_gets_the_whole_message(served):
+    node, sdk = served
+    await send_chunks(node, "a0 a1 x")
+    reader = await sdk.create_reader(TOPIC)
+    assert (await reader.read_next(WAIT_MS)).data == b"x"
+
+    await sdk.admin.topics.unload(TOPIC)
+    await send_chunks(node, "a2")
+
+    assert (await reader.read_next(WAIT_MS)).data == A
+
+
+async def test_a_message_whose_start_is_gone_is_marked_and_a_puller_gets_the_chunks(served):
+    node, sdk = served
+    await send_chunks(node, "a0")
+    consumer = await sdk.subscribe(TOPIC, "s")
+    puller = await sdk.create_puller(TOPIC, "p")
+    await send_chunks(node, "a1 a2")
+
+    message = await consumer.receive(WAIT_MS)
+    await consumer.acknowledge(message)
+
+    assert message.properties["magnetar.chunk"] == "3/3 a"
+    await until_no_backlog(sdk)
+    assert (await puller.pull(1, wait_millis=WAIT_MS))[0].properties["magnetar.chunk"] == "2/3 a"
+
+
+async def test_a_dead_letter_is_whole_too(served):
+    node, sdk = served
+    policy = DeadLetterPolicy(1, "dead")
+    consumer = await sdk.subscribe(TOPIC, "s", dead_letter_policy=policy)
+    await send_chunks(node, "a0 a1 a2")
+
+    consumer.negative_acknowledge(await consumer.receive(WAIT_MS), delay=0)
+
+    dead = await sdk.subscribe("dead", "s", initial_position=InitialPosition.Earliest)
+    assert (await dead.receive(WAIT_MS)).data == A
+    await until_no_backlog(sdk)

@@ -1,0 +1,125 @@
+"""Properties of the codec, from seeds."""
+
+from __future__ import annotations
+
+from collections import Counter
+from random import Random
+
+import pytest
+
+from broker.api import Delivery, MessagePosition
+from broker.protocols.pulsar.commands_pb2 import MessageId
+from broker.protocols.pulsar.frames import FrameReader, encode
+from broker.protocols.pulsar.inbound import check_batch
+from broker.protocols.pulsar.message_ids import acknowledged_position, words_of
+from broker.protocols.pulsar.outbound import batches_of
+from broker.publishing.unordered_ids import UnorderedIds
+from broker.state.deduplication import Source
+from magnetar.entry import Columns, EntryView, Prefix, convert, encode_batch, encode_prefix
+from tests.broker.protocols.pulsar.fuzz import run_seed
+from tests.client.entry.pulsar_batches import batch, foreign
+
+SEEDS = range(20)
+
+
+def test_damaged_conversations_raise_only_expected_errors():
+    outcomes = sum(map(run_seed, range(300)), Counter())
+
+    assert set(outcomes) == {"closed", "refused", "unreadable", "delivered"}
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_frames_do_not_depend_on_how_the_bytes_arrive(seed):
+    random, reader, found = Random(seed), FrameReader(), []
+    sent = [(number, random.randbytes(random.randrange(300))) for number in range(30)]
+    stream = b"".join(encode("send", len(one), sequence_id=n) + one for n, one in sent)
+    while stream:
+        size = random.choice((1, 3, 8, 200, 2_000))
+        found += [(body.sequence_id, bytes(one)) for _, body, one in reader.feed(stream[:size])]
+        stream = stream[size:]
+
+    assert found == sent
+
+
+def fields(view: EntryView, index: int) -> tuple:
+    return (
+        view.payload(index),
+        view.partition_key(index),
+        view.ordering_key(index),
+        view.properties(index),
+        view.event_time_ms(index),
+        view.origin(index),
+    )
+
+
+@pytest.mark.parametrize("may_split", [False, True])
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_consumer_gets_and_acknowledges_exactly_its_part_of_an_entry(seed, may_split):
+    random = Random(seed)
+    count = random.choice((1, 2, 64, 65, 130))
+
+    def column(*values):
+        return [random.choice(values) for _ in range(count)] if random.random() < 0.5 else None
+
+    columns = Columns(
+        partition_keys=column(None, "", "ké"),
+        ordering_keys=column(None, "o"),
+        properties=column(None, {"a": "b", "ü": ""}),
+        event_times_ms=column(0, 9),
+    )
+    payloads = [random.randbytes(random.randrange(9)) for _ in range(count)]
+    stored = encode_batch("p", 7, payloads, publish_time_ms=5, columns=columns)
+    wanted = random.choice(((1 << count) - 1, random.getrandbits(count) | 1))
+    skip = (~wanted & ((1 << count) - 1)).to_bytes(17, "little")
+    delivery = Delivery(3, 4, encode_prefix(Prefix(1, 1, 0)) + stored, skip, 0, 0)
+
+    received, acknowledged = [], 0
+    for one in batches_of(delivery, may_split=may_split, max_bytes=random.choice((50, 1 << 20))):
+        view = EntryView(check_batch(memoryview(one.batch), 0).encode("p", None))
+        own = one.pending or (1 << view.count) - 1
+        received += [fields(view, index) for index in range(view.count) if own >> index & 1]
+        left = words_of(~own & ((1 << view.count) - 1))
+        position = acknowledged_position(
+            MessageId(ledger_id=3, entry_id=one.entry_id, pending=left)
+        )
+        assert (position.ledger_id, position.entry_id) == (3, 4)
+        acknowledged |= position.mask_of(count)
+
+    original = EntryView(stored)
+    assert received == [fields(original, index) for index in range(count) if wanted >> index & 1]
+    assert acknowledged == wanted
+
+
+def test_an_encrypted_batch_is_acknowledged_only_as_a_whole():
+    assert [MessagePosition(1, 2, batch_mask=~left).mask_of(1) for left in (0b110, 0b1, 0)] == [
+        0,
+        0,
+        1,
+    ]
+
+
+def test_an_encrypted_batch_survives_a_site_of_an_older_release():
+    metadata, payload = batch([(b"a", {}), (b"b", {})], encryption_keys=[b"key"])
+    entry = encode_prefix(Prefix(1, 1, 0)) + convert(foreign(metadata, payload), 0)
+
+    [one] = batches_of(Delivery(1, 2, entry, b"", 0, 0), may_split=False, max_bytes=1 << 20)
+
+    assert check_batch(memoryview(one.batch), 0)[1:3] == (metadata, payload)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_no_new_batch_is_taken_for_a_duplicate_however_the_ids_interleave(seed):
+    random, source, ids = Random(seed), Source("p", automatic=False), UnorderedIds(-1)
+    for first in range(0, 400, 20):
+        by_key = {}
+        for number in range(first, first + 20):
+            by_key.setdefault(random.randrange(8), []).append(number)
+        for numbers in random.sample([*by_key.values()], len(by_key)):
+            highest = numbers[-1] if seed % 2 else numbers[0]  # not every client sends it
+            found = ids.range_of(source, numbers[0], highest, len(numbers))
+            if found is not None:
+                assert source.check(*found) is None
+                source.push(*found)
+                source.in_flight.clear()
+                source.store(*found, 1, 1, keep=3)
+                assert ids.range_of(source, numbers[0], highest, len(numbers)) == (highest,) * 2

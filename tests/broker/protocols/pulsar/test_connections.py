@@ -1,0 +1,246 @@
+"""Bad input, limits and flow control of a connection."""
+
+from __future__ import annotations
+
+import asyncio
+import subprocess
+import sys
+from contextlib import asynccontextmanager
+
+import aiohttp
+import pytest
+
+from broker.protocols.pulsar.errors import Code
+from broker.protocols.pulsar.frames import encode
+from broker.settings import PulsarLimits
+from magnetar import Client
+from magnetar.runtime.network import Address
+from metadata.levels import EXTENDED_ENTRIES
+from tests.broker.machine import machine
+from tests.broker.peers.sites import eventually
+from tests.broker.protocols.pulsar.raw import Refused, connected
+from tests.client.entry.pulsar_batches import framed, single
+
+TOPIC = "persistent://public/default/t"
+
+
+@asynccontextmanager
+async def broker(**settings):
+    async with (
+        machine() as made,
+        made.broker("b1", **{"pulsar_port": 0, **settings}) as node,
+        Client(f"magnetar://{node.address}") as sdk,
+    ):
+        yield node, sdk
+
+
+async def refusal(work) -> Code:
+    with pytest.raises(Refused) as caught:
+        await work
+    return Code(caught.value.code)
+
+
+async def test_a_malformed_frame_closes_only_its_connection():
+    before_login = [
+        b"GET / HTTP/1.1\r\n\r\n",
+        (1 << 20).to_bytes(4, "big") + bytes(4),
+        encode("lookup"),
+    ]
+    after_login = [b"\x7f" + bytes(7), b"\0\0\0\5\0\0\0\1\xff", encode("connect"), encode("topics")]
+    async with broker() as (node, _), connected(node.pulsar_address) as healthy:
+        for frame in (*before_login, *after_login):
+            async with connected(node.pulsar_address, frame in after_login) as client:
+                client.writer.write(frame)
+                await client.until_closed()
+
+        await healthy.open_producer(TOPIC)
+
+
+@pytest.mark.parametrize(
+    ("fields", "code"),
+    [
+        ({"messages": 1_000}, Code.NOT_ALLOWED),
+        ({"transaction_low": 1}, Code.NOT_ALLOWED),
+        ({"properties": [{"key": b"large", "value": bytes(2_000)}]}, Code.NOT_ALLOWED),
+        (None, Code.CHECKSUM),
+    ],
+)
+async def test_after_a_refused_batch_no_later_one_is_stored(fields, code):
+    async with broker() as (node, sdk), connected(node.pulsar_address) as client:
+        await sdk.admin.topics.create(TOPIC)
+        await sdk.admin.policies.set({"max_message_size_bytes": 1_024}, topic=TOPIC)
+        await client.open_producer(TOPIC)
+
+        client.publish(b"first", 0)
+        if fields is None:
+            client.send("send", framed(*single(b"x")) + b"!", producer_id=1, sequence_id=1)
+        else:
+            client.publish(b"x", 1, **fields)
+        client.publish(b"third", 2)
+        await client.next("close_producer")
+
+        [(_, receipt, _), (_, error, _)] = client.unread
+        assert (receipt.sequence_id, error.sequence_id, error.code) == (0, 1, code)
+        assert (await sdk.admin.topics.stats(TOPIC)).messages == 1
+
+
+async def test_what_is_not_supported_is_refused_and_creates_nothing():
+    async with broker() as (node, sdk), connected(node.pulsar_address) as client:
+        codes = [
+            await refusal(client.subscribe(TOPIC, type=9)),
+            await refusal(client.subscribe(TOPIC, type=3, key_shared={"mode": 1})),
+            await refusal(client.subscribe(TOPIC, subscription="")),
+            await refusal(client.open_producer("no://such/name")),
+            await refusal(client.open_producer(TOPIC, access_mode=9)),
+            await refusal(client.request("new_transaction")),
+        ]
+        node.broker.parts.level.hold(EXTENDED_ENTRIES - 1, 0)
+        codes.append(await refusal(client.open_producer(TOPIC)))
+
+        assert set(codes) == {Code.NOT_ALLOWED}
+        missing = client.request("get_partitions", "partitions", topic=TOPIC, may_create=False)
+        assert await refusal(missing) is Code.TOPIC_NOT_FOUND
+        assert not (await sdk.admin.topics.list("public/default")).topics
+
+
+async def test_the_limits_of_connections_and_streams():
+    limits = PulsarLimits(max_connections=1, max_streams=1, max_requests=1)
+    async with broker(pulsar=limits) as (node, _), connected(node.pulsar_address) as client:
+        async with connected(node.pulsar_address, log_in=False) as second:
+            await second.until_closed()
+        await client.subscribe(TOPIC)
+
+        assert await refusal(client.open_producer(TOPIC)) is Code.NOT_ALLOWED
+        await client.request("close_consumer", stream_id=1)
+        await client.open_producer(TOPIC)
+
+
+@pytest.mark.parametrize("log_in", [False, True])
+async def test_a_silent_client_is_disconnected_and_frees_its_subscription(log_in):
+    async with (
+        broker(pulsar=PulsarLimits(keep_alive_s=0.5)) as (node, sdk),
+        connected(node.pulsar_address, log_in) as client,
+    ):
+        if log_in:
+            await client.subscribe(TOPIC)
+
+        await client.until_closed()
+
+        await sdk.subscribe(TOPIC, "s")
+
+
+async def test_a_backlog_quota_does_not_block_the_acknowledgements_of_the_same_connection(
+    monkeypatch,
+):
+    monkeypatch.setattr("broker.protocols.pulsar.producers.MAX_PAUSE_S", 0.05)
+    async with (
+        broker(pulsar=PulsarLimits(pending_bytes=4_096)) as (node, sdk),
+        connected(node.pulsar_address) as client,
+    ):
+        await client.subscribe(TOPIC)
+        await sdk.admin.policies.set({"backlog_quota_bytes": 5_000}, topic=TOPIC)
+        payloads, received, confirmed, closes = [b"%1000d" % n for n in range(30)], [], 0, 0
+
+        def send_unconfirmed() -> None:
+            for number in range(confirmed, len(payloads)):
+                client.publish(payloads[number], number)
+
+        await client.open_producer(TOPIC)
+        send_unconfirmed()
+        for _ in range(10_000):
+            client.unread.appendleft(
+                command := await client.next("send_receipt", "close_producer", "deliver")
+            )
+            if command[0] == "deliver":
+                body, [payload] = await client.receive()
+                received.append(payload)
+                client.send("ack", consumer_id=1, message_ids=[body.message_id])
+                if len(received) == len(payloads):
+                    break
+            elif client.unread.popleft()[0] == "send_receipt":
+                confirmed += 1
+            else:
+                closes += 1
+                await client.open_producer(TOPIC)
+                send_unconfirmed()
+
+        assert received == payloads and closes
+
+
+async def test_a_backlog_quota_that_rejects_closes_the_producer_and_refuses_it():
+    async with broker() as (node, sdk), connected(node.pulsar_address) as client:
+        await client.open_producer(TOPIC)
+        policies = {"backlog_quota_bytes": 500, "backlog_quota_policy": "producer_reject"}
+        await sdk.admin.policies.set(policies, topic=TOPIC)
+
+        async def is_closed():
+            client.publish(bytes(1_000))
+            return (await client.next("send_receipt", "close_producer"))[0] == "close_producer"
+
+        await eventually(is_closed)
+        assert await refusal(client.open_producer(TOPIC)) is Code.QUOTA_EXCEEDED
+
+
+async def test_a_consumer_that_reads_late_gets_everything():
+    async with broker() as (node, sdk), connected(node.pulsar_address) as client:
+        await client.subscribe(TOPIC)
+        producer = await sdk.create_producer(TOPIC)
+        for number in range(40):
+            await producer.send(bytes([number]) * (1 << 20))
+        assert (await sdk.admin.subscriptions.stats(TOPIC, "s")).consumers[
+            0
+        ].delivered_messages < 40
+
+        assert [(await client.receive())[1][0][0] for _ in range(40)] == [*range(40)]
+
+
+async def test_statistics_and_the_console_name_the_protocol():
+    async with broker() as (node, sdk), connected(node.pulsar_address) as client:
+        await client.open_producer(TOPIC)
+        await client.subscribe(TOPIC, consumer_name="c")
+
+        stats = await sdk.admin.topics.stats(TOPIC)
+        own = await client.request("get_consumer_stats", "consumer_stats", consumer_id=1)
+
+        assert (
+            stats.producers[0].protocol == stats.subscriptions[0].consumers[0].protocol == "pulsar"
+        )
+        assert (own.consumer_name, own.type, own.permits) == ("c", "Exclusive", 1_000)
+        page = f"http://{node.admin_address}/console/topic?topic={TOPIC}"
+        async with aiohttp.request("GET", page) as response:
+            assert (await response.text()).count("<td>pulsar</td>") == 2
+
+
+@pytest.mark.parametrize("port", [None, 0])
+async def test_http_lookup_names_the_pulsar_port_only_if_it_is_open(port):
+    async with broker(pulsar_port=port) as (node, _):
+        url = f"http://{node.admin_address}/lookup/v2/topic/persistent/public/default/t"
+        async with aiohttp.request("GET", url) as response:
+            found = await response.json()
+
+        own = f"magnetar://{node.address}"
+        assert found["nativeUrl"] == own
+        assert found["brokerUrl"] == (own if port is None else f"pulsar://{node.pulsar_address}")
+
+
+async def test_a_listener_has_its_own_address():
+    listeners = {"outside": Address("broker.example", 16_650)}
+    async with (
+        broker(pulsar_listeners=listeners) as (node, _),
+        connected(node.pulsar_address) as client,
+    ):
+
+        def lookup(listener: str):
+            return client.request("lookup", "lookup_result", topic=TOPIC, listener=listener)
+
+        assert (await lookup("Outside")).url == "pulsar://broker.example:16650"
+        assert await refusal(lookup("other")) is Code.NOT_ALLOWED
+
+
+async def test_without_its_port_the_handler_is_not_imported():
+    program = "import sys, server.parts; print([one for one in sys.modules if 'protocols.' in one])"
+    done = await asyncio.to_thread(
+        subprocess.run, [sys.executable, "-c", program], capture_output=True, text=True
+    )
+
+    assert "pulsar" not in done.stdout and not done.returncode

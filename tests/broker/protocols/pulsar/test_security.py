@@ -1,0 +1,103 @@
+"""TLS, credentials and permissions of Pulsar's clients."""
+
+from __future__ import annotations
+
+import ssl
+import time
+
+import pulsar
+import pytest
+
+from broker.protocols.pulsar.errors import Code
+from magnetar.enums import TlsMode
+from tests.broker.access.conftest import made
+from tests.broker.access.guarded import KEY, ORDERS, SECRET, access, client, prepare
+from tests.broker.protocols.pulsar.cluster import EARLIEST, data, received, running_cluster
+from tests.broker.protocols.pulsar.raw import connected
+from tests.broker.protocols.pulsar.test_connections import refusal
+from tests.certificates import Authority
+
+__all__ = ["made"]
+
+
+def token(role: str, valid_s: float | None = None) -> dict:
+    claims = {"sub": role} | ({} if valid_s is None else {"exp": time.time() + valid_s})
+    return {"auth_method": "token", "auth_data": KEY.sign(claims).encode()}
+
+
+def test_the_python_client_with_tls_and_a_token(tmp_path, monkeypatch):
+    monkeypatch.setenv("CLUSTER_KEY", SECRET)
+    authority = Authority(tmp_path)
+    with running_cluster(access=access(), tls=authority.issue("broker")) as cluster:
+        real = cluster.pulsar_client(
+            f"pulsar+ssl://{cluster.nodes[0].pulsar_address}",
+            authentication=pulsar.AuthenticationToken(KEY.sign({"sub": "root"})),
+            tls_trust_certs_file_path=authority.path,
+        )
+        for topic in "abcd":
+            real.create_producer(topic).send(b"x")
+            assert data(received(real.subscribe(topic, "s", **EARLIEST), 1)) == [b"x"]
+
+
+@pytest.mark.parametrize("mode", TlsMode)
+async def test_one_port_takes_plain_connections_only_in_permissive_mode(made, tmp_path, mode):
+    authority = Authority(tmp_path)
+    trust = ssl.create_default_context(cafile=authority.path)
+    async with made.broker("b1", tls=authority.issue("b", mode=mode), pulsar_port=0) as node:
+        address, is_permissive = node.pulsar_address, mode is TlsMode.PERMISSIVE
+        async with connected(address, ssl=trust) as secure:
+            found = await secure.request("lookup", "lookup_result", topic="t")
+        assert found.tls_url == f"pulsar+ssl://{address}"
+        assert found.url == (f"pulsar://{address}" if is_permissive else "")
+        async with connected(address, log_in=False) as plain:
+            if is_permissive:
+                await plain.log_in()
+            else:
+                with pytest.raises(EOFError):
+                    await plain.log_in()
+
+
+async def test_every_request_needs_its_permission(made):
+    async with made.broker("b1", access=access(), pulsar_port=0) as node:
+        await prepare(node)
+        for fields in ({}, {"auth_method": "token", "auth_data": b"\xffwrong"}):
+            async with connected(node.pulsar_address, log_in=False) as nobody:
+                assert await refusal(nobody.log_in(**fields)) is Code.AUTHENTICATION
+                await nobody.until_closed()
+        async with connected(node.pulsar_address, **token("stranger")) as stranger:
+            codes = {
+                await refusal(stranger.request("lookup", "lookup_result", topic=ORDERS)),
+                await refusal(stranger.request("get_partitions", "partitions", topic=ORDERS)),
+                await refusal(stranger.request("get_topics", "topics", namespace="shop/sales")),
+                await refusal(stranger.open_producer(ORDERS)),
+            }
+        async with connected(node.pulsar_address, **token("app")) as app:
+            await app.open_producer(ORDERS)
+            codes.add(await refusal(app.subscribe(ORDERS)))
+            codes.add(await refusal(app.open_producer(ORDERS, 2, initial_subscription="s")))
+            assert codes == {Code.AUTHORIZATION}
+
+            async with client(node, "boss") as boss:
+                await boss.admin.permissions.revoke("app", namespace="shop/sales")
+            await app.next("close_producer")
+
+
+async def test_a_client_that_answers_the_challenge_keeps_its_producer(made):
+    async with made.broker("b1", access=access(), pulsar_port=0) as node:
+        await prepare(node)
+        options = {"features": {"auth_refresh": True}, **token("app", 3)}
+        async with (
+            connected(node.pulsar_address, **options) as answering,
+            connected(node.pulsar_address, **options) as changing,
+            connected(node.pulsar_address, **options) as silent,
+        ):
+            for one in (answering, changing, silent):
+                await one.open_producer(ORDERS)
+            for one, role in ((answering, "app"), (changing, "root")):
+                await one.next("auth_challenge")
+                one.send("auth_response", auth={"data": token(role)["auth_data"]})
+
+            assert await refusal(changing.expect("pong")) is Code.AUTHENTICATION
+            await silent.until_closed()
+            answering.publish(b"x")
+            await answering.expect("send_receipt")
