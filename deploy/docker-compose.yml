@@ -123,6 +123,8 @@ services:
       <<: *metadata
       MAGNETAR_BROKER_HOST: 0.0.0.0
       MAGNETAR_BROKER_HTTP_PORT: "8000"
+      # Set it, to 6655 for example, to serve Pulsar's clients in this network at pulsar://broker:6655.
+      MAGNETAR_BROKER_PULSAR_PORT:
       MAGNETAR_BROKER_ACCESS_CONTROL: enforce
       MAGNETAR_BROKER_SUPERUSER: admin
       MAGNETAR_BROKER_METRICS_ROLE: prometheus

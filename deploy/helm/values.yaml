@@ -29,6 +29,9 @@ antiAffinity: required
 # Only the cluster's own pods reach ZooKeeper and the data port of the bookies.
 networkPolicy: true
 
+# The port for Pulsar's clients inside the cluster, such as 6655. Off while it is 0.
+pulsarPort: 0
+
 # The listener `external`: broker N is reached at host:firstNodePort+N. Off while host is empty.
 externalAccess:
   host: ""

@@ -24,7 +24,7 @@ EVERYTHING = (
     "podMonitor.tokenSecret=scrape,image.registry=registry.example.com/,image.pullSecrets={a,b},"
     "bookie.storage.className=fast,broker.options={--log-format=json},zookeeper.replicas=5,"
     "bookie.nodeSelector.disk=ssd,bookie.tolerations[0].operator=Exists,"
-    "listenHost=::,runAsUser=auto,superuser=root,zookeeper.podAnnotations.team=data,"
+    "pulsarPort=6655,listenHost=::,runAsUser=auto,superuser=root,zookeeper.podAnnotations.team=data,"
     "broker.env[0].name=A,broker.env[0].value=b,broker.volumes[0].name=ca,"
     "broker.volumes[0].configMap.name=ca,broker.volumeMounts[0].name=ca,"
     "broker.volumeMounts[0].mountPath=/ca,bookie.topologySpreadConstraints[0].maxSkew=1,"
@@ -38,6 +38,11 @@ pytestmark = [pytest.mark.slow, needs("helm")]
 def render(values: str) -> list[Object]:
     text = output_of("helm", "template", "demo", CHART, "--namespace=space", f"--set={values}")
     return [one for one in yaml.safe_load_all(text) if one]
+
+
+@pytest.mark.parametrize(("port", "mentions"), [(0, 0), (6655, 4)])
+def test_the_pulsar_port_reaches_the_broker_its_service_and_the_network_policy(port, mentions):
+    assert str(render(f"pulsarPort={port},networkPolicy=true")).count("6655") == mentions
 
 
 @pytest.mark.parametrize(

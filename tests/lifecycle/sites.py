@@ -135,6 +135,10 @@ class Site:
         return ",".join(str(Address(*port.getsockname())) for port in self._ports)
 
     @property
+    def pulsar_addresses(self) -> list[Address]:
+        return [node.pulsar_address for _, (node, _) in sorted(self._brokers.items())]
+
+    @property
     def url(self) -> str:
         return f"magnetar://{self.addresses}"
 
@@ -192,6 +196,7 @@ class Site:
             forwarding=ForwarderLimits(idle_timeout_s=1),
             gateway=GatewayLimits(producer_idle_s=0.1, timeout_s=max(30, TIMEOUT_S.get())),
             access=ACCESS,
+            pulsar_port=0,
         )
         node = BrokerNode(
             settings, session, TcpNetwork(), SystemClock(), self._new_random(), defaults=ONE_COPY

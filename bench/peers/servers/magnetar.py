@@ -25,6 +25,13 @@ def running(folder: Path) -> Iterator[list[System]]:
 
 
 @contextmanager
+def running_for_pulsar_client(folder: Path) -> Iterator[list[System]]:
+    """Run this tree's servers for the client that Pulsar is measured with."""
+    with _cluster(folder, "Magnetar with Pulsar's client", __version__, {}, pulsar=True) as system:
+        yield [system]
+
+
+@contextmanager
 def running_last_release(folder: Path) -> Iterator[list[System]]:
     """Run the servers and the SDK of the last release, which git provides."""
     (version, revision), tree, archive = LAST_RELEASE, folder / "tree", folder / "tree.tar"
@@ -42,20 +49,21 @@ def running_last_release(folder: Path) -> Iterator[list[System]]:
 
 @contextmanager
 def _cluster(
-    folder: Path, name: str, version: str, variables: Mapping[str, str]
+    folder: Path, name: str, version: str, variables: Mapping[str, str], *, pulsar: bool = False
 ) -> Iterator[System]:
     with ExitStack() as stack:
         zookeeper = start_zookeeper(stack, folder)
         metadata_url = f"zk://{zookeeper.address}/bench"
         cluster = stack.enter_context(
-            ProcessCluster(folder, brokers=1, metadata_url=metadata_url, environment=variables)
+            ProcessCluster(
+                folder, brokers=1, metadata_url=metadata_url, environment=variables, pulsar=pulsar
+            )
         )
         client = stack.enter_context(sync.Client(cluster.service_url))
         pids = [zookeeper.pid, *(child.pid for child in cluster.children.values())]
         topic = partial(_topic, client)
-        yield System(
-            name, version, "magnetar", cluster.service_url, pids, topic, environment=variables
-        )
+        kind, url = ("pulsar", cluster.pulsar_url) if pulsar else ("magnetar", cluster.service_url)
+        yield System(name, version, kind, url, pids, topic, environment=variables)
 
 
 @contextmanager

@@ -29,7 +29,6 @@ from magnetar.entry.foreign import foreign_part
 from magnetar.entry.layout import CHUNK_PROPERTY
 from magnetar.entry.pulsar_message_pb2 import MessageMetadata, Metadata
 
-TAG_PROPERTY: Final = b"magnetar.tag"
 ZSTD: Final = 3
 _NO_METADATA: Final = Metadata(
     producer_name=b"", sequence_id=0, publish_time_ms=0
@@ -167,7 +166,7 @@ def _message_fields(view: EntryView, index: int) -> dict[str, Any]:
     if view.header.flags & Flag.HEADERS:
         pairs = {name: value or b"" for name, value in view.headers(index)} | pairs
     if (tag := view.tag(index)) is not None:
-        pairs[TAG_PROPERTY] = tag.encode()
+        pairs[pulsar.TAG_PROPERTY.encode()] = tag.encode()
     if pairs:
         fields["properties"] = [{"key": name, "value": value} for name, value in pairs.items()]
     if (key := view.partition_key(index)) is not None:

@@ -43,6 +43,7 @@ CHECKED_FROM: Final = 6
 """The offset of the first byte that the checksum covers."""
 MAX_NUMBER: Final = (1 << 62) - 1
 """A mask that makes an unsigned sequence id or time fit into a column."""
+TAG_PROPERTY: Final = "magnetar.tag"
 LOCAL_CLUSTER: Final = b"__local__"
 
 _DECOMPRESS: Final[dict[int, Decompress]] = {
@@ -167,6 +168,7 @@ def _columns(batch: Metadata, messages: Sequence[AnyMetadata]) -> Columns:
     attributes: list[int] = []
     partition_keys: list[str | None] = []
     ordering_keys: list[str | None] = []
+    tags: list[str | None] = []
     properties: list[dict[str, str] | None] = []
     headers: list[bytes | None] = []
     clusters = [name for name in batch.replicate_to if name != LOCAL_CLUSTER]
@@ -190,6 +192,7 @@ def _columns(batch: Metadata, messages: Sequence[AnyMetadata]) -> Columns:
                 f"{batch.chunk_index + 1}/{batch.chunks} {key_text(batch.chunked_message_id)[0]}"
             )
             texts = {**(texts or {}), CHUNK_PROPERTY: label}
+        tags.append(texts.pop(TAG_PROPERTY, None) if texts else None)
         attributes.append(bits)
         partition_keys.append(key)
         ordering_keys.append(ordering_key)
@@ -199,6 +202,7 @@ def _columns(batch: Metadata, messages: Sequence[AnyMetadata]) -> Columns:
         event_times_ms=[one.event_time_ms & MAX_NUMBER for one in messages],
         partition_keys=partition_keys,
         ordering_keys=ordering_keys,
+        tags=tags,
         properties=properties,
         attributes=attributes,
         headers=headers,

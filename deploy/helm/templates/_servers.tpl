@@ -148,6 +148,9 @@ args:
   - --id=$(POD)
   - {{ printf "--host=%s" (.Values.listenHost | default "0.0.0.0") | quote }}
   - --http-port=8000
+  {{- if and (eq .role "broker") .Values.pulsarPort }}
+  - --pulsar-port={{ .Values.pulsarPort }}
+  {{- end }}
   - --advertised=$(POD).{{ include "magnetar.domain" . }}
   - --access-control=enforce
   - {{ printf "--superuser=%s" (include "magnetar.superuser" .) | quote }}

@@ -8,6 +8,7 @@ from tests.lifecycle.steps import (  # noqa: F401
     inspecting,
     operating,
     publishing,
+    pulsar,
     refusals,
     replication,
     topics,

@@ -35,7 +35,7 @@ class Cluster:
 
     def pulsar_client(self, url: str = "", **options) -> pulsar.Client:
         url = url or f"pulsar://{self.nodes[0].pulsar_address}"
-        client = pulsar.Client(url, logger=_SILENT, **options)
+        client = pulsar.Client(url, logger=SILENT, **options)
         self._stack.callback(client.shutdown)
         return client
 
@@ -44,7 +44,7 @@ class Cluster:
         return self._stack.enter_context(magnetar.sync.Client(url, **options))
 
 
-_SILENT = pulsar.FileLogger(pulsar.LoggerLevel.Error, "/dev/null")
+SILENT = pulsar.FileLogger(pulsar.LoggerLevel.Error, "/dev/null")
 
 
 @contextmanager

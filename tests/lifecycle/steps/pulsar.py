@@ -1,0 +1,102 @@
+"""Applications that use Pulsar's binary protocol."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack, asynccontextmanager
+
+from broker.protocols.pulsar.errors import Code
+from magnetar import ConsumerType
+from magnetar.murmur3 import murmur3_32
+from magnetar.runtime.network import Address
+from tests.broker.protocols.pulsar.raw import RawClient, Refused, connected
+from tests.client.entry.pulsar_batches import batch, framed
+from tests.lifecycle.model import BY_PATTERN, Subscription, Topic, colour_of
+from tests.lifecycle.sites import KEY
+from tests.lifecycle.steps.registry import open_subscriptions, open_topics, step
+from tests.lifecycle.verdict import MANUAL, Violation, attempts
+from tests.lifecycle.world import PRODUCER, World, full
+
+RETRYABLE = (Code.METADATA, Code.PERSISTENCE, Code.SERVICE_NOT_READY)
+
+
+@asynccontextmanager
+async def _at_owner(
+    world: World, role: str, topic: str, open_stream: Callable[[RawClient], Awaitable[object]]
+) -> AsyncIterator[RawClient]:
+    login = {"auth_method": "token", "auth_data": KEY.sign({"sub": role}).encode()}
+    first = world.random.choice(world.active.pulsar_addresses)
+    async for _ in attempts():
+        async with AsyncExitStack() as stack:
+            try:
+                client = await stack.enter_async_context(connected(first, **login))
+                found = await client.request("lookup", "lookup_result", topic=topic)
+                owner = Address.parse(found.url.removeprefix("pulsar://"))
+                client = await stack.enter_async_context(connected(owner, **login))
+                await open_stream(client)
+            except (Refused, ConnectionError) as error:
+                if isinstance(error, Refused) and error.code not in RETRYABLE:
+                    raise
+                problem = error
+                continue
+            yield client
+            return
+    raise Violation(MANUAL, f"a Pulsar client cannot open {topic}: {problem}")
+
+
+async def _partition(world: World, topic: Topic, key: str) -> str:
+    partitions = (await world.admin.topics.get(full(topic))).partitions
+    return f"{full(topic)}-partition-{murmur3_32(key) % partitions}" if partitions else full(topic)
+
+
+@step(3, open_topics)
+async def publish_with_pulsar(world: World, topic: Topic) -> None:
+    """Publish one compressed batch of one key."""
+    numbers = world.new_messages(topic, world.random.randint(1, 8))
+    key, messages = f"pulsar-{numbers[0]}", []
+    for number in numbers:
+        colour = colour_of(number).encode()
+        properties = [{"key": name, "value": colour} for name in (b"colour", b"magnetar.tag")]
+        messages.append((b"%d" % number, {"partition_key": key.encode(), "properties": properties}))
+    sent = framed(*batch(messages, compression=world.random.randrange(5)))
+    name = await _partition(world, topic, key)
+    async with _at_owner(world, PRODUCER, name, lambda one: one.open_producer(name)) as client:
+        client.send("send", sent, producer_id=1)
+        await client.expect("send_receipt")
+        await client.request("close_producer", stream_id=1)
+    world.model.confirm(topic, numbers)
+
+
+def _plain_and_unattended(world: World) -> list[Subscription]:
+    """Return the subscriptions whose options a Pulsar consumer would leave as they are."""
+    return [
+        one
+        for one in open_subscriptions(world)
+        if one.name != BY_PATTERN
+        and one.options
+        and one.options.type in (ConsumerType.Shared, ConsumerType.KeyShared)
+        and not (one.options.filter.tags or one.options.filter.condition)
+        and not one.options.max_deliveries
+        and not world.workers_of(one)
+    ]
+
+
+@step(8, _plain_and_unattended)
+async def consume_with_pulsar(world: World, subscription: Subscription) -> None:
+    """Receive from one partition, and acknowledge every second batch or single message."""
+    name = await _partition(world, subscription.topic, str(world.random.random()))
+    options = {
+        "subscription": subscription.name,
+        "type": 1 if subscription.options.type is ConsumerType.Shared else 3,
+    }
+    async with _at_owner(
+        world, subscription.name, name, lambda one: one.subscribe(name, 20, **options)
+    ) as client:
+        for _ in range(3):
+            await client.request("get_last_id", "last_id", stream_id=1)
+        delivered = sum(command[0] == "deliver" for command in client.unread)
+        for body, payloads in [await client.receive() for _ in range(delivered)][::2]:
+            await client.acknowledge(body.message_id)
+            subscription.owed -= {*map(int, payloads)}
+        await client.request("close_consumer", stream_id=1)
+    world.note(f"{delivered} batches")
