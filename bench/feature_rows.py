@@ -15,6 +15,7 @@ from typing import Final
 
 from bench.blocking import blocking
 from bench.children import collect_figures
+from bench.compaction_killed import compaction_killed
 from bench.elastic import hand_offs, rolling_restart, scale_bookies, scale_brokers
 from bench.inspection_rows import console, search
 from bench.load import Paced
@@ -325,6 +326,7 @@ MEASURES: Final[dict[str, Callable[[ProcessCluster, bool], Figures]]] = {
     "peak-shaving": peak_shaving,
     "soak": soak,
     "scheduled": scheduled,
+    "compaction-killed": compaction_killed,
     "scheduled-killed": scheduled_killed,
     "overdue": overdue,
 }

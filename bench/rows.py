@@ -258,6 +258,15 @@ ROWS: Final = (
         runs=1,
     ),
     Row(
+        "compaction-killed", "10 million over a million keys compacted, owner killed midway",
+        Kind.FEATURE,
+        (
+            Target("missing", maximum=0), Target("wrong", maximum=0),
+            Target("brokers_mb", maximum=300),
+        ),
+        runs=1,
+    ),
+    Row(
         "overdue", "a million overdue after all brokers were stopped", Kind.FEATURE,
         (
             Target("overdue_per_s", minimum=20_000), Target("early", maximum=0),

@@ -40,6 +40,7 @@ Subpackages (each may import only the ones below it):
 - `publishing`: stores the batches of producers.
 - `pulling`: serves consumers that pull messages.
 - `schedule`: keeps delayed messages until they are due.
+- `compaction`: keeps the latest message of each key.
 - `subscriptions`: cursors, consumers and their options.
 - `dispatch`: delivers messages to consumers.
 - `log`: writes and reads a topic's messages in ledgers.

@@ -235,6 +235,11 @@ class MessagePosition:
             " messages"
         )
 
+    def start_index(self, count: int, inclusive: bool) -> int:
+        """Return the batch index at which a reader starts. Raises InvalidArgument."""
+        mask = self.mask_of(count)
+        return (mask & -mask).bit_length() - 1 if inclusive else mask.bit_length()
+
 
 def masks_by_entry(positions: Sequence[MessagePosition]) -> dict[tuple[int, int], int]:
     """Return a bitmap of the selected messages for each (ledger id, entry id) in `positions`.
@@ -418,6 +423,8 @@ class OpenConsumer:
     """If true, an entry is not split to fit permits or limits, and its bytes are never cut."""
     start_ordinal: int | None = None
     """The ordinal at which a new subscription starts. It overrides the other start fields."""
+    read_compacted: bool = False
+    """If true, the consumer gets only what compaction has kept of the compacted messages."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,6 +18,7 @@ from broker.catalog.topic_deletion import TopicDeletion
 from broker.catalog.topic_lifecycle import TopicLifecycle
 from broker.catalog.topic_subscriptions import TopicSubscriptions
 from broker.catalog.topic_watches import TopicWatches
+from broker.compaction.compactor import CompactionContext
 from broker.context import BrokerContext
 from broker.forwarding.byte_budget import ByteBudget
 from broker.forwarding.forward_queue import ForwardContext, ForwardCounters
@@ -129,6 +130,7 @@ class BrokerParts:
             counters=self.counters,
             forwarding=self.forwarding,
             schedule_memory=self.schedule_memory,
+            compaction=CompactionContext(limits, clock, self._common_level),
             site=self.site,
             level=self._common_level,
         )

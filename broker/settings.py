@@ -551,6 +551,19 @@ class BrokerLimits:
     schedule_runs_merged: int = setting(
         16, 2, 1_000, "Number of runs merged at once when a schedule has too many."
     )
+    compaction_keys: int = setting(
+        1_500_000,
+        1,
+        1_000_000_000,
+        "Number of keys that one pass of topic compaction can hold, in up to 48 bytes each. A topic"
+        " with more new keys takes several passes. A broker makes one pass at a time.",
+    )
+    compaction_block_bytes: int = setting(
+        256 * KIB, 1, 4 * MIB, "Size from which compacted messages are stored as one entry."
+    )
+    compaction_retry_s: float = setting(
+        30.0, 0.0, 86_400.0, "Seconds after which a failed compaction is tried again."
+    )
     schedule_garbage_bytes: int = setting(
         64 * MIB,
         MIB,

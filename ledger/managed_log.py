@@ -18,6 +18,7 @@ from dataclasses import dataclass, field, replace
 from typing import ClassVar, Final
 
 from ledger.chain import EndedLedger, LedgerChain, OnAppended
+from ledger.compacted_store import CompactedStore
 from ledger.doomed_ledgers import delete_doomed, with_doomed
 from ledger.driver import LedgerStore, LedgerWriterHandle, ReadHandle
 from ledger.invariant import invariant
@@ -180,6 +181,12 @@ class ManagedLog(LogPositions):
         """A message for operators that says why appends are blocked, or None."""
         return (
             self._chain.blocked_reason or self.state.blocked_reason or self.schedule.blocked_reason
+        )
+
+    def compacted_store(self) -> CompactedStore:
+        """Return access to the ledgers of the topic's compacted messages."""
+        return CompactedStore(
+            self._owned, self._ledgers, lambda: self._policy.quorums, self.update_record
         )
 
     def bytes_of(self, info: LedgerInfo) -> int:

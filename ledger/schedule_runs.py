@@ -7,8 +7,6 @@ finished. If it was merged from older runs, the same metadata write removes thos
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -18,14 +16,13 @@ from ledger.doomed_ledgers import delete_doomed, with_doomed
 from ledger.driver import LedgerStore, LedgerWriterHandle, ReadHandle
 from ledger.position import Position
 from ledger.quorum import Quorums
+from ledger.run_writer import SequentialWriter
 from ledger.topic_record import OwnedTopic
-from magnetar.errors import EntryNotFound, LedgerClosed, LedgerError, LedgerFenced, MetadataError
+from magnetar.errors import EntryNotFound, LedgerError, LedgerFenced
 from magnetar.ids import EntryId, LedgerId
 from metadata.topics import ScheduleRun, TopicRecord
 
 UNFINISHED: Final = -1
-PENDING_BYTES: Final = 2 << 20
-"""The maximum number of bytes in flight while a ledger of sorted delayed messages is written."""
 MAX_OPEN_READERS: Final = 128
 
 
@@ -40,39 +37,15 @@ class Covered(NamedTuple):
     sequence: int
 
 
-class RunWriter:
+class RunWriter(SequentialWriter):
     """Writes one run, a ledger of delayed messages sorted by due time.
 
     Create it with `ScheduleRuns.begin`.
     """
 
     def __init__(self, runs: ScheduleRuns, writer: LedgerWriterHandle) -> None:
+        super().__init__(writer)
         self._runs = runs
-        self._writer = writer
-        self._error: LedgerError | None = None
-        self._moved = asyncio.Event()
-        writer.on_stopped = self._stopped
-        writer.on_stuck = lambda: self._stopped(
-            LedgerClosed("the run's ledger is stuck and accepts no more entries")
-        )
-        self.entries = 0
-        self.size_bytes = 0
-
-    @property
-    def ledger_id(self) -> LedgerId:
-        return self._writer.ledger_id
-
-    async def write(self, body: bytes) -> None:
-        """Append an entry, and wait while too many bytes are in flight.
-
-        Raises LedgerClosed or LedgerFenced. The caller must then start over with a new `RunWriter`.
-        """
-        self._check()
-        self._writer.add_nowait(body, self._added)
-        self.entries += 1
-        self.size_bytes += len(body)
-        while self._writer.pending_bytes > PENDING_BYTES:
-            await self._wait()
 
     async def complete(self, replaced: Sequence[LedgerId], covered: Covered | None) -> ScheduleRun:
         """Finish this ledger of sorted delayed messages, and record that it is complete.
@@ -81,38 +54,10 @@ class RunWriter:
         `replaced` lists the older ledgers that were merged into this ledger. The same update
         removes them from the topic. Raises the same errors as `write`.
         """
-        while self._writer.last_add_confirmed + 1 < self.entries:
-            await self._wait()
-        await self._writer.close()
+        await self.close()
         run = ScheduleRun(self.ledger_id, self.entries, self.size_bytes)
         await self._runs.completed(run, replaced, covered)
         return run
-
-    def abandon(self, reason: str) -> None:
-        """Stop writing, and leave the unfinished ledger for `drop_unfinished` to delete."""
-        self._writer.abandon(reason)
-
-    async def _wait(self) -> None:
-        self._check()
-        self._moved.clear()
-        await self._moved.wait()
-        self._check()
-
-    def _check(self) -> None:
-        if self._error is not None:
-            raise self._error
-
-    def _added(self, result: EntryId | LedgerError) -> None:
-        if isinstance(result, LedgerError):
-            self._stopped(result)
-        self._moved.set()
-
-    def _stopped(self, error: LedgerError) -> None:
-        if self._writer.last_add_confirmed + 1 < self.entries or not isinstance(
-            error, LedgerClosed
-        ):
-            self._error = self._error or error
-        self._moved.set()
 
 
 class ScheduleRuns:
@@ -151,18 +96,12 @@ class ScheduleRuns:
         LedgerFenced.
         """
         writer = RunWriter(self, await self._ledgers.create(self._quorums()))
-        try:
-            await self._update(
-                lambda record: replace(
-                    record, schedule_runs=(*record.schedule_runs, ScheduleRun(writer.ledger_id))
-                )
-            )
-        except LedgerError as error:
-            writer.abandon(str(error))
-            if not await self._owned.may_reference(writer.ledger_id):
-                with contextlib.suppress(MetadataError):
-                    await self._ledgers.delete(writer.ledger_id)
-            raise
+
+        def listed(record: TopicRecord) -> TopicRecord:
+            runs = (*record.schedule_runs, ScheduleRun(writer.ledger_id))
+            return replace(record, schedule_runs=runs)
+
+        await writer.register(lambda: self._update(listed), self._owned, self._ledgers)
         return writer
 
     async def completed(

@@ -22,6 +22,7 @@ Repositories:
 - `topic_nodes`: keeps late writes for a deleted topic away from a new topic of the same name
 - `ledger_pages`: splits a topic's long ledger list over several nodes
 - `partitioned_topics`: the number of partitions of each topic
+- `compaction`: the part of a topic's record about its compacted messages
 - `layouts`: the partitions that the producers of a resized topic use
 - `subscriptions`: subscriptions to several partitions or topics
 - `operations`: unfinished operations, such as a seek, on all partitions of a topic

@@ -57,6 +57,8 @@ RESIZING: Final = 10
 """The format version that adds the layouts of resized topics."""
 EXTENDED_ENTRIES: Final = 11
 """The format version from which topics store batches of version 2, including Pulsar's."""
+COMPACTION: Final = 11
+"""The format version that adds the compacted runs of topics."""
 LEVEL: Final = EXTENDED_ENTRIES
 """The newest format version that this release can read."""
 

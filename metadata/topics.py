@@ -12,6 +12,7 @@ from typing import Any, Final
 from magnetar.errors import AlreadyClosed, InvalidArgument, InvalidFrame, MetadataError, NotFound
 from magnetar.ids import BrokerId, LedgerId
 from metadata import paths
+from metadata.compaction import NOT_COMPACTED, Compaction, decode_compaction, encode_compaction
 from metadata.layouts import Marks, decode_mark, encode_mark
 from metadata.ledger_pages import (
     PAGE_LEDGERS,
@@ -115,6 +116,7 @@ class TopicRecord:
     """The topic's size and backlogs, if the last owner has unloaded it cleanly."""
     layout_marks: Marks = field(default=(), kw_only=True)
     """In a partition of a resized topic, the ordinals at which the layout epochs begin."""
+    compaction: Compaction = field(default=NOT_COMPACTED, kw_only=True)
 
     @property
     def has_schedule(self) -> bool:
@@ -134,7 +136,7 @@ class TopicRecord:
         topic.
         """
         named = (info.ledger_id for info in self.ledgers)
-        runs = (run.ledger_id for run in self.schedule_runs)
+        runs = (*(run.ledger_id for run in self.schedule_runs), *self.compaction.ledgers)
         return (*named, *self.state_ledgers, *self.schedule_ledgers, *runs, *self.doomed_ledgers)
 
 
@@ -166,6 +168,8 @@ def encode_topic(record: TopicRecord) -> bytes:
         fields["unloaded"] = encode_unloaded(record.unloaded)
     if record.layout_marks:
         fields["layout_marks"] = [encode_mark(mark) for mark in record.layout_marks]
+    if record.compaction != NOT_COMPACTED:
+        fields["compaction"] = encode_compaction(record.compaction)
     fields |= _encode_schedule(record)
     if not record.pages:
         return encode_record(fields, record.unknown_fields)
@@ -205,6 +209,7 @@ def decode_topic(value: bytes) -> TopicRecord:
         )
     owner, unloaded = _decode_owner(reader.take("owner")), decode_unloaded(reader.take("unloaded"))
     marks = tuple(map(decode_mark, reader.items("layout_marks")))
+    compaction = decode_compaction(reader.take("compaction"))
     return TopicRecord(
         reader.text("name"),
         owner,
@@ -226,6 +231,7 @@ def decode_topic(value: bytes) -> TopicRecord:
         reader.rest(),
         unloaded=unloaded if unloaded and owner and unloaded.epoch == owner.epoch else None,
         layout_marks=marks,
+        compaction=compaction,
     )
 
 

@@ -259,6 +259,20 @@ class TopicPolicies:
         minimum=100,
         maximum=366 * 24 * 3_600_000,
     )
+    compaction_threshold_bytes: int = _setting(
+        0,
+        "A topic is compacted when it has this many uncompacted bytes, which retention does not"
+        " delete; 0 means only on request.",
+        minimum=0,
+        maximum=INT64_MAX,
+    )
+    tombstone_retention_ms: int = _setting(
+        24 * 3_600_000,
+        "Milliseconds for which a tombstone is kept after its first compaction, for readers that"
+        " are behind.",
+        minimum=0,
+        maximum=INT64_MAX // 2,
+    )
     message_ttl_ms: int = _setting(
         0,
         "Milliseconds after which a message that a subscription has not received counts as"

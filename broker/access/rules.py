@@ -114,6 +114,7 @@ RULES: Final[Mapping[str, Need]] = {
     SHARE_LAYOUT: Need.CLUSTER,
     "topics.delete": Need.TENANT,
     "topics.redrive": Need.CONSUME,
+    "topics.compact": Need.TENANT,
     "topics.terminate": Need.TENANT,
     "topics.truncate": Need.TENANT,
     "topics.operate": Need.CLUSTER,

@@ -65,6 +65,9 @@ class LocalTopics:
     async def truncate(self, topic: str) -> int:
         return await self._broker.lifecycle.truncate(topic)
 
+    async def compact(self, topic: str) -> None:
+        await (await self._broker.existing_topic(topic)).compactor.request()
+
     async def unload(self, topic: str) -> None:
         found = await self._broker.existing_topic(topic)
         if found.memory is not None:

@@ -26,7 +26,7 @@ from broker.state.subscription_name import group_of, member_of
 from broker.subscriptions import broadcast_groups
 from broker.subscriptions.agreement import agreed_settings
 from broker.subscriptions.backlog import expire_messages, skip_below, skip_target
-from broker.subscriptions.start import stored_messages
+from broker.subscriptions.start import kept_from, stored_messages
 from broker.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
 from broker.topic.truncation import close_ledgers
@@ -80,7 +80,7 @@ class LocalOperations:
                     refuse_if_consumed(selected, allowed=amount)
                 return {one.member: 0 for one in selected.subscriptions}
             case OperationKind.SEEK:
-                return {"": (await log.locate(None, proposal.initial, proposal.time_ms))[1]}
+                return {"": await kept_from(log, proposal.initial, proposal.time_ms)}
             case OperationKind.EXPIRE:
                 return {"": max(self._clock.wall_ms() - (amount or 0), 0)}
         if amount is None:
@@ -167,7 +167,7 @@ async def _prepare_subscribing(topic: Topic, proposal: Proposal) -> Prepared:
         return Prepared({"": found.cursor.floor}, (_shown(topic, found, proposal),))
     broadcast_groups.check_free(proposal.subscription, topic.state.subscriptions)
     topic.check_subscription_limit()
-    _, floor = await topic.log.locate(None, proposal.initial, proposal.time_ms)
+    floor = await kept_from(topic.log, proposal.initial, proposal.time_ms)
     at_end = proposal.initial is InitialPosition.LATEST and not proposal.time_ms
     return Prepared({"": floor}, skipped_messages=await stored_messages(topic.log) if at_end else 0)
 

@@ -8,6 +8,7 @@ from typing import Final
 
 from magnetar.admin.topic_values import (
     Blocked,
+    CompactionStats,
     OriginStats,
     ReplicationStats,
     SubscriptionLag,
@@ -30,6 +31,20 @@ SUMMED: Final = (
     "draining_keys",
 )
 """The fields of `SubscriptionStats` that are summed."""
+
+
+def _sum_of_compactions(parts: Sequence[CompactionStats]) -> CompactionStats | None:
+    if not parts:
+        return None
+    statuses = {one.status for one in parts}
+    return CompactionStats(
+        next(one for one in ("ERROR", "RUNNING", "SUCCESS", "NOT_RUN") if one in statuses),
+        next((one.error for one in parts if one.error), ""),
+        sum(one.messages for one in parts),
+        sum(one.storage_bytes for one in parts),
+        sum(one.uncompacted_bytes for one in parts),
+        max(one.compacted_ms for one in parts),
+    )
 
 
 def sum_of_topics(topic: str, partitions: Sequence[TopicStats]) -> TopicStats:
@@ -66,6 +81,7 @@ def sum_of_topics(topic: str, partitions: Sequence[TopicStats]) -> TopicStats:
         expired_messages=sum(one.expired_messages for one in partitions),
         dead_lettered_messages=sum(one.dead_lettered_messages for one in partitions),
         dropped_messages=sum(one.dropped_messages for one in partitions),
+        compaction=_sum_of_compactions([one.compaction for one in partitions if one.compaction]),
         partitions=tuple(partitions),
         replication=tuple(
             _sum_of_peer(cluster, partitions)

@@ -140,6 +140,12 @@ class RoutedTopics:
             )
         )
 
+    async def compact(self, topic: str) -> None:
+        """Start to compact the messages that the topic has now."""
+        await self._routing.at_used_partitions(
+            topic, lambda owner, name: owner.topics.compact(name), lambda _: None
+        )
+
     async def unload(self, topic: str) -> None:
         """Close the topic at its owner; its next use loads it again.
 

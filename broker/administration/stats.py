@@ -72,6 +72,7 @@ async def topic_stats(topic: Topic, owner: str, now_s: float) -> TopicStats:
         + (0 if topic.memory is None else topic.memory.dropped_messages),
         quota=_quota(topic),
         standby=topic.standby,
+        compaction=topic.compactor.stats(),
         replication=topic.replication.peers(),
         origins=topic.replication.origins(),
         draining=_draining(topic),

@@ -15,6 +15,7 @@ from broker.api import InitialPosition, Joining, OpenConsumer, SubscriptionKind
 from broker.catalog.topic_catalog import TopicCatalog
 from broker.subscriptions import broadcast_groups
 from broker.subscriptions.agreement import agreed_settings, settings_of
+from broker.subscriptions.start import kept_from
 from broker.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
 from magnetar.errors import PartitionNotFound, TopicNotFound
@@ -118,7 +119,7 @@ class TopicSubscriptions:
         """
         created_ms = record.created_ms if floor is None else 0
         if floor is None:
-            _, floor = await topic.log.locate(None, InitialPosition.EARLIEST, 0)
+            floor = await kept_from(topic.log, InitialPosition.EARLIEST)
         subscription = await topic.obtain_subscription(
             record.name,
             SubscriptionKind(record.type),

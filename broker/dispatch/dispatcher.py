@@ -23,6 +23,7 @@ from broker.dispatch.plain_turn import PlainTurn
 from broker.dispatch.sender import Sender, SenderHost
 from broker.dispatch.throttle import DispatchThrottle
 from broker.dispatch.waiting import Waiting
+from broker.log.compacted_log import CompactedLog, ReadableLog
 from broker.log.epoch_gate import EpochGate
 from broker.log.filtered_log import FilteredLog, FilterHost
 from broker.log.log_reader import LogReader
@@ -69,7 +70,7 @@ class Dispatcher:
         self._limits = limits
         self._clock = clock
         self.consumers: list[ConsumerSession] = []
-        reader = LogReader(
+        self._log_reader = reader = LogReader(
             log, limits, clock, self.schedule, lambda: host.cursor.floor, self._notify_held_up
         )
         self.reader = FilteredLog(reader, host, self.schedule)
@@ -124,6 +125,10 @@ class Dispatcher:
         """Switch to another mode. No consumer may be attached. Call `restart` afterwards."""
         self.outcomes.clear()
         self._configure(mode)
+
+    def read_from(self, log: ReadableLog) -> None:
+        """Switch to or from compacted reads. Call `restart` afterwards."""
+        self._log_reader.log = self._cache.log = log
 
     # --- status
 
@@ -323,7 +328,10 @@ class Dispatcher:
         self.schedule()
 
     def _on_entry_trimmed(self, key: Key) -> None:
+        span = self.outcomes.span_of(key)
         self.outcomes.drop_trimmed(key)
+        if span is not None and isinstance(self._cache.log, CompactedLog):
+            self._host.acknowledge_removed(span[0], sum(span))
 
 
 __all__ = ["DispatchHost", "Dispatcher", "InFlightEntry", "Key", "Part"]

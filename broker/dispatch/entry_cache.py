@@ -7,8 +7,8 @@ from collections import OrderedDict
 from collections.abc import Callable, Container
 
 from broker.dispatch.in_flight import Key
+from broker.log.compacted_log import ReadableLog
 from broker.log.stored_entry import StoredEntry
-from broker.log.topic_log import TopicLog
 from broker.settings import BrokerLimits
 from ledger.position import Position
 from magnetar.errors import MagnetarError
@@ -28,14 +28,14 @@ class EntryCache:
 
     def __init__(
         self,
-        log: TopicLog,
+        log: ReadableLog,
         limits: BrokerLimits,
         clock: Clock,
         waiting: Container[Key],
         wake: Callable[[], None],
         on_trimmed: Callable[[Key], None],
     ) -> None:
-        self._log = log
+        self.log = log
         self._limits = limits
         self._clock = clock
         self._waiting = waiting
@@ -52,7 +52,7 @@ class EntryCache:
 
         A miss starts a read in the background, unless one is already running.
         """
-        entry = self._entries.get(key) or self._log.cached(*key)
+        entry = self._entries.get(key) or self.log.cached(*key)
         if entry is None and self._task is None:
             self._task = asyncio.get_running_loop().create_task(self._read(key))
         return entry
@@ -91,7 +91,7 @@ class EntryCache:
         found: list[StoredEntry] = []
         while key in self._waiting:
             try:
-                found = await self._log.read(after, run, self._limits.read_ahead_bytes)
+                found = await self.log.read(after, run, self._limits.read_ahead_bytes)
                 if found:
                     break
             except MagnetarError as error:
@@ -104,6 +104,6 @@ class EntryCache:
             if (entry.ledger_id, entry.entry_id) in self._waiting:
                 self.put(entry)
         if found and (found[0].ledger_id, found[0].entry_id) != key and key in self._waiting:
-            # Trimmed meanwhile, which happens to acknowledged or non-durable entries only.
+            # Removed by compaction, or trimmed because it is acknowledged or not durable.
             self._on_trimmed(key)
         self._wake()

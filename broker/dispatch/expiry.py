@@ -17,7 +17,6 @@ from broker.dispatch.dead_letter_port import DeadLetters
 from broker.log.stored_entry import StoredEntry
 from broker.state.cursor import Cursor
 from broker.state.redelivery import RedeliveryCounts
-from magnetar.entry import EntryView, parse_prefix
 from magnetar.errors import InvalidFrame, MagnetarError
 from magnetar.runtime.clock import Clock
 from tenants.policies import TopicPolicies
@@ -115,6 +114,8 @@ class Expiry:
         """
         if not self._host.name:
             return mask
+        if entry.is_compacted and self._dead_letters is not None:
+            return mask  # dead letters are copied from the log, which may not have these any more
         if self._dead_lettering:
             mask &= ~self._dead_lettering.get(entry.first_ordinal, 0)
         expired = self.expired_of(entry, mask)
@@ -199,8 +200,7 @@ def ttls_ms_of(entry: StoredEntry) -> list[int]:
     consumer sees the decoding error.
     """
     try:
-        _, batch = parse_prefix(entry.body)
-        view = EntryView(batch, verify=False)
-        return [view.expires_after_ms(index) for index in range(entry.count)]
+        view, removed = entry.view(), entry.removed
+        return [0 if removed >> at & 1 else view.expires_after_ms(at) for at in range(entry.count)]
     except InvalidFrame:
         return [0] * entry.count

@@ -83,6 +83,9 @@ class SenderHost(Protocol):
     def max_deliveries(self) -> int:
         """Number of deliveries before a message is dead-lettered, or 0 for no limit."""
 
+    def acknowledge_skipped(self, entry: StoredEntry, mask: int) -> None:
+        """Acknowledge messages without delivering them."""
+
 
 class Sender:
     """Sends messages to consumers on behalf of `PlainTurn` and `OrderedTurn`.
@@ -252,6 +255,8 @@ class Sender:
 
     def deliverable(self, entry: StoredEntry, mask: int) -> int:
         """Return a bitmap of the messages in `mask` that are neither acknowledged nor expired."""
+        if entry.removed:
+            self.host.acknowledge_skipped(entry, entry.removed)
         mask &= ~self.host.cursor.mask(entry.first_ordinal, entry.count)
         if not mask:
             self.budget -= ENTRY_COST_BYTES
@@ -399,6 +404,7 @@ class Sender:
         """Return whether to send only the messages in `mask` rather than the whole entry."""
         return not consumer.whole_entries and (
             self.reader.filter is not None
+            or entry.is_compacted
             or consumer.exact
             or bool(self.throttle.queues)
             or (self.mode.sharing and cutting_pays(entry, mask))

@@ -5,6 +5,8 @@ Every message has an *ordinal*, which is its number within the topic, like Kafka
 - `topic_log`: assigns ordinals and append times, and searches by them.
 - `stored_entry`: one entry of the log, which holds a batch of messages.
 - `log_index`: estimates where in a ledger a message is stored, to compute backlog sizes.
+- `compacted_log`: reads the compacted messages, and then the rest of the log.
+- `compacted_blocks`, `compacted_entry`: the search in a compacted run, and its format.
 - `tail_cache`: caches the newest entries.
 - `log_reader`: reads ahead for one subscription.
 - `epoch_gate`: stops a reader where a resized topic's next layout epoch begins.

@@ -77,9 +77,9 @@ def whole_entry(entry: StoredEntry, mask: int) -> Cut:
 
     `mask` is a bitmask of the wanted messages.
     """
-    everything = full_mask(entry.count)
+    everything = entry.picked or full_mask(entry.count)
     skip = b"" if mask == everything else bitmap(everything & ~mask, entry.count)
-    return Cut(entry.body, skip, b"")
+    return Cut(entry.body, skip, bitmap(entry.picked, entry.count) if entry.picked else b"")
 
 
 def cut_entry(entry: StoredEntry, mask: int, opened: OpenedEntry | None = None) -> Cut:
@@ -89,8 +89,8 @@ def cut_entry(entry: StoredEntry, mask: int, opened: OpenedEntry | None = None) 
     so that the consumer sees the error. At most MAX_UNCOMPRESSED_BYTES are decompressed. `opened`
     caches the decompressed entry between calls.
     """
-    if mask == full_mask(entry.count):
-        return Cut(entry.body, b"", b"")
+    if mask == (entry.picked or full_mask(entry.count)):
+        return whole_entry(entry, mask)
     try:
         view = (opened or OpenedEntry()).view(entry)
         part = select(view, indexes_of(mask))
@@ -134,7 +134,7 @@ class OpenedEntry:
         Raises InvalidFrame if the entry is malformed.
         """
         if entry is not self._entry or self._view is None:
-            self._view = EntryView(parse_prefix(entry.body)[1], verify=False)
+            self._view = entry.view()
             self._entry = entry
         return self._view
 

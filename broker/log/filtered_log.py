@@ -9,12 +9,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Protocol
 
+from broker.log.compacted_entry import CompactedEntry
 from broker.log.log_reader import LogReader
 from broker.log.stored_entry import StoredEntry
 from broker.selector import MessageFilter
 from broker.state.cursor import Cursor, full_mask
 from ledger.position import Position
-from magnetar.entry import EntryView, parse_prefix
+from magnetar.entry import EntryView
 from magnetar.errors import InvalidFrame
 
 TURN_STEPS = 5_000
@@ -40,6 +41,9 @@ class FilterHost(Protocol):
     def acknowledge_skipped(self, entry: StoredEntry, mask: int) -> None:
         """Acknowledge messages that the filter rejected."""
 
+    def acknowledge_removed(self, first: int, end: int) -> None:
+        """Acknowledge a range of ordinals whose messages compaction has removed."""
+
 
 class FilteredLog:
     """A `LogReader` with an optional filter."""
@@ -54,6 +58,7 @@ class FilteredLog:
         self._view: EntryView | None = None
         self._index = 0
         self._unwanted = 0
+        self._end_ordinal = 0
 
     @property
     def problem(self) -> str | None:
@@ -66,6 +71,7 @@ class FilteredLog:
 
     def seek(self, after: Position) -> None:
         """Continue reading after this position."""
+        self._end_ordinal = 0
         self._forget()
         self._reader.seek(after)
 
@@ -93,7 +99,7 @@ class FilteredLog:
     def next(self) -> StoredEntry | None:
         """Return the next entry that has a matching message, or None if none is available yet."""
         if self.filter is None:
-            return self._reader.next()
+            return self._read()
         while True:
             if self._entry is None and not self._open():
                 return None
@@ -107,16 +113,24 @@ class FilteredLog:
             if unwanted != full_mask(entry.count):
                 return entry
 
+    def _read(self) -> StoredEntry | None:
+        entry = self._reader.next()
+        if entry is not None:
+            if isinstance(entry, CompactedEntry):
+                first = max(entry.since, self._end_ordinal)
+                self._host.acknowledge_removed(first, entry.first_ordinal)
+            self._end_ordinal = entry.first_ordinal + entry.count
+        return entry
+
     def _forget(self) -> None:
         self._entry = self._view = None
         self._index = self._unwanted = 0
 
     def _open(self) -> bool:
-        self._entry = self._reader.next()
+        self._entry = self._read()
         if self._entry is None:
             return False
-        _, batch = parse_prefix(self._entry.body)
-        self._view = EntryView(batch, verify=False)
+        self._view = self._entry.view()
         return True
 
     def _decide(self, wanted: MessageFilter) -> bool:
@@ -134,7 +148,7 @@ class FilteredLog:
         unwanted = bytearray(b"0") * (stop - start)
         try:
             for index in range(start, stop):
-                if not wanted.wants(view, index):
+                if entry.removed >> index & 1 or not wanted.wants(view, index):
                     unwanted[index - start] = 49
         except InvalidFrame:
             # Deliver the undecodable entry, so that the consumer sees the error.

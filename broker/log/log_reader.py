@@ -6,9 +6,9 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 
+from broker.log.compacted_log import ReadableLog
 from broker.log.holes import LOST
 from broker.log.stored_entry import StoredEntry
-from broker.log.topic_log import TopicLog
 from broker.settings import BrokerLimits
 from ledger.position import Position
 from magnetar.errors import MagnetarError
@@ -33,7 +33,7 @@ class LogReader:
 
     def __init__(
         self,
-        log: TopicLog,
+        log: ReadableLog,
         limits: BrokerLimits,
         clock: Clock,
         wake: Callable[[], None],
@@ -43,7 +43,7 @@ class LogReader:
         self._on_held_up = on_held_up
         self._given_up_below = given_up_below
         self._next_ordinal = 0
-        self._log = log
+        self.log = log
         self._limits = limits
         self._clock = clock
         self._wake = wake
@@ -66,7 +66,7 @@ class LogReader:
     @property
     def at_end(self) -> bool:
         """Whether all stored entries have been returned."""
-        last = self._log.last_position
+        last = self.log.last_position
         return not self._buffer and (self._ledger_id, self._entry_id) >= (
             last.ledger_id,
             last.entry_id,
@@ -75,7 +75,7 @@ class LogReader:
     @property
     def stopped_at(self) -> int | None:
         """The next ordinal if all entries before `limit` have been returned, and otherwise None."""
-        ordinal = self._log.end_ordinal if self.at_end else self._refused_ordinal
+        ordinal = self.log.end_ordinal if self.at_end else self._refused_ordinal
         return ordinal if ordinal >= self.limit else None
 
     def close(self) -> None:
@@ -99,7 +99,7 @@ class LogReader:
                 newest = self._buffer[-1] if self._buffer else entry
                 self._read_after(newest.ledger_id, newest.entry_id)
         else:
-            cached = self._log.cached(self._ledger_id, self._entry_id + 1)
+            cached = self.log.cached(self._ledger_id, self._entry_id + 1)
             if cached is None:
                 if self._task is None:
                     self._read_after(self._ledger_id, self._entry_id)
@@ -113,16 +113,16 @@ class LogReader:
 
     def _read_after(self, ledger_id: int, entry_id: int) -> None:
         after = Position(LedgerId(ledger_id), EntryId(entry_id))
-        if after >= self._log.last_position:
+        if after >= self.log.last_position:
             return
-        if self._log.cached(ledger_id, entry_id + 1) is not None:
+        if self.log.cached(ledger_id, entry_id + 1) is not None:
             return
         self._task = asyncio.get_running_loop().create_task(self._read(after))
 
     async def _read(self, after: Position) -> None:
         while True:
             try:
-                found = await self._log.read(
+                found = await self.log.read(
                     after, self._limits.read_ahead_entries, self._limits.read_ahead_bytes
                 )
                 self.problem = None
@@ -153,13 +153,13 @@ class LogReader:
         have become available again.
         """
         try:
-            hole = await self._log.hole_after(after, error)
+            hole = await self.log.hole_after(after, error)
         except MagnetarError as unknown:
             self.problem = f"cannot read after {after}: {unknown}"
             await self._clock.sleep(self._limits.read_retry_s)
             return None
-        following, last = hole.following, self._log.last_position
-        end = self._log.end_ordinal if following is None else following.first_ordinal
+        following, last = hole.following, self.log.last_position
+        end = self.log.end_ordinal if following is None else following.first_ordinal
         messages = end - max(self._next_ordinal, self._given_up_below())
         attempts_left = LOST_RETRY_S / self._limits.read_retry_s
         while self._given_up_below() < end:

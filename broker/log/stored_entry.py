@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from ledger.position import Position
-from magnetar.entry import FORMAT_VERSION, Flag, batch_flags, parse_header, parse_prefix
+from magnetar.entry import FORMAT_VERSION, EntryView, Flag, batch_flags, parse_header, parse_prefix
 from magnetar.entry.prefix import batch_version
 from magnetar.errors import CorruptRecord, InvalidFrame
 from magnetar.ids import EntryId, LedgerId
+from magnetar.receiving.picked_view import PickedView
 
 
 class StoredEntry:
@@ -15,6 +16,13 @@ class StoredEntry:
     """
 
     __slots__ = ("append_time_ms", "body", "count", "entry_id", "first_ordinal", "ledger_id")
+
+    is_compacted = False
+    """Whether this is a `CompactedEntry`. Only such entries set the following fields."""
+    picked = 0
+    """A bitmap of the messages that `body` still has, or 0 if it has all."""
+    removed = 0
+    """A bitmap of the messages that must not be delivered."""
 
     def __init__(
         self,
@@ -40,6 +48,13 @@ class StoredEntry:
     def end_ordinal(self) -> int:
         """The ordinal after the entry's last message."""
         return self.first_ordinal + self.count
+
+    def view(self) -> EntryView:
+        """Return the messages by their original batch indexes. Raises InvalidFrame."""
+        batch = parse_prefix(self.body)[1]
+        if self.picked:
+            return PickedView(batch, self.picked.to_bytes((self.count + 7) // 8, "little"))
+        return EntryView(batch, verify=False)
 
     @property
     def expires(self) -> bool:

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from functools import cached_property
 from typing import NamedTuple
 
 from broker.api import InitialPosition, MessagePosition
+from broker.log.compacted_blocks import CompactedBlocks
 from broker.log.holes import LOST, Hole, hole_at
 from broker.log.log_index import LogIndex
 from broker.log.memory_log import AnyLog
@@ -14,6 +16,7 @@ from broker.log.stored_entry import StoredEntry, parse_stored
 from broker.log.tail_cache import TailCache
 from broker.state.replication_state import Copied
 from ledger.log_entry import LogEntry
+from ledger.managed_log import ManagedLog
 from ledger.position import BEFORE_FIRST, Position
 from magnetar.entry import Prefix, ScheduleMark, encode_prefix
 from magnetar.errors import (
@@ -26,6 +29,7 @@ from magnetar.errors import (
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Buffer
+from metadata.compaction import CompactedRun
 from metadata.layouts import Marks
 
 OnStored = Callable[[StoredEntry | MagnetarError], None]
@@ -92,6 +96,15 @@ class TopicLog:
     def layout_marks(self) -> Marks:
         """The ordinals at which the layout epochs of a resized topic begin in this partition."""
         return self.managed.record.layout_marks
+
+    @property
+    def compacted_run(self) -> CompactedRun | None:
+        return self.managed.record.compaction.run
+
+    @cached_property
+    def compacted_blocks(self) -> CompactedBlocks:
+        assert isinstance(self.managed, ManagedLog), "only persistent topics are compacted"
+        return CompactedBlocks(self.managed)
 
     @property
     def pending_entries(self) -> int:
@@ -302,6 +315,15 @@ class TopicLog:
                 self.index.set_first_ordinal(ledger_id, known)
         return known
 
+    async def first_stored_ordinal(self) -> int | None:
+        """Return the ordinal below which the log is deleted, or None if its first entry is lost."""
+        ledgers = self.managed.record.ledgers
+        if not ledgers or not self.managed.entries_of(ledgers[0]):
+            return self.end_ordinal
+        await self.first_ordinal_of(ledgers[0].ledger_id)
+        # Use only the exact ordinal, so that lost entries are never skipped silently.
+        return self.index.first_ordinal_of(ledgers[0].ledger_id)
+
     def forget_ledgers(self) -> None:
         """Remove trimmed ledgers from the index."""
         self.index.forget(info.ledger_id for info in self.managed.record.ledgers)
@@ -397,9 +419,7 @@ class TopicLog:
             return await self._locate_or_next(position)
         if position is not None and not self.was_trimmed(position.ledger_id):
             entry = await self.entry_of(position)
-            mask = position.mask_of(entry.count)
-            lowest = (mask & -mask).bit_length() - 1
-            ordinal = entry.first_ordinal + (lowest if inclusive else mask.bit_length())
+            ordinal = entry.first_ordinal + position.start_index(entry.count, inclusive)
             return await self.before_ordinal(ordinal), ordinal
         if position is not None or (publish_time_ms <= 0 and initial is InitialPosition.EARLIEST):
             after = await self.before_ordinal(0)

@@ -13,6 +13,7 @@ import math
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Awaitable, Callable
 
+from broker.compaction.compactor import threshold_bytes
 from broker.ownership.claims import RELEASED, Claims
 from broker.ownership.ownership import Ownership, preferred
 from broker.ownership.topic_registry import TopicRegistry
@@ -169,6 +170,8 @@ class TopicScanner:
             return True  # the owner died, and may have left work unfinished
         if record.deleting or record.doomed_ledgers or record.has_schedule:
             return True
+        if record.compaction.target:
+            return True
         if record.oldest_ledger == NO_LEDGER_ID:
             return False
         if record.unloaded is None and name.full not in self._visited:
@@ -206,6 +209,12 @@ def dues_ms_of(record: TopicRecord, policies: TopicPolicies) -> list[int]:
         dues_ms.append(since_ms + int(policies.retention_ms))
     elif policies.retention_bytes != UNLIMITED:
         dues_ms.append(since_ms)
+    run = record.compaction.run
+    uncompacted = (
+        one for one in record.ledgers if run is None or one.ledger_id > run.last_entry[0]
+    )
+    if 0 < threshold_bytes(policies, run) <= sum(one.size_bytes for one in uncompacted):
+        dues_ms.append(record.ledgers[-1].closed_ms)
     if policies.message_ttl_ms:
         dues_ms.append(since_ms + policies.message_ttl_ms)
     if policies.backlog_quota_policy is BacklogQuotaPolicy.EVICT_OLDEST:

@@ -65,6 +65,7 @@ OPERATIONS: Final[Mapping[str, str]] = {
     "GetTopic": "topics.get",
     "TopicStats": "topics.stats",
     "WhySpace": "topics.stats",
+    "CompactTopic": "topics.compact",
     "TerminateTopic": "topics.terminate",
     "TruncateTopic": "topics.truncate",
     "UnloadTopic": "topics.unload",

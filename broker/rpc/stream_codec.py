@@ -160,6 +160,7 @@ def open_consumer_of(request: pb.OpenConsumer) -> OpenConsumer:
         subscribed_ms=request.subscribed_ms,
         layout_epoch=request.layout_epoch,
         entry_formats=request.entry_formats,
+        read_compacted=request.read_compacted,
     )
 
 

@@ -14,6 +14,8 @@ from typing import Any, Protocol
 from broker.api import MessagePosition
 from broker.dispatch.in_flight import Key
 from broker.dispatch.outcomes import OutcomeHandler
+from broker.log.compacted_log import CompactedLog
+from broker.log.stored_entry import StoredEntry
 from broker.log.topic_log import TopicLog
 from broker.on_done import OnDone, done
 from broker.settings import BrokerLimits
@@ -150,13 +152,12 @@ class Acknowledging:
         """
         epoch = self._host.epoch
         for acknowledge, position in requested:
-            if self._log.was_trimmed(position.ledger_id):
-                continue
             try:
-                entry = await self._log.entry_of(position)
+                entry = await self._entry_of(position)
                 if epoch != self._host.epoch:
                     break
-                acknowledge(entry.first_ordinal, entry.count, position)
+                if entry is not None:
+                    acknowledge(entry.first_ordinal, entry.count, position)
             except InvalidArgument as error:
                 invalid = invalid or error
             except MagnetarError as error:
@@ -164,6 +165,11 @@ class Acknowledging:
                 on_done(error)
                 return
         self._settle_with(on_done, invalid)
+
+    async def _entry_of(self, position: MessagePosition) -> StoredEntry | None:
+        if not self._log.was_trimmed(position.ledger_id):
+            return await self._log.entry_of(position)
+        return await CompactedLog(self._log).compacted_entry(position)
 
     def _acknowledge_one(self, first: int, count: int, position: MessagePosition) -> None:
         host, mask = self._host, position.mask_of(count)

@@ -42,7 +42,7 @@ def settings_of(request: OpenConsumer, topic: str) -> SubscriptionSettings:
     if target in (topic, TopicName.parse(topic).base.full):
         raise InvalidArgument("the dead-letter topic must differ from the subscription's topic")
     wanted = request.filter
-    return SubscriptionSettings(
+    settings = SubscriptionSettings(
         wanted.tags_text if wanted else "",
         wanted.expression_text if wanted else "",
         request.hold_failed_keys,
@@ -50,6 +50,25 @@ def settings_of(request: OpenConsumer, topic: str) -> SubscriptionSettings:
         target,
         request.roles,
     )
+    check_read_compacted(request, settings)
+    return settings
+
+
+def check_read_compacted(request: OpenConsumer, settings: SubscriptionSettings) -> None:
+    """Raise InvalidArgument if a consumer asks for compacted reads, but cannot have them."""
+    if not request.read_compacted:
+        return
+    if not TopicName.parse(request.topic).persistent:
+        raise InvalidArgument(f"read_compacted needs a persistent topic, not {request.topic}")
+    if request.kind not in (SubscriptionKind.EXCLUSIVE, SubscriptionKind.FAILOVER):
+        raise InvalidArgument(
+            "read_compacted needs an exclusive or failover subscription, not a"
+            f" {request.kind.name.lower()} one"
+        )
+    if settings.max_deliveries or holds(HoldFailedKeys(settings.hold_failed_keys), request.kind):
+        raise InvalidArgument(
+            "read_compacted cannot be combined with a dead-letter policy or hold_failed_keys"
+        )
 
 
 def agreed_settings(

@@ -15,6 +15,7 @@ from broker.dispatch.in_flight import InFlightEntries
 from broker.log.stored_entry import StoredEntry
 from broker.log.topic_log import TopicLog
 from broker.state.cursor import full_mask
+from ledger.position import BEFORE_FIRST
 from magnetar.entry import indexes_of
 from magnetar.runtime.clock import Clock
 
@@ -126,6 +127,8 @@ class BacklogExpiry:
         must still be dead-lettered.
         """
         after = await self._log.before_time(time_ms + 1)
+        if after == BEFORE_FIRST:
+            return  # earlier messages are deleted, or compacted and perhaps not expired
         end = await self._log.ordinal_after(after)
         at = self._host.cursor.floor
         if end <= at:

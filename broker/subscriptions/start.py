@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 
 from broker.api import InitialPosition, Joining, OpenConsumer
+from broker.log.compacted_log import CompactedLog
 from broker.log.topic_log import TopicLog
 from magnetar.errors import MagnetarError, SubscriptionNotFound
 
@@ -27,6 +28,12 @@ def start_of(request: OpenConsumer, topic_created_ms: int) -> InitialPosition:
 def is_later_topic(request: OpenConsumer, topic_created_ms: int) -> bool:
     """Return whether the topic was created after the consumer subscribed to a topic pattern."""
     return 0 < request.subscribed_ms <= topic_created_ms
+
+
+async def kept_from(log: TopicLog, initial: InitialPosition, time_ms: int = 0) -> int:
+    """Return the ordinal for a subscription whose consumers may or may not read compacted."""
+    readable = log if time_ms > 0 else CompactedLog(log)
+    return (await readable.locate(None, initial, time_ms))[1]
 
 
 async def stored_messages(log: TopicLog) -> int:

@@ -33,6 +33,7 @@ from broker.dispatch.mode import Mode
 from broker.dispatch.outcomes import Failure
 from broker.dispatch.subscription_stats import Block
 from broker.dispatch.waiting import Wait
+from broker.log.compacted_log import CompactedLog, ReadableLog
 from broker.log.epoch_gate import EpochWait
 from broker.log.stored_entry import StoredEntry
 from broker.log.topic_log import TopicLog
@@ -59,7 +60,7 @@ from broker.state.state_records import (
 from broker.state.subscription_name import group_of, member_of
 from broker.subscriptions.absences import Absences
 from broker.subscriptions.acknowledging import Acknowledging
-from broker.subscriptions.agreement import agreed_settings, settings_of
+from broker.subscriptions.agreement import agreed_settings, check_read_compacted, settings_of
 from broker.subscriptions.backlog_expiry import BacklogExpiry
 from broker.subscriptions.bounds import BoundMonitor
 from broker.subscriptions.dead_letter_recovery import DeadLetterRecovery
@@ -153,6 +154,8 @@ class Subscription:
     ) -> None:
         self._host = host
         self._log = log
+        self._readable: ReadableLog = log
+        """The log as the current or last consumers read it."""
         self._limits = limits
         self.name = name
         self.meters = host.meters
@@ -240,6 +243,10 @@ class Subscription:
     def in_use(self) -> bool:
         """Whether a consumer is connected or expected back."""
         return bool(self.consumers or self.expected)
+
+    @property
+    def reads_compacted(self) -> bool:
+        return self._readable is not self._log
 
     @property
     def spans_partitions(self) -> bool:
@@ -402,22 +409,24 @@ class Subscription:
             self.absences.replace(request.return_token)
             self.absences.refuse_if_reserved(request)
             self._refuse_if_busy(request.kind)
-            await self._store_settings(
-                agreed_settings(
-                    self.settings,
-                    self,
-                    request.kind,
-                    settings_of(request, self.topic_name),
-                    request.joining,
+            wanted = settings_of(request, self.topic_name)
+            settings = agreed_settings(self.settings, self, request.kind, wanted, request.joining)
+            check_read_compacted(request, settings)
+            if self.consumers and request.read_compacted != self.reads_compacted:
+                raise ConsumerBusy(
+                    f"conflicting settings: subscription {self.name!r} is in use with"
+                    f" read_compacted={self.reads_compacted}; use the same setting"
                 )
-            )
+            await self._store_settings(settings)
+            if not self.consumers:
+                await self._choose_log(request)
             mode = self._mode(request.kind)
             if mode != self.dispatcher.mode:
                 self._started = False
             if not self._started:
                 self.absences.clear()
                 self.dispatcher.change_mode(mode)
-                self.dispatcher.restart(await self._log.before_ordinal(self.cursor.floor))
+                self.dispatcher.restart(await self._readable.before_ordinal(self.cursor.floor))
                 self._started = True
             self._refuse_if_busy(request.kind)
             if not self.consumers:
@@ -444,6 +453,17 @@ class Subscription:
                 self.expected.settle()
             self.expected.store_soon()
             return session
+
+    async def _choose_log(self, request: OpenConsumer) -> None:
+        if request.read_compacted != self.reads_compacted:
+            self._readable = CompactedLog(self._log) if request.read_compacted else self._log
+            self.dispatcher.read_from(self._readable)
+            self._started = False
+        if isinstance(self._readable, CompactedLog):
+            if (self.is_new or not self.name) and request.start is None:
+                self._readable.begin_at(self.cursor.floor)
+        elif self.name and self._log.compacted_run is not None:
+            self.drop_below(await self._log.first_stored_ordinal() or 0)
 
     async def change_settings(self, settings: SubscriptionSettings) -> None:
         """Store settings that were chosen for all partitions of the topic.
@@ -654,7 +674,7 @@ class Subscription:
         """
         if not self.consumers or ordinal < 1:
             return
-        entry = await self._log.next_readable(await self._log.before_ordinal(ordinal - 1))
+        entry = await self._readable.next_readable(await self._readable.before_ordinal(ordinal - 1))
         if entry is not None and entry.first_ordinal < ordinal <= self.cursor.floor:
             index = ordinal - 1 - entry.first_ordinal
             for consumer in self.consumers:
@@ -671,6 +691,11 @@ class Subscription:
         None of these messages may be in flight.
         """
         self._acknowledging.acknowledge_range(first, end)
+
+    def acknowledge_removed(self, first: int, end: int) -> None:
+        """Acknowledge a range of ordinals whose messages compaction has removed."""
+        if self.name:
+            self._acknowledging.acknowledge_range(max(first, self.cursor.floor), end)
 
     def acknowledge_skipped(self, entry: StoredEntry, mask: int) -> None:
         """Acknowledge messages that the filter rejected or that have expired."""
@@ -836,7 +861,12 @@ class Subscription:
         restarts = self.dispatcher.restarts
         for position in positions:
             try:
-                entry = await self._log.entry_at(position.ledger_id, position.entry_id)
+                if self.reads_compacted and self._log.was_trimmed(position.ledger_id):
+                    entry = await CompactedLog(self._log).compacted_entry(position)
+                else:
+                    entry = await self._log.entry_at(position.ledger_id, position.entry_id)
+                if entry is None:
+                    continue
                 mask = position.mask_of(entry.count)
             except MagnetarError:
                 continue  # not a message of this topic, or unreadable now: it stays unacknowledged
@@ -863,7 +893,7 @@ class Subscription:
         seek.
         """
         async with self._start:
-            after, floor = await self._log.locate(
+            after, floor = await self._readable.locate(
                 position, initial, publish_time_ms, inclusive=inclusive
             )
             if not self.deleted:
@@ -873,8 +903,9 @@ class Subscription:
     async def seek_ordinal(self, floor: int) -> None:
         """Seek to the first stored message at or after the offset `floor`."""
         async with self._start:
-            after = await self._log.before_ordinal(floor)
-            floor = max(floor, await self._log.ordinal_after(after))
+            log = self._readable if self.consumers else CompactedLog(self._log)
+            floor = max(floor, await log.ordinal_after(await log.before_ordinal(floor)))
+            after = await self._readable.before_ordinal(floor)
             if not self.deleted:
                 self._host.seeking(self, floor)
             await self._reset(after, floor)
@@ -886,7 +917,7 @@ class Subscription:
         """
         async with self._start:
             floor = min(ordinal, self.cursor.floor)
-            await self._reset(await self._log.before_ordinal(floor), floor)
+            await self._reset(await self._readable.before_ordinal(floor), floor)
 
     async def _reset(self, after: Position, floor: int) -> int:
         if self.deleted:  # the record could move a new subscription of the same name
@@ -895,6 +926,8 @@ class Subscription:
         self.start = min(self.start, floor)
         self.absences.expire_all()
         self.dispatcher.paused = True
+        if isinstance(self._readable, CompactedLog):
+            self._readable.begin_at(floor)
         self.dispatcher.restart(after)
         self.epoch_order.set_epoch(0)
         self.cursor.reset(floor)
@@ -923,7 +956,7 @@ class Subscription:
 
     async def last_message(self) -> MessagePosition | None:
         """Return the position of the topic's newest message, or None if it is empty."""
-        return await self._log.last_message()
+        return await self._readable.last_message()
 
     async def last_entry(self) -> StoredEntry | None:
         """Return the topic's newest entry, or None if it is empty."""

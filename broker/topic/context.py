@@ -6,6 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Protocol
 
+from broker.compaction.compactor import CompactionContext
 from broker.forwarding.forward_queue import ForwardContext
 from broker.publishing.publishing import TopicCounters
 from broker.replication.replica import Site
@@ -34,6 +35,7 @@ class TopicContext:
     counters: TopicCounters
     forwarding: ForwardContext
     schedule_memory: ScheduleMemory
+    compaction: CompactionContext
     site: Site
     level: Callable[[], int]
     """Returns the newest version of the storage format that all brokers in the cluster can read."""

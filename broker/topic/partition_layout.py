@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Final, Protocol
 
+from broker.compaction.compactor import Compactor
 from broker.forwarding.forward_queue import is_forwarding
 from broker.log.topic_log import TopicLog
 from broker.publishing.publish_gate import PublishGate
@@ -29,6 +30,7 @@ class LayoutHost(Protocol):
 
     log: TopicLog
     publishing: Publishing
+    compactor: Compactor
     publish_gate: PublishGate
     replication: TopicReplication
     schedule: Schedule
@@ -101,7 +103,7 @@ class PartitionLayout:
     async def maintain(self) -> None:
         """Forget the marks of epochs whose messages are deleted."""
         log = self._topic.log
-        if len(log.layout_marks) > 1:
+        if len(log.layout_marks) > 1 and self._topic.compactor.needed_from is None:
             ledgers = log.managed.record.ledgers
             first = await log.first_ordinal_of(ledgers[0].ledger_id) if ledgers else log.end_ordinal
             await self._change_marks(lambda marks: marks_from(marks, first or 0))
@@ -179,6 +181,8 @@ class PartitionLayout:
                 yield f"subscription {subscription.name!r} has a backlog"
         if log.managed.entries or log.pending_entries or topic.is_forwarding:
             yield "it has messages that retention has not deleted"
+        if log.compacted_run is not None:
+            yield "it has compacted messages; publish them again, and truncate the partition"
         if topic.publish_gate.terminated:
             return  # it will get no message, and its removal may have begun
         for peer in topic.replication.unfinished_peers():

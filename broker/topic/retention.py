@@ -1,7 +1,8 @@
 """Deletes ledgers that are consumed by all durable subscriptions and are past their retention.
 
 A topic without subscriptions keeps messages as its retention policy allows. If it has no retention
-policy either, only its backlog quota limits its size.
+policy either, only its backlog quota limits its size. Compaction counts as a subscription that has
+consumed the compacted messages.
 
 Entries after the last durable checkpoint are never deleted, because recovery needs them to rebuild
 the deduplication state and the message numbering. Ledgers are first removed from the topic's record
@@ -17,6 +18,7 @@ from collections.abc import Sequence
 from itertools import zip_longest
 from typing import Protocol
 
+from broker.compaction.compactor import Compactor
 from broker.log.topic_log import TopicLog
 from broker.replication.topic_replication import TopicReplication
 from broker.topic.backlog_quota import BacklogQuota
@@ -40,6 +42,7 @@ class RetentionHost(Protocol):
 
     policies: TopicPolicies
     quota: BacklogQuota
+    compactor: Compactor
     replication: TopicReplication
 
     async def write_checkpoint(self) -> None:
@@ -93,14 +96,13 @@ class Retention:
         """
         if not self._state.subscriptions:
             return
-        first: int | None = self._log.end_ordinal
-        ledgers = self._log.managed.record.ledgers
-        if ledgers and self._log.managed.entries_of(ledgers[0]):
-            await self._log.first_ordinal_of(ledgers[0].ledger_id)
-            # Use only the exact ordinal, so that lost entries are never skipped silently.
-            first = self._log.index.first_ordinal_of(ledgers[0].ledger_id)
-        if first is not None:
-            for subscription in self._state.subscriptions.values():
+        first = await self._log.first_stored_ordinal()
+        if first is None:
+            return
+        is_compacted = self._log.compacted_run is not None
+        for subscription in self._state.subscriptions.values():
+            # The next consumer of an unused subscription may read the compacted messages.
+            if not is_compacted or (subscription.consumers and not subscription.reads_compacted):
                 subscription.drop_below(first)
 
     def consumed_ordinal(self) -> int | None:
@@ -111,13 +113,15 @@ class Retention:
         consumed = self._consumed_here()
         if consumed is None:
             return None
+        if (uncompacted := self._host.compactor.needed_from) is not None:
+            consumed = min(consumed, uncompacted)
         return min([consumed, *self._host.replication.floors().values()])
 
     def _consumed_here(self) -> int | None:
         floors = [one.durable_floor for one in self._state.subscriptions.values() if one.durable]
         if floors:
             return min(floors)
-        if self._host.policies.expires_unsubscribed:
+        if self._host.policies.expires_unsubscribed or self._host.compactor.has_policy:
             return self._log.end_ordinal
         return self._host.quota.evicted_below or None
 

@@ -28,6 +28,7 @@ class LedgerUse(Enum):
     MESSAGES = "messages"
     STATE = "subscriptions, producers and the schedule's progress"
     SCHEDULE = "delayed messages"
+    COMPACTED = "compacted messages"
     DELETED = "removed from the topic, but not deleted yet"
 
 
@@ -37,6 +38,7 @@ class Hold(Enum):
     OPEN = "it is being written"
     UNCONSUMED = "a subscription has not consumed it"
     UNREPLICATED = "another cluster has not confirmed it"
+    UNCOMPACTED = "it has messages that are not compacted yet"
     NO_SUBSCRIPTION = "the topic has no subscription yet"
     OLDER_LEDGER = "ledgers are deleted oldest first, and an older one is still kept"
     RETENTION_TIME = "retention keeps it for some time"
@@ -100,7 +102,14 @@ async def space_report(topic: Topic) -> SpaceReport:
     """
     topic.refuse_if_closing()
     return SpaceReport(
-        topic.name, (*await _messages(topic), *_state(topic), *_schedule(topic), *_deleted(topic))
+        topic.name,
+        (
+            *await _messages(topic),
+            *_state(topic),
+            *_schedule(topic),
+            *_compacted(topic),
+            *_deleted(topic),
+        ),
     )
 
 
@@ -119,6 +128,8 @@ async def _messages(topic: Topic) -> list[LedgerSpace]:
         end = None if following is None else await log.first_ordinal_of(following.ledger_id)
         end = log.end_ordinal if end is None else end
         holders = [*_subscriptions(topic, end), *_peers(topic, end)]
+        if (needed := topic.compactor.needed_from) is not None and needed < end:
+            holders.append(Holder(Hold.UNCOMPACTED, Hold.UNCOMPACTED.value))
         if not info.closed_ms:
             holders.insert(0, Holder(Hold.OPEN, Hold.OPEN.value))
         if not holders and info.ledger_id in kept:
@@ -150,7 +161,8 @@ def _subscriptions(topic: Topic, end: int) -> list[Holder]:
     """
     durable = [*topic.durable_subscriptions()]
     if not durable:
-        if topic.policies.expires_unsubscribed or topic.quota.evicted_below >= end:
+        expires = topic.policies.expires_unsubscribed or topic.compactor.has_policy
+        if expires or topic.quota.evicted_below >= end:
             return []
         return [Holder(Hold.NO_SUBSCRIPTION, Hold.NO_SUBSCRIPTION.value)]
     behind = sorted((one.durable_floor, one.name) for one in durable if one.durable_floor < end)
@@ -218,6 +230,15 @@ def _schedule(topic: Topic) -> list[LedgerSpace]:
         for run in record.schedule_runs
     ]
     return plain + runs
+
+
+def _compacted(topic: Topic) -> list[LedgerSpace]:
+    state, in_use = topic.log.managed.record.compaction, (Holder(Hold.IN_USE, Hold.IN_USE.value),)
+    sizes = {state.run.ledger_id: (state.run.blocks, state.run.size_bytes)} if state.run else {}
+    return [
+        LedgerSpace(one, LedgerUse.COMPACTED, *sizes.get(one, (-1, 0)), 0, 0, in_use)
+        for one in state.ledgers
+    ]
 
 
 def _deleted(topic: Topic) -> list[LedgerSpace]:

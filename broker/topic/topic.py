@@ -23,11 +23,13 @@ from broker.api import (
     OpenConsumer,
     SubscriptionKind,
 )
+from broker.compaction.compactor import Compactor
 from broker.dispatch.consumer_session import ConsumerSession
 from broker.dispatch.subscription_stats import Block
 from broker.dispatch.throttle import topic_limit
 from broker.forwarding.dead_letters import TopicDeadLetters
 from broker.forwarding.topic_queues import TopicQueues
+from broker.log.compacted_log import CompactedLog
 from broker.log.epoch_gate import EpochWait
 from broker.log.topic_log import TopicLog
 from broker.meters import Meters
@@ -120,6 +122,7 @@ class Topic:
         self.subscribe_rate = SubscribeRate(policies, limits.consumers_per_subscription)
         self.state = TopicState(log, limits, self._restored_subscription, self.fail, context.level)
         self.write_state = self.state.write
+        self.compactor = Compactor(self, context.compaction)
         self.retention = Retention(self, log, self.state, clock)
         self.quota = BacklogQuota(self, log, clock)
         self.backlogs = BacklogSummary(log, lambda: self.state.subscriptions.values())
@@ -182,6 +185,7 @@ class Topic:
         self.publishing.loaded()
         self.schedule.start()
         self.quota.loaded()
+        self.compactor.resume()
         self._expiry_timer.check_soon()
 
     @property
@@ -200,6 +204,7 @@ class Topic:
             or self.log.pending_entries
             or any(one.consumers for one in self.state.subscriptions.values())
             or self.schedule.count
+            or self.compactor.is_running
             or self.is_forwarding
         )
 
@@ -389,7 +394,10 @@ class Topic:
         if name not in self.state.subscriptions:
             self._refuse_if_deleted(request)
             self.check_subscription_limit()
-            _, floor = await self.log.locate(
+            # A consumer without `read_compacted` moves on to the log's start when it attaches.
+            is_dated = request.start is not None or request.start_time_ms > 0
+            log = self.log if is_dated and not request.read_compacted else CompactedLog(self.log)
+            _, floor = await log.locate(
                 request.start,
                 start_of(request, self.log.managed.record.created_ms),
                 request.start_time_ms,
@@ -478,7 +486,8 @@ class Topic:
         return added
 
     async def _reader(self, request: OpenConsumer) -> Subscription:
-        _, floor = await self.log.locate(
+        log = CompactedLog(self.log) if request.read_compacted else self.log
+        _, floor = await log.locate(
             request.start, request.initial_position, 0, inclusive=request.start_inclusive
         )
         reader = self._make("", request.kind, floor, durable=False)
@@ -568,6 +577,11 @@ class Topic:
     def durable_subscriptions(self) -> Iterator[Subscription]:
         """Return the durable subscriptions, which keep their backlog from being deleted."""
         return (one for one in self.state.subscriptions.values() if one.durable)
+
+    def acknowledged_below(self) -> int:
+        """Return the ordinal below which all durable subscriptions have acknowledged."""
+        floors = (one.durable_floor for one in self.durable_subscriptions())
+        return min(floors, default=self.log.end_ordinal)
 
     def acknowledged(self, subscription: Subscription) -> None:
         """Notify the quota and replication that a subscription's acknowledgements are durable."""
@@ -693,6 +707,7 @@ class Topic:
         await self.log.managed.maintain()
         await self.replication.maintain()
         await self.quota.maintain()
+        await self.compactor.maintain()
         await self.retention.apply()
         await self.layout.maintain()
         await self.schedule.maintain()
@@ -746,13 +761,16 @@ class Topic:
         self.refuse_if_closing()
         if last_ledger is None:
             last_ledger = await close_ledgers(self.log)
-        return await truncate(
-            self.log,
-            last_ledger,
-            self.subscriptions(),
-            self.write_checkpoint,
-            self.replication.give_up_below,
-        )
+        if last_ledger is None:
+            return 0
+        async with self.compactor.truncating(last_ledger):
+            return await truncate(
+                self.log,
+                last_ledger,
+                self.subscriptions(),
+                self.write_checkpoint,
+                self.replication.give_up_below,
+            )
 
     async def mark_deleted(self, error: type[TopicNotFound] = TopicNotFound) -> None:
         """Mark the topic as deleted in its record, and disconnect all producers and consumers.
@@ -794,6 +812,7 @@ class Topic:
         self._expiry_timer.close()
         self.forward_queues.close()
         self.replication.close()
+        self.compactor.close()
         self.schedule.stop()
         reason = NotOwner(f"{self._name} is moving to another broker; look it up again")
         try:
@@ -826,6 +845,7 @@ class Topic:
         self.forward_queues.close()
         self.replication.close()
         self.pulls.close()
+        self.compactor.close()
         if self._held_back_end is not None:
             self._held_back_end.cancel()
         self.schedule.stop()

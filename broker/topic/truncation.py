@@ -17,6 +17,8 @@ async def close_ledgers(log: TopicLog) -> int | None:
     """Close the open ledger, and return the id of the newest closed ledger, or None."""
     await log.managed.roll()
     closed = [info.ledger_id for info in log.managed.record.ledgers if info.closed_ms]
+    if not closed and log.compacted_run is not None:
+        return log.compacted_run.last_entry[0]
     return closed[-1] if closed else None
 
 
@@ -37,6 +39,11 @@ async def truncate(
     ledgers = log.managed.record.ledgers
     place = next((at for at, info in enumerate(ledgers) if info.ledger_id == last_ledger), None)
     if place is None:
+        # Compacted messages of deleted ledgers may have been a part of the backlog.
+        if log.compacted_run is None and (first := await log.first_stored_ordinal()):
+            for subscription in subscriptions:
+                subscription.drop_below(first)
+                await subscription.flushed()
         return 0
     closed = ledgers[: place + 1]
     first = await log.first_ordinal_of(closed[0].ledger_id)

@@ -71,6 +71,7 @@ if TYPE_CHECKING:
     from magnetar.errors import MagnetarError
     from magnetar.handlers.requests import Reply
     from magnetar.interceptors import ConsumerInterceptor, ProducerInterceptor
+    from magnetar.many_topics.table_view import TableView
     from magnetar.message import Message
     from magnetar.message_id import MessageId
     from magnetar.outgoing_message import OutgoingMessage
@@ -125,6 +126,7 @@ __all__ = [
     "Reply",
     "ScheduleOutcome",
     "ScheduledId",
+    "TableView",
     "Ticket",
     "Tickets",
     "TopicName",
@@ -165,6 +167,7 @@ _MODULES = {
     "Reply": "handlers.requests",
     "ScheduleOutcome": "admin.schedule_values",
     "ScheduledId": "scheduled_id",
+    "TableView": "many_topics.table_view",
     "Ticket": "sending.ticket",
     "Tickets": "sending.ticket",
     "TopicName": "topic",

@@ -53,6 +53,7 @@ from magnetar.links.topic_watch import TopicWatches
 from magnetar.links.trust import ClientTls
 from magnetar.many_topics.multi_topic_consumer import MultiTopicConsumer
 from magnetar.many_topics.multi_topic_reader import AnyReader, MultiTopicReader, Start, single_start
+from magnetar.many_topics.table_view import TableView
 from magnetar.many_topics.topic_choice import TopicPattern, Topics, chosen_topics
 from magnetar.message_id import MessageId
 from magnetar.receiving.consumer import TopicConsumer
@@ -356,6 +357,7 @@ class Client(Handling, Closable):
         tags: str = "*",
         interceptors: Sequence[Interceptor] = (),
         replicate_subscription_state_enabled: bool = False,
+        read_compacted: bool = False,
         schema: Schema[Value] | None = None,
     ) -> Consumer[Value]:
         """Create a consumer of a durable subscription. Await the result, or use it in `async with`.
@@ -400,6 +402,8 @@ class Client(Handling, Closable):
             interceptors: Interceptors for this consumer. They run after those of the client.
             replicate_subscription_state_enabled: Whether the subscription's position is replicated
                 to the other clusters.
+            read_compacted: Whether to receive only the latest message of each key from the
+                compacted part of the topic. It needs an exclusive or failover subscription.
             schema: Decodes the payloads for `Message.value`; see `magnetar.schema`.
 
         Returns:
@@ -437,6 +441,7 @@ class Client(Handling, Closable):
                 ack_grouping_time_ms,
                 replicate_subscription_state_enabled,
                 paused=paused,
+                read_compacted=read_compacted,
                 schema=schema,
             ),
         )
@@ -470,6 +475,7 @@ class Client(Handling, Closable):
         receiver_queue_size: int | None = None,
         filter: str = "",
         tags: str = "*",
+        read_compacted: bool = False,
         schema: Schema[Value] | None = None,
     ) -> Reader[Value] | MultiTopicReader[Value]:
         """Create a reader, which reads a topic without a subscription.
@@ -488,6 +494,8 @@ class Client(Handling, Closable):
                 as fit into about 8 MiB.
             filter: An SQL condition on message properties, as for `subscribe`.
             tags: The tags to select, as for `subscribe`.
+            read_compacted: Whether to read only the latest message of each key from the compacted
+                part of the topic.
             schema: Decodes the payloads for `Message.value`; see `magnetar.schema`.
 
         Returns:
@@ -513,6 +521,7 @@ class Client(Handling, Closable):
                 reader_name=reader_name,
                 filter_text=filter,
                 tags=tags,
+                read_compacted=read_compacted,
             )
 
         if not await self._partitions(name):
@@ -520,6 +529,34 @@ class Client(Handling, Closable):
         return await self._open(
             MultiTopicReader(self._connections, self._watches, name, make, start_message_id)
         )
+
+    @opening
+    async def create_table_view(
+        self, topic: str, *, schema: Schema[Value] | None = None
+    ) -> TableView[Value]:
+        """Create a mapping from each key of a topic to its latest value, which stays up to date.
+
+        Await the result, or use it in `async with`. This first reads what the topic has now.
+
+        Args:
+            topic: The name of a persistent topic or of one partition.
+            schema: Decodes the values; see `magnetar.schema`. By default they are bytes.
+
+        Returns:
+            A `TableView`.
+
+        Raises:
+            InvalidArgument: The topic is not persistent.
+            TopicNotFound: The topic does not exist and is not created automatically.
+        """
+        reader = await self.create_reader(topic, read_compacted=True, schema=schema)
+        view: TableView[Value] = TableView(reader)
+        try:
+            await view.refresh()
+        except BaseException:
+            await view.close()
+            raise
+        return view
 
     @opening
     async def create_puller(

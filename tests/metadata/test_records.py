@@ -18,6 +18,7 @@ from metadata.bookie_marks import BookieMark, decode_mark, encode_mark
 from metadata.bookies import BookieRegistration, decode_bookie, encode_bookie
 from metadata.brokers import BrokerRegistration, decode_broker, encode_broker
 from metadata.cluster import ClusterRecord, decode_cluster, encode_cluster
+from metadata.compaction import CompactedRun, Compaction
 from metadata.ledger_pages import PageName
 from metadata.ledgers import Fragment, LedgerMetadata, LedgerState, decode_ledger, encode_ledger
 from metadata.levels import FIRST_LEVEL
@@ -96,6 +97,16 @@ RECORDS: dict[str, tuple[Any, Encode, Decode]] = {
         replace(
             TOPIC, schedule_ledgers=(LedgerId(31), LedgerId(33)), schedule_covered=(31, 7),
             schedule_runs=(ScheduleRun(LedgerId(30), 512, 1 << 25), ScheduleRun(LedgerId(34))),
+        ),
+        encode_topic, decode_topic,
+    ),
+    "topic_compacted": (
+        replace(
+            TOPIC,
+            compaction=Compaction(
+                CompactedRun(LedgerId(50), 3, 9_000, 70, 5, 200, (42, 8), (42, 7, 1), 1 << 40),
+                251, LedgerId(52),
+            ),
         ),
         encode_topic, decode_topic,
     ),

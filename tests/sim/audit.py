@@ -184,6 +184,7 @@ class MetadataAudit:
                 *(info.ledger_id for info in topic.ledgers),
                 *topic.state_ledgers,
                 *topic.schedule_ledgers,
+                *topic.compaction.ledgers,
                 *(run.ledger_id for run in topic.schedule_runs),
             }
             if ledger.ledger_id in listed:

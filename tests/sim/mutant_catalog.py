@@ -1057,4 +1057,98 @@ CATALOG: tuple[Mutant, ...] = (
         ),
         workload="resize",
     ),
+    _mutant(
+        "compaction_valid_before_stored",
+        "C1: a run counts before its entries are stored",
+        (
+            "broker/compaction/rewrite.py",
+            "        await writer.close()\n",
+            '        writer.abandon("")\n',
+        ),
+        workload="compaction",
+    ),
+    _mutant(
+        "compaction_not_resumed",
+        "C1: a new owner does not finish an interrupted compaction",
+        (
+            "broker/compaction/compactor.py",
+            "if is_due and (state.target or state.unfinished is not None):",
+            "if is_due and state.target and state.unfinished is None:",
+        ),
+        workload="compaction",
+    ),
+    _mutant(
+        "compaction_keeps_old_values",
+        "C2: values of the old run survive newer ones",
+        (
+            "broker/compaction/survivors.py",
+            "entry.kept & ~self._superseded(entry, found)",
+            "entry.kept",
+        ),
+        workload="compaction",
+    ),
+    _mutant(
+        "compaction_drops_newest",
+        "C2: the older message of a key wins",
+        (
+            "broker/compaction/survivors.py",
+            "states[previous - start] = _SUPERSEDED",
+            "states[ordinal - start] = _SUPERSEDED",
+        ),
+        workload="compaction",
+    ),
+    _mutant(
+        "compaction_drops_last_message",
+        "C2: the run may end before the messages that it replaces",
+        ("broker/compaction/survivors.py", "        kept |= pinned & ~entry.removed\n", ""),
+        workload="compaction",
+    ),
+    _mutant(
+        "compaction_tombstones_not_retained",
+        "C3: a tombstone goes before its retention ends",
+        (
+            "broker/compaction/survivors.py",
+            "rules.now_ms - compacted_ms >= rules.retention_ms",
+            "True",
+        ),
+        workload="compaction",
+    ),
+    _mutant(
+        "compaction_tombstones_ignore_subscriptions",
+        "C3: a tombstone goes before a subscription has it",
+        ("broker/compaction/survivors.py", "entry.end_ordinal <= rules.consumed", "True"),
+        workload="compaction",
+    ),
+    _mutant(
+        "compaction_tombstones_always_hidden",
+        "C4: a reader that is behind gets no tombstones",
+        ("broker/log/compacted_log.py", "one.first_ordinal < self._tombstones_from", "True"),
+        workload="compaction",
+    ),
+    _mutant(
+        "compaction_gaps_unacknowledged",
+        "C4: removed entries stay in the backlog",
+        (
+            "broker/log/filtered_log.py",
+            "self._host.acknowledge_removed(first, entry.first_ordinal)",
+            "pass",
+        ),
+        workload="compaction",
+    ),
+    _mutant(
+        "compaction_retention_does_not_wait",
+        "C5: retention deletes uncompacted messages",
+        ("broker/topic/retention.py", "consumed = min(consumed, uncompacted)", "pass"),
+        workload="compaction",
+    ),
+    _mutant(
+        "compaction_backlog_dropped_with_log",
+        "C5: a subscription loses its compacted backlog with the log",
+        (
+            "broker/topic/retention.py",
+            "is_compacted = self._log.compacted_run is not None",
+            "is_compacted = False",
+        ),
+        workload="compaction",
+    ),
 )

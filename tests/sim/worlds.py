@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from tests.sim.cluster_world import ClusterWorld
+from tests.sim.compaction.world import CompactionWorld
 from tests.sim.config import draw
 from tests.sim.log_world import LogWorld
 from tests.sim.resize.world import ResizeWorld
@@ -18,6 +19,8 @@ def build(
         return SitesWorld(seed, keep_trace)
     if workload == "resize" or (workload is None and seed % 15 == 11):
         return ResizeWorld(seed, keep_trace)
+    if workload == "compaction" or (workload is None and seed % 30 == 28):
+        return CompactionWorld(seed, keep_trace)
     chosen = workload or ("log" if seed % 3 == 0 else "cluster")
     config = draw(seed, chosen)
     if chosen == "log":

@@ -212,7 +212,6 @@ class NamespacePolicies(Checked):
         ),
         **dict.fromkeys(
             (
-                "compaction_threshold",
                 "deleted",
                 "dispatcherPauseOnAckStatePersistentEnabled",
                 "encryption_required",
@@ -247,6 +246,7 @@ class NamespacePolicies(Checked):
         default=None, alias="autoTopicCreationOverride"
     )
     auth_policies: Grants | None = None
+    compaction_threshold: Count | None = None
     max_producers_per_topic: Count | None = None
     max_consumers_per_topic: Count | None = None
     max_consumers_per_subscription: Count | None = None
@@ -384,3 +384,10 @@ class Page(Model):
 
     page: str = ""
     page_size: int = Field(10_000, ge=1, le=10_000)
+
+
+class CompactionStatus(Model):
+    """The status of a topic's compaction."""
+
+    status: Literal["NOT_RUN", "RUNNING", "SUCCESS", "ERROR"]
+    last_error: str = ""

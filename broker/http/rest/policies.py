@@ -18,7 +18,13 @@ from broker.http.rest.models import (
     PolicyChanges,
     QuotaType,
 )
-from broker.http.rest.pulsar_policies import PULSAR_POLICIES, RETENTION, TTL, PulsarPolicy
+from broker.http.rest.pulsar_policies import (
+    COMPACTION_THRESHOLD,
+    PULSAR_POLICIES,
+    RETENTION,
+    TTL,
+    PulsarPolicy,
+)
 from broker.http.rest.quotas import (
     PolicyValues,
     QuotaChanges,
@@ -260,6 +266,8 @@ def _routes() -> Iterator[Route]:
             for route in _routes_of(policy, name, level) if name is not None else ():
                 if level == "topic" and policy is TTL and route.method == "POST":
                     route = replace(route, body=None, query=Ttl, handler=_set_ttl_of_topic)
+                if level != "topic" and policy is COMPACTION_THRESHOLD and route.method == "POST":
+                    route = replace(route, method="PUT")
                 yield route
         yield from _quota_routes(level)
         yield from _own_routes(f"a {level}", LEVELS[level])

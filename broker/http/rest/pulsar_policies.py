@@ -244,7 +244,11 @@ RETENTION: Final = PulsarPolicy(
     _retention,
     _retention_changes,
 )
+COMPACTION_THRESHOLD: Final = _bound(
+    "compactionThreshold", "compactionThreshold", "compaction_threshold_bytes"
+)
 OF_NAMESPACE: Final = {
+    "compaction_threshold": COMPACTION_THRESHOLD,
     "retention_policies": RETENTION,
     "message_ttl_in_seconds": TTL,
     "persistence": PulsarPolicy(

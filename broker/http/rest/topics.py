@@ -12,6 +12,7 @@ from pydantic import Field
 from broker.administration.limits import PAGE_ITEMS_MAX
 from broker.http.rest.messages import message_response, position_of
 from broker.http.rest.models import (
+    CompactionStatus,
     Force,
     MapOf,
     Model,
@@ -32,7 +33,7 @@ from broker.http.rest.statistics import (
     partitioned_statistics,
     topic_statistics,
 )
-from magnetar.admin.topic_values import TopicStats, TopicSummary
+from magnetar.admin.topic_values import CompactionStats, TopicStats, TopicSummary
 from magnetar.errors import (
     InvalidArgument,
     MessageNotFound,
@@ -248,6 +249,16 @@ async def _terminate_partitions(call: Call) -> dict[int, Position]:
     return {message_id.partition: position_of(message_id) for message_id in last}
 
 
+async def _compact(call: Call) -> None:
+    await call.administration.topics.topics.compact(call.topic)
+
+
+async def _compaction(call: Call) -> CompactionStatus:
+    state = (await call.administration.topics.topics.stats(call.topic)).compaction
+    state = state or CompactionStats()
+    return CompactionStatus.model_validate({"status": state.status, "last_error": state.error})
+
+
 async def _truncate(call: Call) -> None:
     await call.administration.topics.topics.truncate(call.topic)
 
@@ -424,6 +435,15 @@ ROUTES: Final = (
         "Terminate a partitioned topic, and return the last id of each non-empty partition",
         _terminate_partitions,
         response=dict[int, Position],
+    ),
+    Route("PUT", f"{TOPIC}/compaction", "topics.compact", "Start to compact a topic", _compact),
+    Route(
+        "GET",
+        f"{TOPIC}/compaction",
+        "topics.stats",
+        "Get the status of a topic's compaction",
+        _compaction,
+        response=CompactionStatus,
     ),
     Route(
         "DELETE",

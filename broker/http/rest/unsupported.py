@@ -14,7 +14,6 @@ FEATURES: Final = {
     r"schema": "schemas",
     r"functions|sources|sinks|packages|worker": "functions and connectors",
     r"offload|removeOffload": "offloading",
-    r"compaction": "compaction",
     r"transactions": "transactions",
     r"brokers/configuration": "changing a broker's settings while it runs",
     r"properties|property/": "properties of namespaces",

@@ -82,6 +82,9 @@ class TopicCalls:
     async def TruncateTopic(self, request: pb.TopicRequest, reply: pb.CountReply) -> None:
         reply.count = await self._for(request).topics.truncate(request.topic)
 
+    async def CompactTopic(self, request: pb.TopicRequest, _: pb.DoneReply) -> None:
+        await self._for(request).topics.compact(request.topic)
+
     async def UnloadTopic(self, request: pb.TopicRequest, _: pb.DoneReply) -> None:
         await self._for(request).topics.unload(request.topic)
 

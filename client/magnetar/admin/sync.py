@@ -127,6 +127,7 @@ class Topics(_Blocking[AsyncTopics]):
     list = _blocking(AsyncTopics.list)
     get = _blocking(AsyncTopics.get)
     stats = _blocking(AsyncTopics.stats)
+    compact = _blocking(AsyncTopics.compact)
     terminate = _blocking(AsyncTopics.terminate)
     truncate = _blocking(AsyncTopics.truncate)
     unload = _blocking(AsyncTopics.unload)

@@ -347,6 +347,27 @@ class OriginStats:
 
 
 @dataclass(frozen=True, slots=True)
+class CompactionStats:
+    """The state of a topic's compaction. For a partitioned topic, the counts are sums.
+
+    Attributes:
+        status: `NOT_RUN`, `RUNNING`, `SUCCESS` or `ERROR`. After an error, the broker tries again.
+        error: The reason for the status `ERROR`.
+        messages: The number of compacted messages that a new reader gets.
+        storage_bytes: The size of one copy of the compacted messages.
+        uncompacted_bytes: The size of the later messages. 0 if the topic is not to be compacted.
+        compacted_ms: When the last compaction ended, in milliseconds since the epoch, or 0.
+    """
+
+    status: str = "NOT_RUN"
+    error: str = ""
+    messages: int = 0
+    storage_bytes: int = 0
+    uncompacted_bytes: int = 0
+    compacted_ms: int = 0
+
+
+@dataclass(frozen=True, slots=True)
 class TopicStats:
     """The current statistics of a topic.
 
@@ -387,6 +408,7 @@ class TopicStats:
             stays empty until the pending publishes have finished.
         draining: In a partition that a resize has removed, the reason why it is not deleted yet.
             Empty in any other topic.
+        compaction: The state of compaction. None if the topic is not compacted.
     """
 
     topic: str
@@ -417,6 +439,7 @@ class TopicStats:
     origins: tuple[OriginStats, ...] = ()
     standby: str = ""
     draining: str = ""
+    compaction: CompactionStats | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -232,6 +232,22 @@ class Topics:
         request = pb.TopicRequest(topic=full(topic))
         return (await invoke(self._transport, "TruncateTopic", request, pb.CountReply)).count
 
+    async def compact(self, topic: str) -> None:
+        """Start to compact the messages that a topic has now, in all its partitions.
+
+        The work continues in the background, also after a broker fails. `stats` shows its state in
+        `TopicStats.compaction`.
+
+        Args:
+            topic: The topic's name.
+
+        Raises:
+            TopicNotFound: The topic does not exist.
+            NotSupported: The topic is non-persistent, or the cluster is not fully upgraded.
+        """
+        request = pb.TopicRequest(topic=full(topic))
+        await invoke(self._transport, "CompactTopic", request, pb.DoneReply)
+
     async def unload(self, topic: str) -> None:
         """Close a topic on the broker that serves it.
 

@@ -37,7 +37,8 @@ def select(
         if flags & column.flag:
             setattr(columns, column.name, view.values(column, indexes))
     first = header.first_sequence_id
-    sequence_ids = columns.sequence_ids or [first + index for index in indexes]
+    places = map(view._place, indexes) if view.picked else indexes
+    sequence_ids = columns.sequence_ids or [first + place for place in places]
     if sequence_shift:
         sequence_ids = [number + sequence_shift for number in sequence_ids]
     consecutive = sequence_ids[-1] - sequence_ids[0] == len(indexes) - 1

@@ -4,6 +4,7 @@ In this package, a "link" is the consumer or reader of a single topic or partiti
 
 - `multi_topic_consumer`: the consumer, which has one link for each topic and partition.
 - `multi_topic_reader`: the reader of a partitioned topic.
+- `table_view`: the latest value of each key of a topic, from a reader.
 - `reader_order`: keeps a reader's keys in order across a resize.
 - `topic_choice`: parses topic lists and patterns.
 - `own_dead_letters`: keeps a pattern subscription from consuming its own dead letters.

@@ -73,6 +73,7 @@ class ConsumerOptions:
     paused: bool = False
     """Whether the consumer starts paused."""
     schema: Schema | None = None
+    read_compacted: bool = False
 
     def __post_init__(self) -> None:
         if not self.subscription_name:
@@ -94,6 +95,14 @@ class ConsumerOptions:
             )
         if self.on_active_changed and self.consumer_type is not ConsumerType.Failover:
             raise InvalidArgument("on_active_changed requires a failover subscription")
+        if self.read_compacted:
+            if self.consumer_type not in (ConsumerType.Exclusive, ConsumerType.Failover):
+                raise InvalidArgument("read_compacted needs an exclusive or failover subscription")
+            if self.dead_letter_policy is not None or self.hold_failed_keys:
+                raise InvalidArgument(
+                    "read_compacted cannot be combined with a dead-letter policy or"
+                    " hold_failed_keys"
+                )
         _ = self.backoff
 
     @property
@@ -133,6 +142,7 @@ class ConsumerOptions:
             initial_position=pb.EARLIEST if earliest else pb.LATEST,
             durable=True,
             entry_formats=Formats.ALL,
+            read_compacted=self.read_compacted,
             consumer_name=self.consumer_name,
             filter=self.filter,
             tags=self.tags,

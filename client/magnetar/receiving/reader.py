@@ -46,6 +46,7 @@ class Reader(ConsumerLink, Closable, Generic[Value]):
         reader_name: str,
         filter_text: str = "",
         tags: str = "",
+        read_compacted: bool = False,
     ) -> None:
         super().__init__(connections, topic, queue)
         self._start = _start_of(start)
@@ -54,6 +55,7 @@ class Reader(ConsumerLink, Closable, Generic[Value]):
         self._reader_name = reader_name
         self._filter = filter_text
         self._tags = tags
+        self._read_compacted = read_compacted
         self._on_next_epoch: Callable[[], None] | None = None
         """Set if this reader is a part of the reader of a whole topic, which follows resizes."""
         self._layout_epoch = 0
@@ -268,6 +270,7 @@ class Reader(ConsumerLink, Closable, Generic[Value]):
         )
         opening.whole_topic = self._on_next_epoch is not None
         opening.entry_formats = Formats.ALL
+        opening.read_compacted = self._read_compacted
         opening.layout_epoch = self._layout_epoch
         read = self._queue.last_handed_out
         if read is not None:

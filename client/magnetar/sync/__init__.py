@@ -17,6 +17,7 @@ Modules:
 - `producer`, `ticket`: the blocking producer and its results.
 - `reservation`: lets `send_async` return without waiting for the background thread.
 - `consumer`, `reader`, `pull`: the blocking consumer, reader and pull consumer.
+- `table_view`: the blocking table view.
 - `handlers`: runs message handlers in threads.
 - `closable`: support for `with`.
 """
@@ -29,6 +30,7 @@ from magnetar.sync.loop_thread import THREAD
 from magnetar.sync.producer import Producer
 from magnetar.sync.pull import PullConsumer
 from magnetar.sync.reader import Reader
+from magnetar.sync.table_view import TableView
 from magnetar.sync.ticket import Ticket, Tickets
 
 __all__ = [
@@ -38,6 +40,7 @@ __all__ = [
     "Producer",
     "PullConsumer",
     "Reader",
+    "TableView",
     "Ticket",
     "Tickets",
 ]

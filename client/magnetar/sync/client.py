@@ -44,6 +44,7 @@ from magnetar.sync.loop_thread import THREAD
 from magnetar.sync.producer import Producer
 from magnetar.sync.pull import PullConsumer
 from magnetar.sync.reader import Reader
+from magnetar.sync.table_view import TableView
 
 if TYPE_CHECKING:
     from magnetar.admin.sync import Admin
@@ -220,6 +221,7 @@ class Client(Closable):
         tags: str = "*",
         interceptors: Sequence[Interceptor] = (),
         replicate_subscription_state_enabled: bool = False,
+        read_compacted: bool = False,
         schema: Schema[Value] | None = None,
     ) -> Consumer[Value]:
         """Create a blocking `Consumer` of a durable subscription on one or more topics.
@@ -248,6 +250,7 @@ class Client(Closable):
                     unacked_messages_timeout_ms=unacked_messages_timeout_ms,
                     ack_grouping_time_ms=ack_grouping_time_ms,
                     replicate_subscription_state_enabled=replicate_subscription_state_enabled,
+                    read_compacted=read_compacted,
                     hold_failed_keys=hold_failed_keys,
                     dead_letter_policy=dead_letter_policy,
                     batch_receive_policy=batch_receive_policy,
@@ -270,6 +273,7 @@ class Client(Closable):
         receiver_queue_size: int | None = None,
         filter: str = "",
         tags: str = "*",
+        read_compacted: bool = False,
         schema: Schema[Value] | None = None,
     ) -> Reader[Value]:
         """Create a blocking `Reader`, which reads a topic without a subscription.
@@ -283,6 +287,7 @@ class Client(Closable):
                     start_message_id,
                     start_message_id_inclusive=start_message_id_inclusive,
                     reader_name=reader_name,
+                    read_compacted=read_compacted,
                     receiver_queue_size=receiver_queue_size,
                     filter=filter,
                     tags=tags,
@@ -290,6 +295,15 @@ class Client(Closable):
                 )
             )
         )
+
+    def create_table_view(
+        self, topic: str, *, schema: Schema[Value] | None = None
+    ) -> TableView[Value]:
+        """Create a blocking `TableView`, which maps each key of a topic to its latest value.
+
+        See `magnetar.Client.create_table_view` for the arguments and exceptions.
+        """
+        return TableView(self._run(self._client.create_table_view(topic, schema=schema)))
 
     def create_puller(
         self,

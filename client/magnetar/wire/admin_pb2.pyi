@@ -2239,6 +2239,7 @@ class TopicStats(_message.Message):
     ORIGINS_FIELD_NUMBER: _builtins.int
     STANDBY_FIELD_NUMBER: _builtins.int
     DRAINING_FIELD_NUMBER: _builtins.int
+    COMPACTION_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     owner: _builtins.str
     epoch: _builtins.int
@@ -2291,6 +2292,10 @@ class TopicStats(_message.Message):
     def replication(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicationStats]: ...
     @_builtins.property
     def origins(self) -> _containers.RepeatedCompositeFieldContainer[Global___OriginStats]: ...
+    @_builtins.property
+    def compaction(self) -> Global___CompactionStats:
+        """Absent if the topic is not compacted."""
+
     def __init__(
         self,
         *,
@@ -2322,14 +2327,53 @@ class TopicStats(_message.Message):
         origins: _abc.Iterable[Global___OriginStats] | None = ...,
         standby: _builtins.str = ...,
         draining: _builtins.str = ...,
+        compaction: Global___CompactionStats | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["incoming", b"incoming", "outgoing", b"outgoing", "quota", b"quota"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["compaction", b"compaction", "incoming", b"incoming", "outgoing", b"outgoing", "quota", b"quota"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocked", b"blocked", "created_ms", b"created_ms", "dead_lettered_messages", b"dead_lettered_messages", "draining", b"draining", "dropped_messages", b"dropped_messages", "entries", b"entries", "epoch", b"epoch", "expired_messages", b"expired_messages", "incoming", b"incoming", "ledgers", b"ledgers", "messages", b"messages", "next_due_ms", b"next_due_ms", "origins", b"origins", "outgoing", b"outgoing", "owner", b"owner", "partitions", b"partitions", "pending_publish_bytes", b"pending_publish_bytes", "producers", b"producers", "quota", b"quota", "replication", b"replication", "scheduled_messages", b"scheduled_messages", "standby", b"standby", "state_bytes", b"state_bytes", "storage_bytes", b"storage_bytes", "subscriptions", b"subscriptions", "terminated", b"terminated", "topic", b"topic", "waiting_producers", b"waiting_producers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocked", b"blocked", "compaction", b"compaction", "created_ms", b"created_ms", "dead_lettered_messages", b"dead_lettered_messages", "draining", b"draining", "dropped_messages", b"dropped_messages", "entries", b"entries", "epoch", b"epoch", "expired_messages", b"expired_messages", "incoming", b"incoming", "ledgers", b"ledgers", "messages", b"messages", "next_due_ms", b"next_due_ms", "origins", b"origins", "outgoing", b"outgoing", "owner", b"owner", "partitions", b"partitions", "pending_publish_bytes", b"pending_publish_bytes", "producers", b"producers", "quota", b"quota", "replication", b"replication", "scheduled_messages", b"scheduled_messages", "standby", b"standby", "state_bytes", b"state_bytes", "storage_bytes", b"storage_bytes", "subscriptions", b"subscriptions", "terminated", b"terminated", "topic", b"topic", "waiting_producers", b"waiting_producers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___TopicStats: _TypeAlias = TopicStats  # noqa: Y015
+
+@_typing.final
+class CompactionStats(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    STATUS_FIELD_NUMBER: _builtins.int
+    ERROR_FIELD_NUMBER: _builtins.int
+    MESSAGES_FIELD_NUMBER: _builtins.int
+    STORAGE_BYTES_FIELD_NUMBER: _builtins.int
+    UNCOMPACTED_BYTES_FIELD_NUMBER: _builtins.int
+    COMPACTED_MS_FIELD_NUMBER: _builtins.int
+    status: _builtins.str
+    """"NOT_RUN", "RUNNING", "SUCCESS" or "ERROR"."""
+    error: _builtins.str
+    messages: _builtins.int
+    """The number of compacted messages that a new reader gets."""
+    storage_bytes: _builtins.int
+    """The size of one copy."""
+    uncompacted_bytes: _builtins.int
+    compacted_ms: _builtins.int
+    """When the last compaction ended, or 0."""
+    def __init__(
+        self,
+        *,
+        status: _builtins.str = ...,
+        error: _builtins.str = ...,
+        messages: _builtins.int = ...,
+        storage_bytes: _builtins.int = ...,
+        uncompacted_bytes: _builtins.int = ...,
+        compacted_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["compacted_ms", b"compacted_ms", "error", b"error", "messages", b"messages", "status", b"status", "storage_bytes", b"storage_bytes", "uncompacted_bytes", b"uncompacted_bytes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CompactionStats: _TypeAlias = CompactionStats  # noqa: Y015
 
 @_typing.final
 class TopicStatsReply(_message.Message):
@@ -2401,7 +2445,7 @@ class LedgerSpace(_message.Message):
     HELD_BY_FIELD_NUMBER: _builtins.int
     ledger_id: _builtins.int
     use: _builtins.str
-    """"messages", "state", "schedule" or "deleted"."""
+    """"messages", "state", "schedule", "compacted" or "deleted"."""
     entries: _builtins.int
     """-1 means not counted."""
     size_bytes: _builtins.int

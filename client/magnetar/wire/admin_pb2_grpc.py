@@ -194,6 +194,11 @@ class AdminStub:
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.TopicRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.TopicStatsReply.FromString,
                 _registered_method=True)
+        self.CompactTopic = channel.unary_unary(
+                '/magnetar.v1.Admin/CompactTopic',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.TopicRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+                _registered_method=True)
         self.TerminateTopic = channel.unary_unary(
                 '/magnetar.v1.Admin/TerminateTopic',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.TopicRequest.SerializeToString,
@@ -620,9 +625,16 @@ class AdminServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
-    def TerminateTopic(self, request, context):
+    def CompactTopic(self, request, context):
         """Rejects new messages permanently, and returns the last message id of each partition.
+        Starts to compact the messages that the topic has now. TopicStats shows the progress.
         """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def TerminateTopic(self, request, context):
+        """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -1073,6 +1085,11 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.TopicStats,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.TopicRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.TopicStatsReply.SerializeToString,
+            ),
+            'CompactTopic': grpc.unary_unary_rpc_method_handler(
+                    servicer.CompactTopic,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.TopicRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.SerializeToString,
             ),
             'TerminateTopic': grpc.unary_unary_rpc_method_handler(
                     servicer.TerminateTopic,
@@ -2159,6 +2176,33 @@ class Admin:
             '/magnetar.v1.Admin/TopicStats',
             magnetar_dot_wire_dot_admin__pb2.TopicRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.TopicStatsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CompactTopic(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/CompactTopic',
+            magnetar_dot_wire_dot_admin__pb2.TopicRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
             options,
             channel_credentials,
             insecure,

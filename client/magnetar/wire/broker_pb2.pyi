@@ -1088,6 +1088,7 @@ class OpenConsumer(_message.Message):
     REPLICATE_SUBSCRIPTION_FIELD_NUMBER: _builtins.int
     LAYOUT_EPOCH_FIELD_NUMBER: _builtins.int
     ENTRY_FORMATS_FIELD_NUMBER: _builtins.int
+    READ_COMPACTED_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     subscription: _builtins.str
     """Empty for a reader, which has no stored cursor."""
@@ -1143,6 +1144,8 @@ class OpenConsumer(_message.Message):
     """The batches that the client reads besides version 1, as bits: 1 for version 2, and 2 for those
     of Pulsar's producers. The broker converts all others.
     """
+    read_compacted: _builtins.bool
+    """Deliver only what compaction has kept. For readers, and EXCLUSIVE or FAILOVER consumers."""
     @_builtins.property
     def start(self) -> Global___Position:
         """For readers. Overrides initial_position."""
@@ -1180,10 +1183,11 @@ class OpenConsumer(_message.Message):
         replicate_subscription: _builtins.bool = ...,
         layout_epoch: _builtins.int = ...,
         entry_formats: _builtins.int = ...,
+        read_compacted: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["start", b"start"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer_name", b"consumer_name", "dead_letter_topic", b"dead_letter_topic", "durable", b"durable", "entry_formats", b"entry_formats", "filter", b"filter", "hold_failed_keys", b"hold_failed_keys", "in_hand", b"in_hand", "initial_position", b"initial_position", "keep_alive_ms", b"keep_alive_ms", "layout_epoch", b"layout_epoch", "max_deliveries", b"max_deliveries", "must_exist", b"must_exist", "reconnecting", b"reconnecting", "relay", b"relay", "replicate_subscription", b"replicate_subscription", "return_token", b"return_token", "site_changed", b"site_changed", "start", b"start", "start_inclusive", b"start_inclusive", "subscribed_ms", b"subscribed_ms", "subscription", b"subscription", "tags", b"tags", "tells_beginnings", b"tells_beginnings", "topic", b"topic", "type", b"type", "whole_topic", b"whole_topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer_name", b"consumer_name", "dead_letter_topic", b"dead_letter_topic", "durable", b"durable", "entry_formats", b"entry_formats", "filter", b"filter", "hold_failed_keys", b"hold_failed_keys", "in_hand", b"in_hand", "initial_position", b"initial_position", "keep_alive_ms", b"keep_alive_ms", "layout_epoch", b"layout_epoch", "max_deliveries", b"max_deliveries", "must_exist", b"must_exist", "read_compacted", b"read_compacted", "reconnecting", b"reconnecting", "relay", b"relay", "replicate_subscription", b"replicate_subscription", "return_token", b"return_token", "site_changed", b"site_changed", "start", b"start", "start_inclusive", b"start_inclusive", "subscribed_ms", b"subscribed_ms", "subscription", b"subscription", "tags", b"tags", "tells_beginnings", b"tells_beginnings", "topic", b"topic", "type", b"type", "whole_topic", b"whole_topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

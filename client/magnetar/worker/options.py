@@ -42,6 +42,7 @@ class HandlerOptions(TypedDict, total=False):
     tags: str
     interceptors: Sequence[Interceptor]
     replicate_subscription_state_enabled: bool
+    read_compacted: bool
 
 
 def check_options(subscription: str, options: HandlerOptions) -> None:

@@ -44,7 +44,8 @@ ALLOWED = {
     ("boss", "root"): """
         tenants.get namespaces.list namespaces.get namespaces.create namespaces.delete
         namespaces.update permissions.list permissions.set policies.get policies.set topics.create
-        topics.grow topics.resize topics.delete topics.terminate topics.truncate topics.unload""",
+        topics.grow topics.resize topics.delete topics.terminate topics.truncate topics.unload
+        topics.compact""",
 }
 """All other operations are for `root` alone."""
 

@@ -2,6 +2,7 @@
 
 from tests.lifecycle.steps import (  # noqa: F401
     backlogs,
+    compacting,
     consuming,
     credentials,
     gateway,

@@ -30,6 +30,7 @@ def report(stats: TopicStats) -> None:
             "out": _traffic(stats.outgoing),
             "kept messages": "unknown" if stats.messages < 0 else stats.messages,
             "storage": f"{size(stats.storage_bytes)} in {counted(len(stats.ledgers), 'ledger')}",
+            "compaction": _compaction(stats),
             "waiting producers": stats.waiting_producers or "",
             "scheduled": _scheduled(stats),
             "expired": stats.expired_messages or "",
@@ -168,6 +169,16 @@ def report_subscription(stats: SubscriptionStats) -> None:
     if stats.members:
         _title("members")
         table(map(_subscription, stats.members), "")
+
+
+def _compaction(stats: TopicStats) -> str:
+    if (state := stats.compaction) is None:
+        return ""
+    return (
+        f"{state.status}{f' ({state.error})' if state.error else ''}:"
+        f" {counted(state.messages, 'message')} in {size(state.storage_bytes)},"
+        f" {size(state.uncompacted_bytes)} uncompacted"
+    )
 
 
 def _scheduled(stats: TopicStats) -> str:

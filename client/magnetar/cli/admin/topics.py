@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -12,9 +13,12 @@ from magnetar.cli.admin.topic_report import report, report_space
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, Properties, ServiceUrl, Topic, pairs
 from magnetar.cli.printing import counted, dump, names, record, table, when
+from magnetar.errors import MagnetarError
 
 if TYPE_CHECKING:
     from magnetar.admin.topic_values import TopicInfo
+
+COMPACTION_POLL_S = 0.2
 
 app = typer.Typer(
     help="Create, inspect and delete topics.", no_args_is_help=True, rich_markup_mode=None
@@ -207,6 +211,29 @@ def truncate(
         dump(output, {"messages": deleted})
     else:
         typer.echo(f"{counted(deleted, 'message')} deleted")
+
+
+@app.command()
+def compact(
+    topic: Topic,
+    wait: Annotated[
+        bool, typer.Option("--wait", help="Wait until the compaction has ended.")
+    ] = False,
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """Keep only the latest message of each key, for consumers that read compacted.
+
+    The broker works in the background. `magnetar admin topics stats` shows the state.
+    """
+    with administration(url) as admin:
+        admin.topics.compact(topic)
+        while wait and (state := admin.topics.stats(topic).compaction) is not None:
+            if state.status == "ERROR":
+                raise MagnetarError(f"the compaction failed, and will be retried: {state.error}")
+            if state.status != "RUNNING":
+                typer.echo(f"{counted(state.messages, 'message')} kept")
+                break
+            time.sleep(COMPACTION_POLL_S)
 
 
 @app.command()

@@ -39,9 +39,8 @@ EXPECTED_FAILURES = {
         "TestSchemas_ForceDeleteSchema",
         "TestSchemas_GetAllSchemas",
     ],
-    "offloading or compaction": [
+    "offloading": [
         "TestNamespaceOffloadPoliciesIntegration",
-        "TestNamespaces_CompactionThreshold",
         "TestNamespaces_GetOffloadThresholdInSeconds",
         "TestNamespaces_OffloadDeleteLag",
         "TestNamespaces_SetOffloadThresholdInSeconds",

@@ -1,0 +1,9 @@
+"""Topic compaction: keeps the latest message of each key in a run beside the log.
+
+`broker.log.compacted_log` reads the result.
+
+- `compactor`: decides when to compact one topic, and resumes or retries the work.
+- `rewrite`: reads the log and the old run, and writes the new run.
+- `survivors`: decides which messages are kept, without I/O.
+- `key_table`: finds the latest ordinal of each key, in bounded memory.
+"""

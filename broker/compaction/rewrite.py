@@ -1,0 +1,169 @@
+"""Writes a new compacted run from the old one and the log entries that follow it."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing
+from dataclasses import replace
+from typing import Final
+
+from broker.compaction.survivors import Survivors, TombstoneRules
+from broker.log.compacted_entry import BLOCK_VERSION, CompactedEntry
+from broker.log.compacted_log import last_entry_of
+from broker.log.stored_entry import StoredEntry
+from broker.log.topic_log import TopicLog
+from broker.settings import BrokerLimits
+from ledger.position import Position
+from ledger.run_writer import SequentialWriter
+from magnetar.errors import ConnectionFailed
+from magnetar.runtime.clock import Clock, yield_to_loop
+from metadata.compaction import CompactedRun, Compaction
+
+READ_ENTRIES: Final = 500
+READ_BYTES: Final = 1 << 20
+TURN_MESSAGES: Final = 1_000
+"""After this many messages, compaction yields to the event loop. An entry counts as 20 more."""
+
+
+class _RunBuilder:
+    """Packs entries into blocks, and collects the figures of the run."""
+
+    def __init__(self, writer: SequentialWriter, start: int, block_bytes: int) -> None:
+        self._writer = writer
+        self._start = self._end = start
+        self._block_bytes = block_bytes
+        self._block = bytearray(BLOCK_VERSION)
+        self._messages = 0
+        self._last_entry: tuple[int, ...] = ()
+        self._last_value: tuple[int, ...] = ()
+
+    async def add(self, entry: CompactedEntry) -> None:
+        entry.since, self._end = self._end, entry.end_ordinal
+        self._last_entry = (entry.ledger_id, entry.entry_id)
+        if values := entry.kept & ~entry.tombstones:
+            self._messages += values.bit_count()
+            self._last_value = (*self._last_entry, values.bit_length() - 1)
+        self._block += entry.encode()
+        if len(self._block) >= self._block_bytes:
+            await self._flush()
+
+    async def _flush(self) -> None:
+        block, self._block = self._block, bytearray(BLOCK_VERSION)
+        if block != BLOCK_VERSION:
+            await self._writer.write(bytes(block))
+
+    async def finish(self, now_ms: int) -> CompactedRun:
+        await self._flush()
+        writer = self._writer
+        await writer.close()
+        return CompactedRun(
+            writer.ledger_id,
+            writer.entries,
+            writer.size_bytes,
+            self._messages,
+            self._start,
+            self._end,
+            self._last_entry,
+            self._last_value,
+            now_ms,
+        )
+
+
+class Rewrite:
+    """Replaces a topic's run. Only one method may run at a time, and each may raise any error of
+    reading and writing ledgers.
+    """
+
+    def __init__(self, log: TopicLog, limits: BrokerLimits, clock: Clock) -> None:
+        self._log = log
+        self._limits = limits
+        self._clock = clock
+        self._turn_left = TURN_MESSAGES
+
+    async def advance(self, target: int, rules: TombstoneRules) -> None:
+        """Make one pass: move the horizon towards `target`, as far as memory allows."""
+        log, old = self._log, self._log.compacted_run
+        after = last_entry_of(old)
+        first = await log.read(after, 1, 1)
+        if not first or first[0].first_ordinal >= target:  # deleted before the first compaction
+            await log.compacted_blocks.store.change(lambda now: _reached(now, target))
+            return
+        start = first[0].first_ordinal
+        keys = max(min(self._limits.compaction_keys, target - start), first[0].count)
+        salt = repr(self._clock.monotonic_s()).encode()[-16:]
+        marks = {mark.ordinal for mark in log.layout_marks}
+        survivors = Survivors(start, keys, salt, marks, rules)
+        async with aclosing(self._log_entries(after, start, target)) as entries:
+            async for entry in entries:
+                if not survivors.scan(entry):
+                    break
+
+        async def kept() -> AsyncIterator[CompactedEntry]:
+            for source in (
+                self._run_entries(old),
+                self._log_entries(after, start, survivors.horizon),
+            ):
+                async for entry in source:
+                    if (survivor := survivors.keep(entry)) is not None:
+                        yield survivor
+
+        await self._replace(start if old is None else old.start, kept())
+
+    async def drop_through(self, ledger_id: int) -> None:
+        """Remove the messages of the log's ledgers up to this one from the run."""
+        blocks, old = self._log.compacted_blocks, self._log.compacted_run
+        if old is None or old.last_entry[0] <= ledger_id:
+            await blocks.store.change(lambda now: Compaction(target=now.target))
+            return
+
+        async def later() -> AsyncIterator[CompactedEntry]:
+            async for entry in self._run_entries(old):
+                if entry.ledger_id > ledger_id:
+                    yield entry.without(0)  # a copy, since readers share the original
+
+        first = await blocks.from_first(lambda entry: entry.ledger_id <= ledger_id)
+        await self._replace(first[0].first_ordinal, later())
+
+    async def _replace(self, start: int, entries: AsyncIterator[CompactedEntry]) -> None:
+        store = self._log.compacted_blocks.store
+        writer = await store.begin()
+        try:
+            builder = _RunBuilder(writer, start, self._limits.compaction_block_bytes)
+            async for entry in entries:
+                await builder.add(entry)
+            run = await builder.finish(self._clock.wall_ms())
+        except BaseException:
+            writer.abandon("the compaction was interrupted")
+            raise
+        await store.change(lambda now: _reached(Compaction(run, now.target), run.horizon))
+
+    async def _run_entries(self, run: CompactedRun | None) -> AsyncGenerator[CompactedEntry, None]:
+        if run is not None:
+            for number in range(run.blocks):
+                for entry in await self._log.compacted_blocks.block(run, number):
+                    yield entry
+                    await self._pace(entry.kept.bit_count())
+
+    async def _log_entries(
+        self, after: Position, start: int, end: int
+    ) -> AsyncGenerator[StoredEntry, None]:
+        while start < end:
+            entries = await self._log.read(after, READ_ENTRIES, READ_BYTES)
+            if not entries or entries[0].first_ordinal != start:
+                raise ConnectionFailed(f"message {start} was deleted during the compaction")
+            for entry in entries:
+                yield entry
+                after, start = entry.position, entry.end_ordinal
+                if start >= end:
+                    return
+                await self._pace(entry.count)
+
+    async def _pace(self, messages: int) -> None:
+        self._turn_left -= messages + 20
+        if self._turn_left <= 0:
+            self._turn_left = TURN_MESSAGES
+            await yield_to_loop()
+
+
+def _reached(compaction: Compaction, ordinal: int) -> Compaction:
+    return replace(compaction, target=0) if compaction.target <= ordinal else compaction

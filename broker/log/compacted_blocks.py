@@ -1,0 +1,84 @@
+"""Finds entries in a topic's compacted run by binary search over its blocks."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable
+from typing import Final
+
+from broker.log.compacted_entry import CompactedEntry, parse_block
+from broker.log.holes import LOST
+from broker.log.stored_entry import StoredEntry
+from ledger.managed_log import ManagedLog
+from magnetar.errors import CorruptRecord, MagnetarError
+from metadata.compaction import CompactedRun
+
+CACHED_BLOCKS: Final = 4
+MAX_KNOWN_ENDS: Final = 16_384
+
+Earlier = Callable[[StoredEntry], bool]
+"""Returns whether an entry lies before the wanted one. It must not use the entry's body."""
+
+
+class CompactedBlocks:
+    """Reads the current run of one topic, for all its subscriptions."""
+
+    def __init__(self, log: ManagedLog) -> None:
+        self._log = log
+        self.store = log.compacted_store()
+        self._blocks: OrderedDict[tuple[int, int], list[CompactedEntry]] = OrderedDict()
+        self._ends: dict[tuple[int, int], StoredEntry] = {}
+        """The last entry, without its body, of each block that was read."""
+
+    def forget(self) -> None:
+        """Free the cached blocks."""
+        self._blocks.clear()
+
+    async def from_first(self, earlier: Earlier) -> list[CompactedEntry]:
+        """Return the first entry that is not `earlier` and the rest of its block, or [].
+
+        Raises CorruptRecord if the run is lost, and other errors if it cannot be read now.
+        """
+        while (run := self._log.record.compaction.run) is not None:
+            try:
+                found = await self._search(run, earlier)
+            except MagnetarError:
+                if run == self._log.record.compaction.run:
+                    raise
+            else:
+                if run == self._log.record.compaction.run:
+                    return found
+        return []
+
+    async def _search(self, run: CompactedRun, earlier: Earlier) -> list[CompactedEntry]:
+        low, high = 0, run.blocks
+        while low < high:
+            middle = (low + high) // 2
+            end = self._ends.get((run.ledger_id, middle)) or (await self.block(run, middle))[-1]
+            low, high = (middle + 1, high) if earlier(end) else (low, middle)
+        if low == run.blocks:
+            return []
+        return [entry for entry in await self.block(run, low) if not earlier(entry)]
+
+    async def block(self, run: CompactedRun, number: int) -> list[CompactedEntry]:
+        """Return the entries of one block."""
+        key = (run.ledger_id, number)
+        if (found := self._blocks.get(key)) is not None:
+            return found
+        try:
+            found = parse_block(await self.store.read(run.ledger_id, number))
+        except LOST as error:  # unlike entries of the log, these cannot be skipped
+            raise CorruptRecord(
+                f"the compacted messages of {self._log.record.name} are lost: {error}; restore the"
+                " bookies, or truncate the topic"
+            ) from error
+        self._blocks[key] = found
+        if len(self._blocks) > CACHED_BLOCKS:
+            self._blocks.popitem(last=False)
+        if len(self._ends) >= MAX_KNOWN_ENDS or next(iter(self._ends), key)[0] != run.ledger_id:
+            self._ends.clear()
+        last = found[-1]
+        self._ends[key] = StoredEntry(
+            last.ledger_id, last.entry_id, last.first_ordinal, last.count, last.append_time_ms, b""
+        )
+        return found

@@ -1,0 +1,70 @@
+"""The blocking table view."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, ItemsView, Iterator, Mapping, ValuesView
+from typing import Generic
+
+from magnetar.many_topics.table_view import TableView as AsyncTableView
+from magnetar.schema import Value
+from magnetar.sync.closable import Closable
+
+
+class TableView(Closable, Mapping[str, Value], Generic[Value]):
+    """Maps each key of a topic to its latest value. Create it with `Client.create_table_view`.
+
+    This is the blocking form of `magnetar.TableView`, which documents it in full.
+    """
+
+    def __init__(self, view: AsyncTableView[Value]) -> None:
+        super().__init__()
+        self._view = view
+
+    @property
+    def topic(self) -> str:
+        """The topic's full name."""
+        return self._view.topic
+
+    @property
+    def closed(self) -> bool:
+        """Whether the view is closed or has stopped with an error."""
+        return self._view.closed
+
+    def __getitem__(self, key: str) -> Value:
+        return self._view[key]
+
+    def __contains__(self, key: object) -> bool:
+        return key in self._view
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._view)
+
+    def __len__(self) -> int:
+        return len(self._view)
+
+    def items(self) -> ItemsView[str, Value]:
+        """Return the current keys and values. Later messages do not change the result."""
+        return self._view.items()
+
+    def values(self) -> ValuesView[Value]:
+        """Return the current values. Later messages do not change the result."""
+        return self._view.values()
+
+    def listen(self, listener: Callable[[str, Value | None], object]) -> None:
+        """Call a function for each key and each change; see `magnetar.TableView.listen`.
+
+        It runs in the SDK's thread, and must not call blocking methods.
+        """
+
+        async def work() -> None:
+            self._view.listen(listener)
+
+        self._run(work())
+
+    def refresh(self) -> None:
+        """Wait until the view has all messages that were stored before this call."""
+        self._run(self._view.refresh())
+
+    def close(self) -> None:
+        """Stop following the topic. It is safe to call this twice."""
+        self._run_close(self._view.close())

@@ -1,0 +1,97 @@
+"""The part of a topic's record that describes its compacted messages."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any, Final
+
+from magnetar.errors import InvalidFrame
+from magnetar.ids import LedgerId
+from metadata.records import Json, RecordReader
+
+
+@dataclass(frozen=True, slots=True)
+class CompactedRun:
+    """A closed ledger with the messages that compaction kept of the ordinals below `horizon`."""
+
+    ledger_id: LedgerId
+    blocks: int
+    size_bytes: int
+    messages: int
+    """The number of messages that a reader gets who starts at the beginning."""
+    start: int
+    """The first ordinal that compaction has read."""
+    horizon: int
+    last_entry: tuple[int, ...]
+    """The ledger id and entry id of the log entry that ends at `horizon`."""
+    last_value: tuple[int, ...]
+    """The ledger id, entry id and batch index of the last of `messages`, or () if there is none."""
+    compacted_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class Compaction:
+    """A topic's compacted run, and the work on the next one."""
+
+    run: CompactedRun | None = None
+    target: int = 0
+    """The ordinal up to which the topic's owner must still compact, or 0."""
+    unfinished: LedgerId | None = None
+    """The ledger of a run that is being written. The next attempt deletes it."""
+
+    @property
+    def ledgers(self) -> tuple[LedgerId, ...]:
+        finished = () if self.run is None else (self.run.ledger_id,)
+        return finished if self.unfinished is None else (*finished, self.unfinished)
+
+
+NOT_COMPACTED: Final = Compaction()
+
+
+def encode_compaction(compaction: Compaction) -> Json:
+    fields: dict[str, Json] = {"target": compaction.target}
+    if compaction.unfinished is not None:
+        fields["unfinished"] = compaction.unfinished
+    if (run := compaction.run) is not None:
+        fields["run"] = {
+            "ledger_id": run.ledger_id,
+            "blocks": run.blocks,
+            "size_bytes": run.size_bytes,
+            "messages": run.messages,
+            "start": run.start,
+            "horizon": run.horizon,
+            "last_entry": [*run.last_entry],
+            "last_value": [*run.last_value],
+            "compacted_ms": run.compacted_ms,
+        }
+    return fields
+
+
+def decode_compaction(part: Any) -> Compaction:
+    """Decode the result of `encode_compaction`, or None. Raises InvalidFrame."""
+    if part is None:
+        return NOT_COMPACTED
+    reader = RecordReader.nested("compaction", part)
+    run, unfinished = reader.take("run"), reader.number("unfinished", -1)
+    return Compaction(
+        None if run is None else _decode_run(RecordReader.nested("compacted run", run)),
+        reader.number("target"),
+        None if unfinished < 0 else LedgerId(unfinished),
+    )
+
+
+def _decode_run(reader: RecordReader) -> CompactedRun:
+    run = CompactedRun(
+        LedgerId(reader.number("ledger_id")),
+        reader.number("blocks"),
+        reader.number("size_bytes"),
+        reader.number("messages"),
+        reader.number("start"),
+        reader.number("horizon"),
+        reader.numbers("last_entry"),
+        reader.numbers("last_value"),
+        reader.number("compacted_ms"),
+    )
+    if len(run.last_entry) != 2 or len(run.last_value) not in (0, 3):
+        raise InvalidFrame("invalid topic record: a position in its compacted run is malformed")
+    return run

@@ -1,0 +1,1 @@
+"""The compaction workload: a keyed topic is compacted and read under faults."""

@@ -1,0 +1,74 @@
+"""What was published, and what a reader of the compacted topic must therefore get."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from broker.api import Delivery
+from magnetar.entry import EntryView, parse_prefix
+from magnetar.receiving.picked_view import PickedView
+
+
+class Sent(NamedTuple):
+    key: str | None
+    value: bytes | None
+    """None for a tombstone."""
+
+
+Table = dict[str | int, bytes]
+"""The values by key. A message without a key is stored under its ordinal."""
+
+
+def apply(table: Table, ordinal: int, message: Sent) -> None:
+    key = ordinal if message.key is None else message.key
+    if message.value is None:
+        table.pop(key, None)
+    else:
+        table[key] = message.value
+
+
+class Reference:
+    """One producer sends each message until it is stored, so its number is its ordinal."""
+
+    def __init__(self) -> None:
+        self.sent: list[Sent] = []
+        self.confirmed = 0
+        self.ids: dict[int, tuple[int, int, int]] = {}
+        self.violations: list[str] = []
+
+    def note_id(self, ordinal: int, message_id: tuple[int, int, int]) -> None:
+        if self.ids.setdefault(ordinal, message_id) != message_id:
+            self.violations.append(f"C2 message {ordinal} changed its id to {message_id}")
+
+    def messages_of(self, delivery: Delivery) -> Iterator[tuple[int, int]]:
+        """Check a delivery, and yield the ordinal and the batch index of its messages."""
+        prefix, batch = parse_prefix(delivery.entry)
+        view = PickedView(batch, delivery.picked) if delivery.picked else EntryView(batch)
+        skipped = int.from_bytes(delivery.skip, "little")
+        for index in view.indexes if delivery.picked else range(view.count):
+            ordinal = prefix.first_ordinal + index
+            found = Sent(
+                view.partition_key(index), None if view.is_null(index) else view.payload(index)
+            )
+            if found != self.sent[ordinal] or view.sequence_id(index) != ordinal:
+                self.violations.append(f"C2 message {ordinal} is {found}, not {self.sent[ordinal]}")
+            self.note_id(ordinal, (delivery.ledger_id, delivery.entry_id, index))
+            if not skipped >> index & 1:
+                yield ordinal, index
+
+    def table_of(self, ordinals) -> Table:
+        table: Table = {}
+        for ordinal in ordinals:
+            apply(table, ordinal, self.sent[ordinal])
+        return table
+
+    def check(self, who: str, ordinals: list[int], end: int) -> None:
+        """Compare what a reader got with the topic, for the keys unchanged from `end` on."""
+        found, expected = self.table_of(ordinals), self.table_of(range(end))
+        later = {one.key for one in self.sent[end:]} | {*range(end, len(self.sent))}
+        for key in sorted((found.keys() | expected.keys()) - later, key=str):
+            if found.get(key) != expected.get(key):
+                self.violations.append(
+                    f"C2 {who} has {found.get(key)} for {key}, not {expected.get(key)}"
+                )
