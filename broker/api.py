@@ -420,7 +420,7 @@ class OpenConsumer:
     entry_formats: int = 0
     """The `Formats` bits of the batches that the client can read. The broker converts others."""
     whole_entries: bool = False
-    """If true, an entry is not split to fit permits or limits, and its bytes are never cut."""
+    """If true, an entry is not split to fit permits or limits, and only compaction cuts it."""
     start_ordinal: int | None = None
     """The ordinal at which a new subscription starts. It overrides the other start fields."""
     read_compacted: bool = False

@@ -39,7 +39,7 @@ def _sum_of_compactions(parts: Sequence[CompactionStats]) -> CompactionStats | N
     statuses = {one.status for one in parts}
     return CompactionStats(
         next(one for one in ("ERROR", "RUNNING", "SUCCESS", "NOT_RUN") if one in statuses),
-        next((one.error for one in parts if one.error), ""),
+        next((one.last_error for one in parts if one.last_error), ""),
         sum(one.messages for one in parts),
         sum(one.storage_bytes for one in parts),
         sum(one.uncompacted_bytes for one in parts),

@@ -75,6 +75,10 @@ class SenderHost(Protocol):
     counts: RedeliveryCounts
     expiry: Expiry
     meters: Meters
+    durable: bool
+
+    @property
+    def reads_compacted(self) -> bool: ...
 
     @property
     def policies(self) -> TopicPolicies: ...
@@ -150,6 +154,9 @@ class Sender:
         policies = self.host.policies
         self._consumer_bound = _bound(policies.max_unacked_messages_per_consumer)
         self._subscription_bound = _bound(policies.max_unacked_messages_per_subscription)
+        if self.host.reads_compacted and not self.host.durable:
+            # Pulsar's readers acknowledge only at a batch's first message, which may be removed.
+            self._consumer_bound = self._subscription_bound = NO_BOUND
         self.budget = budget
         self.reading = False
 
@@ -402,9 +409,10 @@ class Sender:
 
     def _should_cut(self, consumer: ConsumerSession, entry: StoredEntry, mask: int) -> bool:
         """Return whether to send only the messages in `mask` rather than the whole entry."""
+        if entry.is_compacted:
+            return True
         return not consumer.whole_entries and (
             self.reader.filter is not None
-            or entry.is_compacted
             or consumer.exact
             or bool(self.throttle.queues)
             or (self.mode.sharing and cutting_pays(entry, mask))

@@ -76,7 +76,8 @@ class CompactedLog:
                     for one in kept
                 ]
             found = await self._log.read(after, max_entries, max_bytes)
-            if after >= self._last_compacted:  # or else retention may have deleted entries
+            # If compaction has passed these entries meanwhile, retention may have deleted some.
+            if self._log.compacted_run is None or after >= self._last_compacted:
                 return found
 
     async def hole_after(self, position: Position, error: MagnetarError) -> Hole:
@@ -120,23 +121,23 @@ class CompactedLog:
             )
         return kept[0]
 
+    async def last_entry(self) -> StoredEntry | None:
+        """Return the last entry of which this consumer gets a message, or None."""
+        while True:
+            run, last = self._log.compacted_run, self.last_position
+            if run is not None and self._tombstones_from >= self.end_ordinal:
+                if not run.last_value:
+                    return None
+                last = Position(LedgerId(run.last_value[0]), EntryId(run.last_value[1]))
+            found = await self.read(Position(last.ledger_id, EntryId(last.entry_id - 1)), 1, 1)
+            if run == self._log.compacted_run:
+                return found[0] if found else None
+
     async def last_message(self) -> MessagePosition | None:
         """Return the position of the last message that this consumer gets, or None."""
-        while True:
-            run = self._log.compacted_run
-            if run is None or self.end_ordinal > run.horizon:
-                try:
-                    found = await self._log.last_message()
-                except MagnetarError:
-                    if run == self._log.compacted_run:
-                        raise
-                    continue
-                return found
-            if self._tombstones_from >= run.horizon:
-                return MessagePosition(*run.last_value) if run.last_value else None
-            last = await self.compacted_entry(MessagePosition(*run.last_entry))
-            if last is not None:
-                return MessagePosition(last.ledger_id, last.entry_id, last.count - 1)
+        if (entry := await self.last_entry()) is None:
+            return None
+        return MessagePosition(entry.ledger_id, entry.entry_id, entry.present.bit_length() - 1)
 
     async def locate(
         self,
@@ -171,6 +172,8 @@ class CompactedLog:
             if not self._log.was_trimmed(position.ledger_id):
                 return None
             if (entry := await self.compacted_entry(position)) is not None:
+                if position.or_next:
+                    return entry.first_ordinal + min(max(position.batch_index, 0), entry.count - 1)
                 return entry.first_ordinal + position.start_index(entry.count, inclusive)
             wanted = (position.ledger_id, position.entry_id)
             kept = await self._from_first(lambda one: (one.ledger_id, one.entry_id) < wanted)
@@ -178,7 +181,7 @@ class CompactedLog:
             kept = await self._from_first(lambda one: one.append_time_ms < time_ms)
         else:
             return run.start if initial is InitialPosition.EARLIEST else None
-        return kept[0].first_ordinal if kept else None
+        return kept[0].since if kept else None
 
 
 ReadableLog = TopicLog | CompactedLog

@@ -49,6 +49,11 @@ class StoredEntry:
         """The ordinal after the entry's last message."""
         return self.first_ordinal + self.count
 
+    @property
+    def present(self) -> int:
+        """A bitmap of the messages that are not `removed`."""
+        return ((1 << self.count) - 1) & ~self.removed
+
     def view(self) -> EntryView:
         """Return the messages by their original batch indexes. Raises InvalidFrame."""
         batch = parse_prefix(self.body)[1]

@@ -460,7 +460,9 @@ class Subscription:
             self.dispatcher.read_from(self._readable)
             self._started = False
         if isinstance(self._readable, CompactedLog):
-            if (self.is_new or not self.name) and request.start is None:
+            # A reader that names a message has read up to it, and needs all later tombstones.
+            resumes = request.start is not None and request.start.ledger_id >= 0
+            if (self.is_new or not self.name) and not (resumes and request.start_ordinal is None):
                 self._readable.begin_at(self.cursor.floor)
         elif self.name and self._log.compacted_run is not None:
             self.drop_below(await self._log.first_stored_ordinal() or 0)
@@ -960,9 +962,11 @@ class Subscription:
 
     async def last_entry(self) -> StoredEntry | None:
         """Return the topic's newest entry, or None if it is empty."""
+        if isinstance(self._readable, CompactedLog):
+            return await self._readable.last_entry()
         last = await self._log.last_message()
         return None if last is None else await self._log.entry_at(last.ledger_id, last.entry_id)
 
     async def acknowledged_through(self) -> Position:
         """Return the position before the first entry with an unacknowledged message."""
-        return await self._log.before_ordinal(self.cursor.floor)
+        return await self._readable.before_ordinal(self.cursor.floor)

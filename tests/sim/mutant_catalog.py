@@ -623,7 +623,7 @@ CATALOG: tuple[Mutant, ...] = (
         "run_counts_before_it_is_stored",
         "a run counts before its last blocks are durable",
         (
-            "ledger/schedule_runs.py",
+            "ledger/run_writer.py",
             "        while self._writer.last_add_confirmed + 1 < self.entries:\n"
             "            await self._wait()\n",
             "",

@@ -256,7 +256,7 @@ async def _compact(call: Call) -> None:
 async def _compaction(call: Call) -> CompactionStatus:
     state = (await call.administration.topics.topics.stats(call.topic)).compaction
     state = state or CompactionStats()
-    return CompactionStatus.model_validate({"status": state.status, "last_error": state.error})
+    return CompactionStatus.model_validate({"status": state.status, "last_error": state.last_error})
 
 
 async def _truncate(call: Call) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Iterable
+from dataclasses import replace
 from typing import Final
 
 from broker.access.rules import Resource
@@ -32,7 +33,13 @@ from broker.protocols.pulsar.message_ids import (
     start_position,
     words_of,
 )
-from broker.protocols.pulsar.outbound import UNREADABLE, Outbound, batches_of, messages_of
+from broker.protocols.pulsar.outbound import (
+    UNREADABLE,
+    Outbound,
+    batches_of,
+    messages_of,
+    with_gaps,
+)
 from broker.protocols.pulsar.schemas import Schemas
 from magnetar.entry import Formats, parse_header, parse_prefix
 from magnetar.errors import InvalidArgument, InvalidFrame, MagnetarError, NotOwner, NotSupported
@@ -166,6 +173,11 @@ class Consumer:
         self._request = request
         self._is_shared = request.type in (SubscriptionKind.SHARED, SubscriptionKind.KEY_SHARED)
         self._epoch = request.consumer_epoch if request.HasField("consumer_epoch") else None
+        self._is_renumbered = request.read_compacted and request.durable
+        """Whether the rest of a compacted batch is sent as a whole one, so that it is acknowledged.
+
+        Its batch indexes are then not those of the log.
+        """
         self._partition = -1
         self._seek_key = ("", "", "")
         self._opening: asyncio.Task[None] | None = None
@@ -231,6 +243,7 @@ class Consumer:
             replicated=request.replicated,
             entry_formats=Formats.ALL,
             whole_entries=True,
+            read_compacted=request.read_compacted,
         )
 
     # --- delivering
@@ -264,6 +277,8 @@ class Consumer:
 
     def _batches_of(self, delivery: Delivery) -> list[Outbound]:
         try:
+            if delivery.picked and not self._is_renumbered:
+                return [with_gaps(delivery, self._link.max_message_bytes)]
             return batches_of(
                 delivery, may_split=self._is_shared, max_bytes=self._link.max_message_bytes
             )
@@ -317,6 +332,8 @@ class Consumer:
             self._finish_if_done()
 
         positions = _positions(request.message_ids)
+        if self._is_renumbered:  # the client acknowledges the whole entry with its last message
+            positions = [one for one in positions if not one.batch_mask]
         if request.HasField("validation_error"):
             _log.warning(
                 "%s: consumer %r of %r has discarded %s, which it cannot read (Pulsar's error %d)",
@@ -334,7 +351,10 @@ class Consumer:
 
     def redeliver(self, session: ConsumerSession, request: pb.Redeliver) -> None:
         if request.message_ids:
-            session.redeliver(_positions(request.message_ids))
+            positions = _positions(request.message_ids)
+            if self._is_renumbered:
+                positions = [replace(one, batch_mask=0) for one in positions]
+            session.redeliver(positions)
             return
         if request.HasField("consumer_epoch"):
             self._epoch = request.consumer_epoch
@@ -343,7 +363,8 @@ class Consumer:
 
     async def seek(self, session: ConsumerSession, request: pb.Seek) -> None:
         if request.HasField("message_id"):
-            await session.seek(start_position(request.message_id))
+            start = start_position(request.message_id)
+            await session.seek(replace(start, batch_index=0) if self._is_renumbered else start)
         elif request.HasField("time_ms"):
             await session.seek(None, InitialPosition.EARLIEST, request.time_ms)
         else:
@@ -371,7 +392,11 @@ class Consumer:
         last = id_fields(-1, -1)
         if entry is not None:
             messages = messages_of(entry.body)
+            if entry.removed and self._is_renumbered:
+                messages = entry.present.bit_count()
             index = messages - 1 if messages > 1 else -1
+            if entry.removed and not self._is_renumbered:
+                index = entry.present.bit_length() - 1
             last = id_fields(entry.ledger_id, entry.entry_id, batch_index=index)
         self._link.send(
             "last_id",
@@ -443,8 +468,6 @@ def _check_supported(request: pb.Subscribe) -> None:
         raise InvalidArgument("the subscription name is missing")
     if request.type not in TYPES:
         raise NotSupported(f"unknown subscription type {request.type}")
-    if request.read_compacted:
-        raise NotSupported("compacted topics are not supported; read without read_compacted")
     if request.key_shared.mode:
         raise NotSupported("sticky hash ranges are not supported; use the policy AUTO_SPLIT")
     if request.priority_level:

@@ -36,6 +36,8 @@ _NO_METADATA: Final = Metadata(
 UNREADABLE: Final = pulsar.PREFIX.pack(pulsar.MAGIC, 0, len(_NO_METADATA)) + _NO_METADATA
 """A batch with a wrong checksum."""
 
+_EMPTY: Final = MessageMetadata(payload_bytes=0).SerializeToString()
+_GAP: Final = len(_EMPTY).to_bytes(4, "big") + _EMPTY
 _WITHOUT_FIELDS: Final = Flag.LENGTHS | Flag.CHECKSUMS | Flag.DERIVED | Flag.SCHEMA_VERSIONS
 
 
@@ -81,6 +83,21 @@ def batches_of(delivery: Delivery, *, may_split: bool, max_bytes: int) -> list[O
     ]
 
 
+def with_gaps(delivery: Delivery, max_bytes: int) -> Outbound:
+    """Return a batch in which the messages of a compacted entry have their original indexes.
+
+    A reader needs them to resume within a batch. Its client skips the empty messages in between.
+    """
+    view = EntryView(parse_prefix(delivery.entry)[1], verify=False)
+    kept = int.from_bytes(delivery.picked, "little")
+    parts = [_GAP] * kept.bit_length()
+    for place, index in enumerate(indexes_of(kept)):
+        parts[index] = b"".join(_described(view, place, view.payload(place)))
+    metadata = Metadata(**_batch_fields(view, 0), messages=len(parts))
+    batch = _compressed(metadata, b"".join(parts), max_bytes)
+    return Outbound(delivery.entry_id, batch, len(parts), kept if _GAP in parts else 0)
+
+
 def messages_of(entry: bytes) -> int:
     """Return the number of messages that a client finds in an entry, after decrypting it."""
     _, stored = parse_prefix(entry)
@@ -119,12 +136,7 @@ def _batch(view: EntryView, max_bytes: int) -> bytes:
     first = view.origin(0).sequence_id
     if view.header.flags & ~_WITHOUT_FIELDS:
         for index, payload in enumerate(payloads):
-            described = MessageMetadata(
-                payload_bytes=len(payload),
-                sequence_id=max(view.origin(index).sequence_id, 0),
-                **_message_fields(view, index),
-            ).SerializeToString()
-            parts += (len(described).to_bytes(4, "big"), described, payload)
+            parts += _described(view, index, payload)
     else:
         plain = MessageMetadata()
         for sequence_id, payload in enumerate(payloads, first):
@@ -135,6 +147,15 @@ def _batch(view: EntryView, max_bytes: int) -> bytes:
     if not _have_one_schema(view, range(view.count)):
         metadata.ClearField("schema_version")
     return _compressed(metadata, b"".join(parts), max_bytes)
+
+
+def _described(view: EntryView, index: int, payload: bytes) -> tuple[bytes, bytes, bytes]:
+    described = MessageMetadata(
+        payload_bytes=len(payload),
+        sequence_id=max(view.origin(index).sequence_id, 0),
+        **_message_fields(view, index),
+    ).SerializeToString()
+    return len(described).to_bytes(4, "big"), described, payload
 
 
 def _have_one_schema(view: EntryView, indexes: Sequence[int]) -> bool:

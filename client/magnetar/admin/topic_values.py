@@ -352,7 +352,7 @@ class CompactionStats:
 
     Attributes:
         status: `NOT_RUN`, `RUNNING`, `SUCCESS` or `ERROR`. After an error, the broker tries again.
-        error: The reason for the status `ERROR`.
+        last_error: The reason for the status `ERROR`.
         messages: The number of compacted messages that a new reader gets.
         storage_bytes: The size of one copy of the compacted messages.
         uncompacted_bytes: The size of the later messages. 0 if the topic is not to be compacted.
@@ -360,7 +360,7 @@ class CompactionStats:
     """
 
     status: str = "NOT_RUN"
-    error: str = ""
+    last_error: str = ""
     messages: int = 0
     storage_bytes: int = 0
     uncompacted_bytes: int = 0

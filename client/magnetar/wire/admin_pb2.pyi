@@ -2342,14 +2342,14 @@ class CompactionStats(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     STATUS_FIELD_NUMBER: _builtins.int
-    ERROR_FIELD_NUMBER: _builtins.int
+    LAST_ERROR_FIELD_NUMBER: _builtins.int
     MESSAGES_FIELD_NUMBER: _builtins.int
     STORAGE_BYTES_FIELD_NUMBER: _builtins.int
     UNCOMPACTED_BYTES_FIELD_NUMBER: _builtins.int
     COMPACTED_MS_FIELD_NUMBER: _builtins.int
     status: _builtins.str
     """"NOT_RUN", "RUNNING", "SUCCESS" or "ERROR"."""
-    error: _builtins.str
+    last_error: _builtins.str
     messages: _builtins.int
     """The number of compacted messages that a new reader gets."""
     storage_bytes: _builtins.int
@@ -2361,7 +2361,7 @@ class CompactionStats(_message.Message):
         self,
         *,
         status: _builtins.str = ...,
-        error: _builtins.str = ...,
+        last_error: _builtins.str = ...,
         messages: _builtins.int = ...,
         storage_bytes: _builtins.int = ...,
         uncompacted_bytes: _builtins.int = ...,
@@ -2369,7 +2369,7 @@ class CompactionStats(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["compacted_ms", b"compacted_ms", "error", b"error", "messages", b"messages", "status", b"status", "storage_bytes", b"storage_bytes", "uncompacted_bytes", b"uncompacted_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["compacted_ms", b"compacted_ms", "last_error", b"last_error", "messages", b"messages", "status", b"status", "storage_bytes", b"storage_bytes", "uncompacted_bytes", b"uncompacted_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -224,7 +224,7 @@ async def test_a_failure_is_shown_and_the_next_owner_finishes_the_work(cluster, 
         await asyncio.Event().wait()
 
     async def has_failed():
-        return (await cluster.topics.stats(TOPIC)).compaction.error == "there are none"
+        return (await cluster.topics.stats(TOPIC)).compaction.last_error == "there are none"
 
     async def has_begun():
         return owned(cluster).log.managed.record.compaction.unfinished is not None

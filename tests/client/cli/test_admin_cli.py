@@ -144,6 +144,8 @@ def test_topics_from_the_first_to_the_last_day(shell: Shell, url: str) -> None:
     assert "partitions" in shell.text("topics stats parts")
     last = shell.text("topics terminate orders --yes").strip()
     assert last == shell.text("messages last-id orders").strip()
+    assert shell.text("topics compact orders --wait") == "2 messages kept\n"
+    assert "SUCCESS: 2 messages" in shell.text("topics stats orders")
     assert shell.text("topics truncate orders --yes") == "2 messages deleted\n"
     shell.text("topics delete orders --yes")
     assert isinstance(shell.error("topics get orders"), TopicNotFound)

@@ -175,7 +175,7 @@ def _compaction(stats: TopicStats) -> str:
     if (state := stats.compaction) is None:
         return ""
     return (
-        f"{state.status}{f' ({state.error})' if state.error else ''}:"
+        f"{state.status}{f' ({state.last_error})' if state.last_error else ''}:"
         f" {counted(state.messages, 'message')} in {size(state.storage_bytes)},"
         f" {size(state.uncompacted_bytes)} uncompacted"
     )

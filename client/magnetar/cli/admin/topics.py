@@ -221,7 +221,7 @@ def compact(
     ] = False,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Keep only the latest message of each key, for consumers that read compacted.
+    """Keep the latest message of each key, for compacted reads.
 
     The broker works in the background. `magnetar admin topics stats` shows the state.
     """
@@ -229,7 +229,9 @@ def compact(
         admin.topics.compact(topic)
         while wait and (state := admin.topics.stats(topic).compaction) is not None:
             if state.status == "ERROR":
-                raise MagnetarError(f"the compaction failed, and will be retried: {state.error}")
+                raise MagnetarError(
+                    f"the compaction failed, and will be retried: {state.last_error}"
+                )
             if state.status != "RUNNING":
                 typer.echo(f"{counted(state.messages, 'message')} kept")
                 break

@@ -67,6 +67,26 @@ async def test_policies_come_back_as_they_were_set(path: str, value: object) -> 
         assert await call("GET", full) == (204, "")
 
 
+async def test_compaction_is_requested_and_configured() -> None:
+    topic, namespace = "persistent/public/default/a", "namespaces/public/default"
+    async with rest() as call:
+        assert (await call("PUT", f"{topic}/compaction"))[0] == 404
+        await call("PUT", topic)
+        assert await call("GET", f"{topic}/compaction") == (
+            200,
+            {"status": "NOT_RUN", "lastError": ""},
+        )
+        assert (await call("PUT", f"{topic}/compaction"))[0] == 204
+        assert (await call("GET", f"{topic}/compaction"))[1]["status"] == "SUCCESS"
+
+        assert (await call("PUT", f"{namespace}/compactionThreshold", 100))[0] == 204
+        assert (await call("POST", f"{topic}/compactionThreshold", 7))[0] == 204
+        assert await call("GET", f"{topic}/compactionThreshold") == (200, 7)
+        assert (await call("GET", namespace))[1]["compaction_threshold"] == 100
+        assert (await call("DELETE", f"{topic}/compactionThreshold"))[0] == 204
+        assert await call("GET", f"{topic}/compactionThreshold?applied=true") == (200, 100)
+
+
 async def test_rates_and_bounds_become_our_policies() -> None:
     dispatch = {"ratePeriodInSecond": 5, "relativeToPublishRate": False}
     sent = {
