@@ -421,6 +421,8 @@ class OpenConsumer:
     """The `Formats` bits of the batches that the client can read. The broker converts others."""
     whole_entries: bool = False
     """If true, an entry is not split to fit permits or limits, and only compaction cuts it."""
+    priority_level: int = 0
+    """Consumers of a higher level get messages only if those of lower levels cannot take them."""
     start_ordinal: int | None = None
     """The ordinal at which a new subscription starts. It overrides the other start fields."""
     read_compacted: bool = False

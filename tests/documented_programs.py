@@ -32,6 +32,8 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         "0",
         "--admin-port",
         "0",
+        "--pulsar-port",
+        "0",
         "--data",
         str(tmp_path_factory.mktemp("standalone")),
     ]
@@ -41,7 +43,9 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         for line in process.stderr:
             lines.append(line)
             if found := READY.search(line):
-                yield f"magnetar://{found[1]}"
+                with pytest.MonkeyPatch.context() as patch:
+                    patch.setenv("PULSAR_URL", re.findall(r"pulsar://\S+", "".join(lines))[0])
+                    yield f"magnetar://{found[1]}"
                 break
         else:
             pytest.fail("standalone ended: " + "".join(lines))

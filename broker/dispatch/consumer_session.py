@@ -126,6 +126,7 @@ class ConsumerSession:
         "name",
         "parked",
         "permits",
+        "priority_level",
         "protocol",
         "reports_begun",
         "return_token",
@@ -153,6 +154,7 @@ class ConsumerSession:
         self.whole_topic = False
         self.entry_formats = 0
         self.whole_entries = False
+        self.priority_level = 0
         self.protocol = ""
         self._deliver = deliver
         self._ended = ended

@@ -15,12 +15,12 @@ class Failover(Generic[C]):
     member takes over. On a partition, the members are sorted by name, and the member at index
     `partition % len(members)` is selected. This rule spreads the partitions over the members. If
     the selection changes, the previous member gets no more messages, but stays active until
-    `switch()` is called.
+    `switch()` is called. Only the members of the lowest priority level are candidates.
     """
 
     def __init__(self, partition: int = -1) -> None:
         self._partition = partition
-        self._members: dict[C, tuple[str, int]] = {}
+        self._members: dict[C, tuple[int, str, int]] = {}
         self._joins = 0
         self.active: C | None = None
         self.successor: C | None = None
@@ -34,10 +34,10 @@ class Failover(Generic[C]):
         """The member that may get new messages, or None while the active member is changing."""
         return self.active if self.successor is None else None
 
-    def join(self, consumer: C, name: str) -> None:
+    def join(self, consumer: C, name: str, priority_level: int = 0) -> None:
         """Add a member. Members with the same name are ordered by when they joined."""
         self._joins += 1
-        self._members[consumer] = (name, self._joins)
+        self._members[consumer] = (priority_level, name, self._joins)
         self._choose()
 
     def leave(self, consumer: C) -> None:
@@ -79,7 +79,9 @@ class Failover(Generic[C]):
     def _wanted(self) -> C | None:
         if not self._members:
             return None
+        lowest = min(self._members.values())[0]
+        candidates = [one for one, known in self._members.items() if known[0] == lowest]
         if self._partition < 0:
-            return self.active if self.active is not None else next(iter(self._members))
-        ordered = sorted(self._members, key=self._members.__getitem__)
+            return self.active if self.active in candidates else candidates[0]
+        ordered = sorted(candidates, key=self._members.__getitem__)
         return ordered[self._partition % len(ordered)]

@@ -80,18 +80,24 @@ class SinglePicker:
 
 
 class RoundRobinPicker:
-    """The picker for shared subscriptions, whose consumers take turns."""
+    """The picker for shared subscriptions, whose consumers of one priority level take turns."""
 
     switching = False
 
     def __init__(self) -> None:
-        self._ring: Ring[ConsumerSession] = Ring()
+        self._rings: dict[int, Ring[ConsumerSession]] = {}
+        """The rings by priority level, in ascending order."""
 
     def join(self, consumer: ConsumerSession) -> None:
-        self._ring.offer(consumer)
+        level = consumer.priority_level
+        if level not in self._rings:
+            used = {number: ring for number, ring in self._rings.items() if ring}
+            self._rings = dict(sorted({**used, level: Ring[ConsumerSession]()}.items()))
+        self._rings[level].offer(consumer)
 
     def leave(self, consumer: ConsumerSession) -> None:
-        self._ring.leave(consumer)
+        if ring := self._rings.get(consumer.priority_level):
+            ring.leave(consumer)
         consumer.parked = False
 
     def replace(self, consumer: ConsumerSession, successor: ConsumerSession) -> None:
@@ -101,17 +107,21 @@ class RoundRobinPicker:
     def offer(self, consumer: ConsumerSession) -> None:
         if not consumer.closed:
             consumer.parked = False
-            self._ring.offer(consumer)
+            self.join(consumer)
 
     def first(self, has_capacity: HasCapacity) -> ConsumerSession | None:
         def checked(consumer: ConsumerSession) -> bool:
             consumer.parked = not has_capacity(consumer)
             return not consumer.parked
 
-        return self._ring.first(checked)
+        for ring in self._rings.values():
+            if (consumer := ring.first(checked)) is not None:
+                return consumer
+        return None
 
     def served(self, consumer: ConsumerSession) -> None:
-        self._ring.served(consumer)
+        if ring := self._rings.get(consumer.priority_level):
+            ring.served(consumer)
 
     def is_active(self, consumer: ConsumerSession) -> bool:
         return True
@@ -147,7 +157,7 @@ class FailoverPicker:
         return self._group.successor is not None
 
     def join(self, consumer: ConsumerSession) -> None:
-        self._group.join(consumer, consumer.name)
+        self._group.join(consumer, consumer.name, consumer.priority_level)
         if self._group.active is not consumer:
             consumer.notify(ConsumerEvent.STANDS_BY)
         self._changed()

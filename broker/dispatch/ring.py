@@ -22,6 +22,9 @@ class Ring(Generic[C]):
     def __init__(self) -> None:
         self._turns: OrderedDict[C, None] = OrderedDict()
 
+    def __len__(self) -> int:
+        return len(self._turns)
+
     def __contains__(self, consumer: C) -> bool:
         return consumer in self._turns
 

@@ -446,6 +446,7 @@ class Subscription:
             session.host, session.whole_topic = request.host, request.whole_topic
             session.entry_formats = request.entry_formats
             session.whole_entries = request.whole_entries
+            session.priority_level = request.priority_level
             self.absences.admit(session, request, self._log.epoch)
             self.epoch_order.refresh()
             self.read_epoch(request.layout_epoch)

@@ -94,7 +94,7 @@ def test_the_owner_and_a_bookie_are_killed_and_a_broker_is_drained(tmp_path, nam
         cluster.kill("bookie-2")
         cluster.restart("bookie-1")
         traffic.wait_for_progress()
-        admin.cluster.drain(admin.topics.stats(TOPIC).owner)
+        admin.brokers.drain(admin.topics.stats(TOPIC).owner)
         until(lambda: admin.topics.stats(TOPIC).owner == owner)
         traffic.wait_for_progress()
         traffic.sending.clear()

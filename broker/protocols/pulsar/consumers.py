@@ -244,6 +244,7 @@ class Consumer:
             entry_formats=Formats.ALL,
             whole_entries=True,
             read_compacted=request.read_compacted,
+            priority_level=request.priority_level,
         )
 
     # --- delivering
@@ -470,8 +471,6 @@ def _check_supported(request: pb.Subscribe) -> None:
         raise NotSupported(f"unknown subscription type {request.type}")
     if request.key_shared.mode:
         raise NotSupported("sticky hash ranges are not supported; use the policy AUTO_SPLIT")
-    if request.priority_level:
-        raise NotSupported("priority levels are not supported; leave the level at 0")
 
 
 def _positions(message_ids: Iterable[pb.MessageId]) -> list[MessagePosition]:

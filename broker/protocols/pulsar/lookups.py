@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
-from typing import Final
-
+from broker.access.rules import Resource
+from broker.administration.listing import split_namespace
 from broker.protocols.pulsar import commands_pb2 as pb
 from broker.protocols.pulsar.frames import text
 from broker.protocols.pulsar.link import Link
 from broker.protocols.pulsar.login import ConnectionLogin
-from magnetar.errors import ConnectionFailed, InvalidArgument, NotSupported
+from magnetar.errors import ConnectionFailed, InvalidArgument
 from magnetar.topic import TopicName
 from metadata.brokers import PULSAR, broker_at, listener_key
 
 PARTITIONS_FOUND, PARTITIONS_FAILED = 0, 1
 OWNER_FOUND, OWNER_FAILED = 1, 2
-PERSISTENT_TOPICS: Final = 0
+PERSISTENT_TOPICS, NON_PERSISTENT_TOPICS = 0, 1
 
 
 class Lookups:
@@ -74,14 +74,30 @@ class Lookups:
         self._link.request(request.request_id, self._get_topics(request))
 
     async def _get_topics(self, request: pb.GetTopics) -> None:
+        namespace, found = text(request.namespace), dict[str, int]()
+        if request.mode != NON_PERSISTENT_TOPICS:
+            found |= await self._broker.list_topics(self._login.principal, namespace)
         if request.mode != PERSISTENT_TOPICS:
-            raise NotSupported(
-                "a pattern cannot match non-persistent topics; subscribe to them by name"
-            )
-        found = await self._broker.list_topics(self._login.principal, text(request.namespace))
+            found |= dict.fromkeys(await self._non_persistent_topics(namespace), 0)
         names = [
             TopicName.parse(name).with_partition(number).full if partitions else name
             for name, partitions in sorted(found.items())
             for number in range(partitions or 1)
         ]
         self._link.send("topics", request_id=request.request_id, topics=names)
+
+    async def _non_persistent_topics(self, namespace: str) -> list[str]:
+        resource = Resource(*split_namespace(namespace))
+        async with self._link.context.administration.request(
+            self._login.principal, "topics.list", resource, audit=None
+        ) as api:
+            pages = [await api.topics.topics.list(namespace)]
+            while pages[-1].next_page:
+                pages.append(await api.topics.topics.list(namespace, page=pages[-1].next_page))
+        # A client would unsubscribe from the topics that a partial list lacks.
+        if silent := {broker for page in pages for broker in page.unreachable_brokers}:
+            raise ConnectionFailed(
+                f"cannot list the topics of {', '.join(sorted(silent))}; try again"
+            )
+        names = (one.name for page in pages for one in page.topics)
+        return [name for name in names if not TopicName.parse(name).persistent]

@@ -31,6 +31,7 @@ from magnetar.errors import (
     BacklogQuotaExceeded,
     InvalidArgument,
     MagnetarError,
+    NotOwner,
     NotSupported,
     ResourceExists,
 )
@@ -113,7 +114,7 @@ class Producer:
         self._published: deque[pb.Send] = deque()
         self._refused: tuple[pb.Send, MagnetarError] | None = None
         self._close_request: int | None = None
-        self._is_discarded = False
+        self._is_open = self._is_discarded = False
 
     # --- opening
 
@@ -123,11 +124,14 @@ class Producer:
     async def _open(self, request: pb.OpenProducer) -> None:
         try:
             session, schema_version = await self._open_session(request)
+            if session.closed:
+                raise NotOwner(f"{session.topic} closed the new producer; open it again")
         except BaseException:
             self._task = None
             self.discard(permanently=not request.topic_epoch)
             raise
         self._task, self._ids = None, UnorderedIds(session.last_sequence_id)
+        self._is_open = True
         self._link.send(
             "producer_opened",
             request_id=request.request_id,
@@ -167,8 +171,6 @@ class Producer:
             has_generated_name=is_generated,
         )
         schema_version = await self._producers.schemas.admit_producer(request)
-        if request.initial_subscription:
-            await self._create_subscription(topic, text(request.initial_subscription))
         principal = self._producers.login.principal_for(self)
         self._session = session = await broker.open_producer(
             principal, topic, name, 0, self._on_receipts, self._on_ended, access
@@ -176,6 +178,8 @@ class Producer:
         session.stops_at_refusal = True
         if (error := session.quota_refusal()) is not None:
             raise error
+        if request.initial_subscription:
+            await self._create_subscription(topic, text(request.initial_subscription))
         return session, schema_version
 
     async def _create_subscription(self, topic: str, subscription: str) -> None:
@@ -194,7 +198,12 @@ class Producer:
 
     def send(self, request: pb.Send, batch: memoryview) -> None:
         session = self._session
-        if session is None or self._close_request is not None or session.barred:
+        if (
+            session is None
+            or not self._is_open
+            or self._close_request is not None
+            or session.barred
+        ):
             return
         if self._task is None and not session.congested:
             self._publish(session, request, batch)
@@ -290,7 +299,7 @@ class Producer:
             self._link.send("success", request_id=self._close_request)
 
     def _on_ended(self, error: MagnetarError) -> None:
-        if self._session is not None and not self._is_discarded:
+        if self._is_open and not self._is_discarded:
             self._refused = None
             self._finish()
         if isinstance(error, CredentialsEnded):

@@ -244,3 +244,30 @@ async def test_without_its_port_the_handler_is_not_imported():
     )
 
     assert "pulsar" not in done.stdout and not done.returncode
+
+
+@pytest.mark.parametrize("kind", [1, 2], ids=["shared", "failover"])
+async def test_a_higher_priority_level_gets_only_what_the_lower_one_cannot_take(kind):
+    async with broker() as (node, _), connected(node.pulsar_address) as client:
+        await client.subscribe(TOPIC, 9, type=kind, consumer_id=1, priority_level=5)
+        await client.subscribe(TOPIC, 2, type=kind, consumer_id=2, priority_level=1)
+        await client.open_producer(TOPIC)
+        for _ in range(3):
+            client.publish(b"x")
+
+        assert [(await client.receive())[0].consumer_id for _ in range(2)] == [2, 2]
+        if kind == 2:
+            await client.request("close_consumer", stream_id=2)
+        assert (await client.receive())[0].consumer_id == 1
+
+
+async def test_topics_are_listed_by_kind():
+    async with broker() as (node, _), connected(node.pulsar_address) as client:
+        await client.open_producer(TOPIC, 1)
+        await client.open_producer(f"non-{TOPIC}", 2)
+
+        for mode, expected in enumerate(([TOPIC], [f"non-{TOPIC}"], [f"non-{TOPIC}", TOPIC])):
+            found = await client.request(
+                "get_topics", "topics", namespace="public/default", mode=mode
+            )
+            assert found.topics == expected

@@ -1,0 +1,54 @@
+"""The SDK of release 0.2.0, which git provides, reads what Pulsar's client has written."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pulsar
+import pytest
+
+from tests.broker.protocols.pulsar.cluster import BATCHED, new_topic, running_cluster
+
+pytestmark = pytest.mark.slow
+
+ROOT = Path(__file__).resolve().parents[2]
+PROGRAM = """
+import json, sys
+import magnetar, magnetar.sync
+url, topic, count = sys.argv[1], sys.argv[2], int(sys.argv[3])
+with magnetar.sync.Client(url) as client:
+    consumer = client.subscribe(topic, "s", initial_position=magnetar.InitialPosition.Earliest)
+    reader, found = client.create_reader(topic), []
+    for take in (consumer.receive, reader.read_next):
+        messages = [take(30_000) for _ in range(count)]
+        found.append([[one.data.decode(), one.partition_key, one.properties] for one in messages])
+print(json.dumps([magnetar.__version__, *found]))
+"""
+
+
+def test_consumers_and_readers_get_every_compression(tmp_path):
+    archive = subprocess.check_output(["git", "-C", ROOT, "archive", "01a0faf", "client"])
+    subprocess.run(["tar", "-x", "-C", tmp_path], input=archive, check=True)
+    with running_cluster() as cluster:
+        client, topic, sent = cluster.pulsar_client(), new_topic(), []
+        for compression in pulsar.CompressionType.__members__.values():
+            for options in ({}, BATCHED):
+                producer = client.create_producer(topic, compression_type=compression, **options)
+                for _ in range(3):
+                    sent.append([f"{len(sent)}" * 100, f"k{len(sent)}", {"é": str(compression)}])
+                    text, key, properties = sent[-1]
+                    producer.send_async(text.encode(), None, properties, key)
+                producer.flush()
+
+        url = f"magnetar://{cluster.nodes[0].address}"
+        output = subprocess.check_output(
+            [sys.executable, "-c", PROGRAM, url, topic, str(len(sent))],
+            env={**os.environ, "PYTHONPATH": str(tmp_path / "client")},
+            cwd=tmp_path,
+        )
+
+    assert json.loads(output) == ["0.2.0", sent, sent]
