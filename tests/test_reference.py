@@ -110,7 +110,7 @@ def test_the_schema_compiles_with_its_folder_as_the_only_include_path(tmp_path: 
             f"--descriptor_set_out={made}",
             *(
                 str(one.relative_to(REPOSITORY))
-                for one in (REPOSITORY / "proto").glob("*/*/*.proto")
+                for one in (REPOSITORY / "proto").glob("magnetar/wire/*.proto")
             ),
         ],
         cwd=REPOSITORY,

@@ -164,7 +164,7 @@ def test_python_in_documents_compiles() -> None:
 def test_generated_code_is_fresh(tmp_path: Path) -> None:
     pytest.importorskip("grpc_tools")
     shutil.copytree(REPOSITORY / "proto", tmp_path / "proto")
-    for folder in ("client/magnetar/wire", "metadata"):
+    for folder in ("client/magnetar/wire", "client/magnetar/entry", "broker/protocols"):
         if (REPOSITORY / folder).exists():
             ignored = shutil.ignore_patterns("__pycache__")
             shutil.copytree(REPOSITORY / folder, tmp_path / folder, ignore=ignored)

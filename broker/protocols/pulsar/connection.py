@@ -100,6 +100,7 @@ class Connection(asyncio.Protocol):
         except Exception as error:
             self._refuse(error)
             return
+        link.is_go_client = str(request.client_version).startswith(("Pulsar Go", "Pulsar-Go"))
         link.max_message_bytes = max(max_bytes - METADATA_BYTES, max_bytes // 2)
         self._reader.max_frame_bytes = max_bytes + MAX_COMMAND_BYTES
         self._commands, self._is_connected = self._all_commands(), True

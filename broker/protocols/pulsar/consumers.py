@@ -305,7 +305,7 @@ class Consumer:
         elif event in (ConsumerEvent.BECAME_ACTIVE, ConsumerEvent.STANDS_BY):
             is_active = event is ConsumerEvent.BECAME_ACTIVE
             self._link.send("active_changed", consumer_id=self.id, is_active=is_active)
-        elif event is ConsumerEvent.END_OF_TOPIC:
+        elif event is ConsumerEvent.END_OF_TOPIC and not self._link.is_go_client:
             self._link.send("end_of_topic", consumer_id=self.id)
         elif isinstance(event, Repositioned):
             # A client drops its queue only when it reconnects. The seek is still using the session.

@@ -32,6 +32,8 @@ class Link:
         self.limits = broker.settings.pulsar
         self.address = Address(*(transport.get_extra_info("peername") or ("", 0))[:2])
         self.max_message_bytes = 0
+        self.is_go_client = False
+        """Go's client hangs up at `end_of_topic`, and forgets a producer at most `send_error`s."""
         self.streams = 0
         """The number of producers and consumers, including those that are opening."""
         self.is_closed = False

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from broker.access.rules import Resource
 from broker.administration.listing import split_namespace
 from broker.protocols.pulsar import commands_pb2 as pb
 from broker.protocols.pulsar.frames import text
 from broker.protocols.pulsar.link import Link
 from broker.protocols.pulsar.login import ConnectionLogin
-from magnetar.errors import ConnectionFailed, InvalidArgument
+from magnetar.errors import ConnectionFailed, InvalidArgument, ResourceNotFound, TopicNotFound
 from magnetar.topic import TopicName
 from metadata.brokers import PULSAR, broker_at, listener_key
 
@@ -75,10 +77,11 @@ class Lookups:
 
     async def _get_topics(self, request: pb.GetTopics) -> None:
         namespace, found = text(request.namespace), dict[str, int]()
-        if request.mode != NON_PERSISTENT_TOPICS:
-            found |= await self._broker.list_topics(self._login.principal, namespace)
-        if request.mode != PERSISTENT_TOPICS:
-            found |= dict.fromkeys(await self._non_persistent_topics(namespace), 0)
+        with suppress(ResourceNotFound, TopicNotFound):  # a pattern may wait for its namespace
+            if request.mode != NON_PERSISTENT_TOPICS:
+                found |= await self._broker.list_topics(self._login.principal, namespace)
+            if request.mode != PERSISTENT_TOPICS:
+                found |= dict.fromkeys(await self._non_persistent_topics(namespace), 0)
         names = [
             TopicName.parse(name).with_partition(number).full if partitions else name
             for name, partitions in sorted(found.items())

@@ -7,6 +7,7 @@ again all that has no receipt, so the order holds.
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections import deque
 from contextlib import suppress
 from typing import Final
@@ -33,8 +34,12 @@ from magnetar.errors import (
     MagnetarError,
     NotOwner,
     NotSupported,
+    ProducerBusy,
+    ProducerFenced,
     ResourceExists,
+    TopicTerminated,
 )
+from magnetar.runtime.log_throttle import LogThrottle
 from magnetar.topic import TopicName
 from metadata.levels import EXTENDED_ENTRIES
 
@@ -43,6 +48,9 @@ GENERATED_PREFIX: Final = "~pulsar-"
 MAX_PAUSE_S: Final = 1.0
 """How long congested producers may keep the acknowledgements of their connection unread."""
 SEND_OVERHEAD_BYTES: Final = 500
+
+_log = logging.getLogger(__name__)
+_refusals = LogThrottle()
 
 
 class Producers:
@@ -172,9 +180,14 @@ class Producer:
         )
         schema_version = await self._producers.schemas.admit_producer(request)
         principal = self._producers.login.principal_for(self)
-        self._session = session = await broker.open_producer(
-            principal, topic, name, 0, self._on_receipts, self._on_ended, access
-        )
+        try:
+            self._session = session = await broker.open_producer(
+                principal, topic, name, 0, self._on_receipts, self._on_ended, access
+            )
+        except ProducerBusy as error:
+            if access.mode is AccessMode.EXCLUSIVE and not access.topic_epoch:
+                raise ProducerFenced(str(error)) from None  # as Pulsar responds
+            raise
         session.stops_at_refusal = True
         if (error := session.quota_refusal()) is not None:
             raise error
@@ -285,18 +298,27 @@ class Producer:
 
     def _finish(self) -> None:
         self.discard(permanently=self._close_request is not None)
-        if self._refused is not None and not isinstance(self._refused[1], BacklogQuotaExceeded):
-            request, error = self._refused
-            fields = error_fields(error)
-            if isinstance(error, ChecksumMismatch):
-                fields["code"] = Code.CHECKSUM
-            self._link.send(
-                "send_error", producer_id=self.id, sequence_id=request.sequence_id, **fields
-            )
+        if self._refused is not None:
+            self._report(*self._refused)
         if self._close_request is None:
             self._link.send("close_producer", stream_id=self.id, request_id=NO_REQUEST)
         else:
             self._link.send("success", request_id=self._close_request)
+
+    def _report(self, request: pb.Send, error: MagnetarError) -> None:
+        if isinstance(error, BacklogQuotaExceeded | TopicTerminated):
+            return  # the client gets this error when it opens the producer again
+        fields = error_fields(error)
+        if isinstance(error, ChecksumMismatch):
+            fields["code"] = Code.CHECKSUM
+        if not self._link.is_go_client:
+            self._link.send(
+                "send_error", producer_id=self.id, sequence_id=request.sequence_id, **fields
+            )
+        if _refusals.should_log(self._link.address.host):  # some clients report only a timeout
+            _log.warning(
+                "refused a batch of Pulsar client %s: %s", self._link.address, fields["message"]
+            )
 
     def _on_ended(self, error: MagnetarError) -> None:
         if self._is_open and not self._is_discarded:

@@ -118,10 +118,11 @@ async def refuse_publishing(world: World, topic: Topic) -> None:
 @step(2, subscriptions)
 async def refuse_mistake(world: World, subscription: Subscription) -> None:
     admin, topic = world.admin, full(subscription.topic)
+    fewer = int(subscription.topic.partitions != 1)
     name, error, call = world.random.choice(
         (
             ("topic exists", ResourceExists, lambda: admin.topics.create(topic, 4)),
-            ("fewer partitions", InvalidArgument, lambda: admin.topics.grow(topic, 1)),
+            ("fewer partitions", InvalidArgument, lambda: admin.topics.grow(topic, fewer)),
             (
                 "subscription exists",
                 ResourceExists,

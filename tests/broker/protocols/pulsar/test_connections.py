@@ -271,3 +271,21 @@ async def test_topics_are_listed_by_kind():
                 "get_topics", "topics", namespace="public/default", mode=mode
             )
             assert found.topics == expected
+        assert not (await client.request("get_topics", "topics", namespace="no/such")).topics
+
+
+@pytest.mark.parametrize("version", ["Pulsar-Java-v4", "Pulsar Go 0.20"])
+async def test_a_terminated_topic_ends_producers_and_consumers_that_understand_it(version):
+    async with (
+        broker() as (node, sdk),
+        connected(node.pulsar_address, client_version=version) as client,
+    ):
+        await client.open_producer(TOPIC)
+        await client.subscribe(TOPIC)
+        await sdk.admin.topics.terminate(TOPIC)
+
+        client.publish(b"x")
+
+        await client.next("close_producer")
+        assert await refusal(client.open_producer(TOPIC)) is Code.TOPIC_TERMINATED
+        assert [one[0] for one in client.unread] == ([] if "Go" in version else ["end_of_topic"])

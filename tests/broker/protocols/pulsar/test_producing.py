@@ -117,8 +117,8 @@ def test_an_unnamed_producer_may_repeat_its_sequence_ids(client, topic):
 
 def test_access_modes(client, topic):
     first = client.create_producer(topic, access_mode=Mode.Exclusive)
-    for mode in (Mode.Shared, Mode.Exclusive):
-        with pytest.raises((pulsar.ProducerBusy, pulsar.ProducerFenced)):
+    for mode, error in ((Mode.Shared, "ProducerBusy"), (Mode.Exclusive, "ProducerFenced")):
+        with pytest.raises(pulsar.PulsarException, match=error):
             client.create_producer(topic, access_mode=mode)
     waiting = []
     thread = Thread(
