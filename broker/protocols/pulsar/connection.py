@@ -22,6 +22,7 @@ from magnetar.errors import ConnectionFailed, InvalidFrame, MagnetarError, NotSu
 
 PROTOCOL_VERSION: Final = 20
 MIN_PROTOCOL_VERSION: Final = 12
+GO_CLIENTS: Final = ("Pulsar Go", "Pulsar-Go")
 METADATA_BYTES: Final = 8 << 10
 """How much less than the policy allows is announced, because clients count only the payload."""
 
@@ -100,7 +101,7 @@ class Connection(asyncio.Protocol):
         except Exception as error:
             self._refuse(error)
             return
-        link.is_go_client = str(request.client_version).startswith(("Pulsar Go", "Pulsar-Go"))
+        link.is_go_client = str(request.client_version).startswith(GO_CLIENTS)
         link.max_message_bytes = max(max_bytes - METADATA_BYTES, max_bytes // 2)
         self._reader.max_frame_bytes = max_bytes + MAX_COMMAND_BYTES
         self._commands, self._is_connected = self._all_commands(), True

@@ -189,8 +189,8 @@ class Producer:
                 raise ProducerFenced(str(error)) from None  # as Pulsar responds
             raise
         session.stops_at_refusal = True
-        if (error := session.quota_refusal()) is not None:
-            raise error
+        if (refusal := session.quota_refusal()) is not None:
+            raise refusal
         if request.initial_subscription:
             await self._create_subscription(topic, text(request.initial_subscription))
         return session, schema_version
