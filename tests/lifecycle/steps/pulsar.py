@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 
 from broker.protocols.pulsar.errors import Code
 from magnetar import ConsumerType
@@ -51,19 +53,21 @@ async def _partition(world: World, topic: Topic, key: str) -> str:
 
 @step(3, open_topics)
 async def publish_with_pulsar(world: World, topic: Topic) -> None:
-    """Publish one compressed batch of one key."""
+    """Publish one compressed batch for each partition."""
     numbers = world.new_messages(topic, world.random.randint(1, 8))
-    key, messages = f"pulsar-{numbers[0]}", []
+    compression, by_partition = world.random.randrange(5), defaultdict(list)
     for number in numbers:
-        colour = colour_of(number).encode()
+        key, colour = f"key-{number % 7}", colour_of(number).encode()
         properties = [{"key": name, "value": colour} for name in (b"colour", b"magnetar.tag")]
-        messages.append((b"%d" % number, {"partition_key": key.encode(), "properties": properties}))
-    sent = framed(*batch(messages, compression=world.random.randrange(5)))
-    name = await _partition(world, topic, key)
-    async with _at_owner(world, PRODUCER, name, lambda one: one.open_producer(name)) as client:
-        client.send("send", sent, producer_id=1)
-        await client.expect("send_receipt")
-        await client.request("close_producer", stream_id=1)
+        fields = {"partition_key": key.encode(), "properties": properties}
+        by_partition[await _partition(world, topic, key)].append((b"%d" % number, fields))
+    for name, messages in by_partition.items():
+        async with _at_owner(
+            world, PRODUCER, name, partial(RawClient.open_producer, topic=name)
+        ) as client:
+            client.send("send", framed(*batch(messages, compression=compression)), producer_id=1)
+            await client.expect("send_receipt")
+            await client.request("close_producer", stream_id=1)
     world.model.confirm(topic, numbers)
 
 

@@ -164,6 +164,8 @@ class Producer(PartitionedClient):
     async def _follow(self) -> None:
         while (found := await self.look_up()).layout and found.layout.changing:
             await self.pause()
+        if found.layout:
+            self.world.check_marks(found.layout)
         layout, before = found.layout or Layout(found.partitions), self._links
         links = [
             before[n] if n < len(before) and not before[n].is_missing else Link(self, n, layout)

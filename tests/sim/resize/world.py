@@ -9,6 +9,7 @@ from dataclasses import replace
 from itertools import islice
 
 from metadata import paths
+from metadata.layouts import Layout
 from metadata.partitioned_topics import (
     PartitionedTopicRecord,
     PartitionedTopicRepository,
@@ -95,6 +96,18 @@ class Site(ClusterWorld):
     def stored(self) -> PartitionedTopicRecord:
         return decode_any_topic(self.service.tree.nodes[paths.topic(TOPIC)].value)
 
+    def check_marks(self, released: Layout) -> None:
+        """Record a violation if a partition of a layout that a producer has got lacks its mark."""
+        if self.stored.current_layout.epoch != released.epoch:
+            return
+        for name in map(partition_name, range(released.partitions)):
+            node = self.service.tree.nodes.get(paths.topic(name))
+            marks = decode_any_topic(node.value).layout_marks if node else ()
+            if node and not (marks and marks[-1].epoch >= released.epoch):
+                self.sites.early_layouts.append(
+                    f"Z2 {name} has no mark for the released {released}"
+                )
+
     @property
     def has_one_partition(self) -> bool:
         nodes = self.service.tree.nodes
@@ -111,6 +124,7 @@ class ResizeWorld:
             self.loop, random.Random(f"{seed}/between"), self.trace, LinkTimes(delay_max_s=0.03)
         )
         self.record = Record()
+        self.early_layouts: list[str] = []
         self.names = random.Random(f"{seed}/names").choice(("a", "a", "ab"))
         self.first_size = random.Random(f"{seed}/size").choice((1, 3))
         self._sites = [Site(self, name, seed * 3 + n) for n, name in enumerate(self.names)]
@@ -125,7 +139,7 @@ class ResizeWorld:
             self.loop.run_until_complete(self._phases())
         except SimulationError as error:
             violations = [f"I22 {error}", *(f"{one.name}: {one.stored}" for one in self._sites)]
-        violations = [*islice(self.record.check(), 10), *violations]
+        violations = [*islice(self.record.check(), 10), *self.early_layouts[:1], *violations]
         faults, rare = Counter(), Counter()
         for site in self._sites:
             violations += site._all_violations()
