@@ -2,7 +2,7 @@
 SHELL := bash
 .SHELLFLAGS := -eu -o pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: bytecode zookeeper help setup demo playground test test-extended test-all lint format types sim sim-mutants lifecycle lifecycle-mutants chaos bench bench-peers proto reference docs packages images clean
+.PHONY: bytecode zookeeper help setup demo playground test test-extended test-all test-interop lint format types sim sim-mutants lifecycle lifecycle-mutants chaos bench bench-peers proto reference docs packages images clean
 
 python := .venv/bin/python
 packages := client/magnetar serverlib metadata ledger bookie tenants broker server
@@ -41,6 +41,10 @@ test-extended: bytecode .cache/axe.js ## Run the further seeds and heavier loads
 
 test-all: bytecode zookeeper .cache/axe.js lint types ## Run all tests, including the slow ones
 	@$(python) -m pytest -n 2 --dist loadfile
+
+test-interop: bytecode ## Run Pulsar's Java and Go clients and the Go client's own tests (needs `scripts/system-packages interop`)
+	@$(python) -m tests.interop.pulsar_clients
+	@$(python) -m tests.interop.go_suite
 
 lint: $(installed) ## Check style, formatting and the dependencies between packages
 	@$(python) -m ruff check .

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import urllib.request
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
@@ -40,28 +40,41 @@ OPTIONS: Final = (
 )
 
 
-@contextmanager
-def running(folder: Path) -> Iterator[list[System]]:
-    jars = download(
+def download_server() -> str:
+    """Return the class path."""
+    return download(
         f"pulsar-{VERSION}",
         f"org.apache.pulsar:pulsar-broker:{VERSION}",
         versions_from=f"org.apache.pulsar:pulsar:{VERSION}",
     )
-    port, web_port = free_port(), free_port()
-    address, web = f"pulsar://{LOOPBACK}:{port}", f"http://{LOOPBACK}:{web_port}"
-    small, large = (java(folder, jars, heap, *OPTIONS) for heap in ("1g", "2g"))
+
+
+@contextmanager
+def running(
+    folder: Path,
+    bookie_count: int = 3,
+    broker_settings: Mapping[str, object] | None = None,
+    java_options: Sequence[str] = (),
+) -> Iterator[list[System]]:
+    """`broker_settings` override those of the benchmark."""
+    jars = download_server()
+    small, large = (java(folder, jars, heap, *OPTIONS, *java_options) for heap in ("1g", "2g"))
     with ExitStack() as stack:
         zookeeper = start_zookeeper(stack, folder)
         metadata = f"zk:{zookeeper.address}"
+        chosen = {**_broker_settings(free_port(), free_port(), metadata), **(broker_settings or {})}
+        address = f"pulsar://{LOOPBACK}:{chosen['brokerServicePort']}"
+        web = f"http://{LOOPBACK}:{chosen['webServicePort']}"
         run_tool(
             [
-                *(*small, "org.apache.pulsar.PulsarClusterMetadataSetup", "--cluster", "bench"),
+                *(*small, "org.apache.pulsar.PulsarClusterMetadataSetup"),
+                *("--cluster", str(chosen["clusterName"])),
                 *("--metadata-store", metadata, "--configuration-metadata-store", metadata),
                 *("--web-service-url", web, "--broker-service-url", address),
             ]
         )
         bookies = {}
-        for bookie_port in (free_port(), free_port(), free_port()):
+        for bookie_port in [free_port() for _ in range(bookie_count)]:
             data = folder / f"bookie-{bookie_port}"
             settings = write_properties(
                 data.with_suffix(".conf"), _bookie_settings(data, bookie_port, metadata)
@@ -70,12 +83,10 @@ def running(folder: Path) -> Iterator[list[System]]:
             bookies[bookie_port] = start_server(stack, data.with_suffix(".log"), main)
         for bookie_port, bookie in bookies.items():
             wait_for_port(bookie, bookie_port)
-        settings = write_properties(
-            folder / "broker.conf", _broker_settings(port, web_port, metadata)
-        )
+        settings = write_properties(folder / "broker.conf", chosen)
         main = [*large, "org.apache.pulsar.PulsarBrokerStarter", "--broker-conf", settings]
         broker = start_server(stack, folder / "broker.log", main)
-        wait_until(broker, partial(_call, web, "GET", "namespaces/public"))
+        wait_until(broker, partial(_call, web, "GET", "clusters"))
         pids = [zookeeper.pid, broker.pid, *(bookie.pid for bookie in bookies.values())]
         yield [System("Pulsar", VERSION, "pulsar", address, pids, partial(_topic, web), True)]
 

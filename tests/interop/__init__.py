@@ -1,0 +1,1 @@
+"""Tests with the clients and test suites of other projects: `make test-interop`."""

@@ -1,0 +1,1 @@
+"""Runs the tests of Pulsar's Go client against Magnetar, or against Pulsar for the baseline."""

@@ -1,0 +1,55 @@
+"""Compares a run with the tests that pass against Pulsar, and with the expected failures."""
+
+from __future__ import annotations
+
+import tomllib
+from collections.abc import Mapping, Set
+from pathlib import Path
+from typing import Final
+
+BASELINE: Final = Path(__file__).with_name("baseline.txt")
+EXPECTED_FAILURES: Final = Path(__file__).with_name("expected_failures.toml")
+REQUIRED_SHARE: Final = 0.9
+_HEADER: Final = """\
+# The tests that pass against Pulsar. `offline` marks those that also pass without a broker.
+# Written by `python -m tests.interop.go_suite --record-baseline`.
+"""
+
+
+def read_baseline() -> dict[str, bool]:
+    """Return whether each test needs a broker."""
+    lines = [line.split() for line in BASELINE.read_text().splitlines() if line[0] != "#"]
+    return {name: not marks for name, *marks in lines}
+
+
+def write_baseline(passed: Set[str], offline: Set[str]) -> None:
+    lines = (f"{name} offline\n" if name in offline else f"{name}\n" for name in sorted(passed))
+    BASELINE.write_text(_HEADER + "".join(lines))
+
+
+def read_expected_failures() -> dict[str, str]:
+    """Return the reason for each test."""
+    return tomllib.loads(EXPECTED_FAILURES.read_text())
+
+
+def judge(
+    baseline: Mapping[str, bool], expected: Mapping[str, str], passed: Set[str], *, whole: bool
+) -> tuple[list[str], list[str]]:
+    """Return the summary and the problems. The share must be reached only by the `whole` suite."""
+    counted = [name for name in baseline if not (name.startswith("TestTxn_") and baseline[name])]
+    summary, problems = [], []
+    for kind, tests in (
+        ("tests", counted),
+        ("tests that need a broker", [name for name in counted if baseline[name]]),
+    ):
+        if tests:
+            share = (count := len(passed & set(tests))) / len(tests)
+            summary.append(f"{count} of {len(tests)} {kind} pass ({share:.1%}), transactions aside")
+            if whole and share < REQUIRED_SHARE:
+                problems.append(f"fewer than {REQUIRED_SHARE:.0%} of the {kind} pass")
+    for name in baseline:
+        if name not in passed and name not in expected:
+            problems.append(f"{name} failed")
+        elif name in passed and name in expected:
+            problems.append(f"{name} passed; remove it from {EXPECTED_FAILURES.name}")
+    return summary, problems
