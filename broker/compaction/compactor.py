@@ -178,9 +178,14 @@ class Compactor:
                     )
                     await rewrite.advance(target, rules)
                 self._error = ""
-        except MagnetarError as error:
-            _log.warning("%s: compaction failed, and will be tried again: %s", host.name, error)
-            self._error = str(error)
+        except Exception as error:
+            _log.warning(
+                "%s: compaction failed, and will be tried again: %s",
+                host.name,
+                error,
+                exc_info=not isinstance(error, MagnetarError),
+            )
+            self._error = str(error) or repr(error)
             self._retry_s = context.clock.monotonic_s() + context.limits.compaction_retry_s
             with suppress(MagnetarError):  # the bookies may be full
                 await self._drop_unfinished()

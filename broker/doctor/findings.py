@@ -46,6 +46,7 @@ class Code(StrEnum):
     MESSAGES_FAILING = auto()
     CONSUMERS_SLOW = auto()
     MESSAGES_DROPPED = auto()
+    COMPACTION_FAILING = auto()
     DEAD_LETTERS_WAITING = auto()
     BOOKIE_LEAVING = auto()
     LEDGERS_UNDER_REPLICATED = auto()

@@ -124,6 +124,15 @@ def _of_state(stats: TopicStats, now_ms: int) -> Iterator[Finding]:
             "raise the quota, or make producers wait instead",
             magnetar("admin policies set", "backlog_quota_policy=producer_hold", topic=name),
         )
+    if stats.compaction is not None and stats.compaction.last_error:
+        yield Finding(
+            WARNING,
+            Code.COMPACTION_FAILING,
+            f"{name} cannot be compacted: {stats.compaction.last_error}",
+            "its new messages are not deleted, so it keeps growing",
+            "remove that cause; the broker tries again by itself",
+            show,
+        )
     if draining := [one for one in stats.partitions or (stats,) if one.draining]:
         yield Finding(
             NOTE,

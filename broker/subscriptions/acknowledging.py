@@ -42,6 +42,9 @@ class AcknowledgingHost(Protocol):
     cursor: Cursor
     counts: RedeliveryCounts
 
+    @property
+    def reads_compacted(self) -> bool: ...
+
     def write_state(
         self, record: StateRecord, on_done: Callable[[MagnetarError | None], None]
     ) -> None: ...
@@ -169,6 +172,8 @@ class Acknowledging:
     async def _entry_of(self, position: MessagePosition) -> StoredEntry | None:
         if not self._log.was_trimmed(position.ledger_id):
             return await self._log.entry_of(position)
+        if not self._host.reads_compacted:
+            return None
         return await CompactedLog(self._log).compacted_entry(position)
 
     def _acknowledge_one(self, first: int, count: int, position: MessagePosition) -> None:

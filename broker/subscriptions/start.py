@@ -5,7 +5,6 @@ from __future__ import annotations
 from contextlib import suppress
 
 from broker.api import InitialPosition, Joining, OpenConsumer
-from broker.log.compacted_log import CompactedLog
 from broker.log.topic_log import TopicLog
 from magnetar.errors import MagnetarError, SubscriptionNotFound
 
@@ -32,8 +31,9 @@ def is_later_topic(request: OpenConsumer, topic_created_ms: int) -> bool:
 
 async def kept_from(log: TopicLog, initial: InitialPosition, time_ms: int = 0) -> int:
     """Return the ordinal for a subscription whose consumers may or may not read compacted."""
-    readable = log if time_ms > 0 else CompactedLog(log)
-    return (await readable.locate(None, initial, time_ms))[1]
+    if log.compacted_run is not None and initial is InitialPosition.EARLIEST and time_ms <= 0:
+        return log.compacted_run.start  # an ordinary consumer moves on to the log when it attaches
+    return (await log.locate(None, initial, time_ms))[1]
 
 
 async def stored_messages(log: TopicLog) -> int:

@@ -66,6 +66,7 @@ from broker.subscriptions.bounds import BoundMonitor
 from broker.subscriptions.dead_letter_recovery import DeadLetterRecovery
 from broker.subscriptions.epoch_order import EpochOrder
 from broker.subscriptions.expected_consumers import ExpectedConsumers
+from broker.subscriptions.start import kept_from
 from broker.subscriptions.subscription_filter import SubscriptionFilter
 from broker.subscriptions.subscription_options import SubscriptionOptions, holds
 from ledger.position import Position
@@ -899,6 +900,8 @@ class Subscription:
             after, floor = await self._readable.locate(
                 position, initial, publish_time_ms, inclusive=inclusive
             )
+            if position is None and not self.consumers and self._log.compacted_run is not None:
+                floor = min(floor, await kept_from(self._log, initial, publish_time_ms))
             if not self.deleted:
                 self._host.seeking(self, floor)
             return await self._reset(after, floor)
@@ -906,9 +909,9 @@ class Subscription:
     async def seek_ordinal(self, floor: int) -> None:
         """Seek to the first stored message at or after the offset `floor`."""
         async with self._start:
-            log = self._readable if self.consumers else CompactedLog(self._log)
-            floor = max(floor, await log.ordinal_after(await log.before_ordinal(floor)))
             after = await self._readable.before_ordinal(floor)
+            if self.consumers or (run := self._log.compacted_run) is None or floor < run.start:
+                floor = max(floor, await self._readable.ordinal_after(after))
             if not self.deleted:
                 self._host.seeking(self, floor)
             await self._reset(after, floor)

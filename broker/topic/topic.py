@@ -49,6 +49,7 @@ from broker.subscriptions import broadcast_groups
 from broker.subscriptions.agreement import settings_of
 from broker.subscriptions.start import (
     is_later_topic,
+    kept_from,
     missing_subscription,
     start_of,
     stored_messages,
@@ -394,15 +395,7 @@ class Topic:
         if name not in self.state.subscriptions:
             self._refuse_if_deleted(request)
             self.check_subscription_limit()
-            # A consumer without `read_compacted` moves on to the log's start when it attaches.
-            is_dated = request.start is not None or request.start_time_ms > 0
-            log = self.log if is_dated and not request.read_compacted else CompactedLog(self.log)
-            _, floor = await log.locate(
-                request.start,
-                start_of(request, self.log.managed.record.created_ms),
-                request.start_time_ms,
-                inclusive=request.start_inclusive,
-            )
+            floor = await self._first_ordinal(request)
             if request.start_ordinal is not None:
                 floor = min(request.start_ordinal, self.log.end_ordinal)
             if name not in self.state.subscriptions:
@@ -413,6 +406,16 @@ class Topic:
         self.replication.subscribed(found, requested=request.replicated)
         self._expiry_timer.check_soon()
         return found
+
+    async def _first_ordinal(self, request: OpenConsumer) -> int:
+        initial = start_of(request, self.log.managed.record.created_ms)
+        if request.start is None and not request.read_compacted:
+            return await kept_from(self.log, initial, request.start_time_ms)
+        log = CompactedLog(self.log) if request.read_compacted else self.log
+        _, floor = await log.locate(
+            request.start, initial, request.start_time_ms, inclusive=request.start_inclusive
+        )
+        return floor
 
     def _refuse_if_deleted(self, request: OpenConsumer) -> None:
         """Raise an error if the consumer expects a subscription that has been deleted.

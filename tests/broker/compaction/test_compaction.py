@@ -7,11 +7,23 @@ import random
 
 import pytest
 
+from broker import api
 from broker.api import SYSTEM, OpenConsumer, SubscriptionKind
+from broker.compaction import compactor
 from ledger.compacted_store import CompactedStore
 from magnetar import ConsumerType, InitialPosition
-from magnetar.errors import ConsumerBusy, InvalidArgument, NotEnoughBookies, NotSupported
+from magnetar.errors import (
+    ConsumerBusy,
+    InvalidArgument,
+    LedgerNotFound,
+    MagnetarError,
+    NotEnoughBookies,
+    NotSupported,
+)
+from metadata.compaction import NOT_COMPACTED
 from metadata.ledgers import LedgerRepository
+from metadata.levels import LEVEL
+from metadata.topics import TopicRepository
 from tests.broker.compaction.compacted import (
     compact,
     compacted,
@@ -232,6 +244,7 @@ async def test_a_failure_is_shown_and_the_next_owner_finishes_the_work(cluster, 
     monkeypatch.setattr(CompactedStore, "begin", refused)
     await cluster.topics.compact(TOPIC)
     await eventually(has_failed)
+    assert "compaction_failing" in [one.code for one in await cluster.client.admin.diagnose(TOPIC)]
     monkeypatch.setattr(CompactedStore, "begin", endless)
     await cluster.maintain()
     await eventually(has_begun)
@@ -240,6 +253,76 @@ async def test_a_failure_is_shown_and_the_next_owner_finishes_the_work(cluster, 
 
     assert (await compacted(cluster)).messages == 1
     assert not await stray_ledgers(cluster)
+
+
+async def test_a_lost_run_is_reported_and_does_not_stop_ordinary_consumers(cluster, monkeypatch):
+    await publish(cluster, "a=1")
+    await compact(cluster, trim=True)
+    await cluster.topics.unload(TOPIC)
+    await publish(cluster, "b=1")
+
+    async def lost(_store, ledger_id, _block):
+        raise LedgerNotFound(f"ledger {ledger_id} does not exist")
+
+    monkeypatch.setattr(CompactedStore, "read", lost)
+
+    with pytest.raises(MagnetarError, match=r"compacted messages of .* are lost"):
+        await owned(cluster).open_consumer(
+            OpenConsumer(
+                TOPIC,
+                "",
+                initial_position=api.InitialPosition.EARLIEST,
+                durable=False,
+                read_compacted=True,
+            ),
+            print,
+            print,
+        )
+    consumer = await cluster.client.subscribe(TOPIC, "s", initial_position=InitialPosition.Earliest)
+    assert shown(await consumed(consumer, 1)) == "b=1"
+    await cluster.topics.truncate(TOPIC)
+    assert await read_all(cluster) == []
+
+
+async def test_an_operator_rewinds_an_unused_subscription_to_the_compacted_messages(cluster):
+    await cluster.create(0, "s")
+    await publish(cluster, "a=1 b=1 a=2")
+    await cluster.client.admin.subscriptions.clear_backlog(TOPIC, "s")
+    await compact(cluster, trim=True)
+
+    await cluster.client.admin.subscriptions.seek(TOPIC, "s", InitialPosition.Earliest)
+
+    consumer = await cluster.client.subscribe(TOPIC, "s", read_compacted=True)
+    assert shown(await consumed(consumer, 2)) == "b=1 a=2"
+
+
+async def test_nothing_is_compacted_while_an_older_broker_may_take_the_topic(cluster, monkeypatch):
+    await publish(cluster, "a=1 a=2")
+    await set_policies(cluster, compaction_threshold_bytes=1)
+    monkeypatch.setattr(compactor, "COMPACTION", LEVEL + 1)
+
+    with pytest.raises(NotSupported, match="during an upgrade"):
+        await cluster.topics.compact(TOPIC)
+    await cluster.maintain()
+
+    assert owned(cluster).log.managed.record.compaction == NOT_COMPACTED
+    assert shown(await read_all(cluster)) == "a=1 a=2"
+
+
+async def test_the_policy_reaches_a_topic_that_is_not_loaded(cluster):
+    await publish(cluster, "a=1 a=2")
+    await cluster.topics.unload(TOPIC)
+    await cluster.client.admin.policies.set({"compaction_threshold_bytes": 1}, topic=TOPIC)
+    topics = TopicRepository(cluster.machine.store.open_session())
+
+    async def is_compacted():
+        for node in cluster.nodes:
+            await node.broker.topic_scanner.scan()
+            for loaded in node.broker.registry.all():
+                await loaded.maintain()
+        return (await topics.peek(TOPIC)).compaction.run is not None
+
+    await eventually(is_compacted)
 
 
 async def test_truncating_and_deleting_remove_the_compacted_messages(cluster):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import random
+
 import pytest
 from pulsar import CompressionType, MessageId
 
@@ -101,3 +103,15 @@ def test_a_topic_without_values_has_no_message_available(client, sdk, topic):
     client.create_producer(topic).send(b"", partition_key="a")
     compact(sdk, topic)
     assert is_empty()
+
+
+def test_a_chunked_value_survives_and_its_tombstone_deletes_it(client, sdk, topic):
+    sdk.admin.topics.create(topic)
+    large = random.Random(1).randbytes(6 << 20)
+    producer = client.create_producer(topic, chunking_enabled=True)
+    for key, value in (("a", large), ("a", b""), ("b", b"1"), ("b", large)):
+        producer.send(value, partition_key=key)
+
+    compact(sdk, topic)
+
+    assert dict(sdk.create_table_view(topic)) == {"b": large}
