@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from broker.catalog.topic_catalog import TopicCatalog
+from broker.compaction.adoption import first_of_block, run_in
 from ledger.driver import LedgerStore, ReadHandle
 from ledger.quorum import Quorums
 from magnetar.admin.values import UnclaimedLedger
@@ -24,12 +25,14 @@ from magnetar.errors import (
 )
 from magnetar.ids import EntryId, LedgerId
 from magnetar.topic import TopicName
+from metadata.compaction import CompactedRun, Compaction
 from metadata.store import MetadataStore
 from metadata.topics import LedgerInfo, TopicRepository
 from metadata.unclaimed_ledgers import UnclaimedLedgers
 from tenants.resolver import PolicyResolver
 
 MESSAGES = "messages"
+COMPACTED = "compacted messages"
 OTHER = "topic state, not messages"
 
 
@@ -91,14 +94,25 @@ class UnclaimedAdministration:
         policies = await self._resolver.resolve(name)
         quorums = Quorums(policies.ensemble_size, policies.write_quorum, policies.ack_quorum)
         infos: list[LedgerInfo] = []
+        runs: list[CompactedRun] = []
         end = -1
         for ledger_id in ledger_ids:
-            info, end = await _measured(await self._ledgers.adopt(ledger_id, quorums), end)
-            infos.append(info)
-        await self._create_topic(name, infos, end)
-        return end - infos[0].first_ordinal
+            found = await self._ledgers.adopt(ledger_id, quorums)
+            if (compacted := await run_in(found)) is not None:
+                runs.append(compacted)
+            else:
+                info, end = await _measured(found, end)
+                infos.append(info)
+        if not runs:
+            await self._create_topic(name, infos, end, None)
+            return end - infos[0].first_ordinal
+        run = _only_run(runs, infos, end)
+        await self._create_topic(name, infos, max(end, run.horizon), run)
+        return run.messages + max(end - run.horizon, 0)
 
-    async def _create_topic(self, name: TopicName, infos: Sequence[LedgerInfo], end: int) -> None:
+    async def _create_topic(
+        self, name: TopicName, infos: Sequence[LedgerInfo], end: int, run: CompactedRun | None
+    ) -> None:
         """Create the topic with these ledgers.
 
         The ledgers are first removed from the unclaimed list, so that no concurrent call can use
@@ -107,9 +121,9 @@ class UnclaimedAdministration:
         taken: list[LedgerId] = []
         may_have_them = False
         try:
-            for info in infos:
-                await self._unclaimed.drop(info.ledger_id)
-                taken.append(info.ledger_id)
+            for ledger_id in (*(info.ledger_id for info in infos), *Compaction(run).ledgers):
+                await self._unclaimed.drop(ledger_id)
+                taken.append(ledger_id)
             await self._catalog.create_topic(name)
             record, version = await self._topics.get(name.full)
             may_have_them = True
@@ -117,7 +131,10 @@ class UnclaimedAdministration:
                 replace(
                     record,
                     ledgers=tuple(infos),
-                    last_ledger_id=infos[-1].ledger_id,
+                    last_ledger_id=LedgerId(run.last_entry[0])
+                    if run and not infos
+                    else infos[-1].ledger_id,
+                    compaction=Compaction(run),
                     next_ordinal=end,
                 ),
                 version,
@@ -146,11 +163,31 @@ class UnclaimedAdministration:
         return sorted({LedgerId(number) for number in wanted})
 
 
+def _only_run(runs: Sequence[CompactedRun], infos: Sequence[LedgerInfo], end: int) -> CompactedRun:
+    """Return the one run. Raises InvalidArgument unless the other ledgers continue it."""
+    run = runs[0]
+    if len(runs) > 1:
+        raise InvalidArgument(
+            f"cannot adopt the ledgers: both {run.ledger_id} and {runs[1].ledger_id} hold compacted"
+            " messages; adopt them into separate topics"
+        )
+    continues = any(info.ledger_id >= run.last_entry[0] for info in infos)
+    if infos and not (continues and infos[0].first_ordinal <= run.horizon <= end):
+        raise InvalidArgument(
+            f"the ledgers are not consecutive: the compacted messages of ledger {run.ledger_id} end"
+            f" before message {run.horizon}, and the others are messages {infos[0].first_ordinal}"
+            f" to {end - 1}; adopt the ledgers into separate topics"
+        )
+    return run
+
+
 def _described(ledger_id: LedgerId, entries: int, first: bytes | None) -> UnclaimedLedger:
     if first is None:
         return UnclaimedLedger(
             ledger_id, entries, "unknown: the bookies with its first entry are down"
         )
+    if (kept := first_of_block(first)) is not None:
+        return UnclaimedLedger(ledger_id, entries, COMPACTED, "", kept.append_time_ms)
     try:
         prefix, batch = parse_prefix(first)
         producer = parse_header(batch).producer_name

@@ -5,5 +5,6 @@
 - `compactor`: decides when to compact one topic, and resumes or retries the work.
 - `rewrite`: reads the log and the old run, and writes the new run.
 - `survivors`: decides which messages are kept, without I/O.
+- `adoption`: finds a run again after the metadata was restored from a backup.
 - `key_table`: finds the latest ordinal of each key, in bounded memory.
 """

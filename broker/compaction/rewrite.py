@@ -14,8 +14,8 @@ from broker.log.stored_entry import StoredEntry
 from broker.log.topic_log import TopicLog
 from broker.settings import BrokerLimits
 from ledger.position import Position
-from ledger.run_writer import SequentialWriter
 from magnetar.errors import ConnectionFailed
+from magnetar.ids import LedgerId
 from magnetar.runtime.clock import Clock, yield_to_loop
 from metadata.compaction import CompactedRun, Compaction
 
@@ -25,47 +25,33 @@ TURN_MESSAGES: Final = 1_000
 """After this many messages, compaction yields to the event loop. An entry counts as 20 more."""
 
 
-class _RunBuilder:
-    """Packs entries into blocks, and collects the figures of the run."""
+class RunFigures:
+    """Collects the description of a run from its entries, in their order."""
 
-    def __init__(self, writer: SequentialWriter, start: int, block_bytes: int) -> None:
-        self._writer = writer
-        self._start = self._end = start
-        self._block_bytes = block_bytes
-        self._block = bytearray(BLOCK_VERSION)
+    def __init__(self, start: int) -> None:
+        self._start = self.end = start
         self._messages = 0
         self._last_entry: tuple[int, ...] = ()
         self._last_value: tuple[int, ...] = ()
 
-    async def add(self, entry: CompactedEntry) -> None:
-        entry.since, self._end = self._end, entry.end_ordinal
+    def add(self, entry: CompactedEntry) -> None:
+        self.end = entry.end_ordinal
         self._last_entry = (entry.ledger_id, entry.entry_id)
         if values := entry.kept & ~entry.tombstones:
             self._messages += values.bit_count()
             self._last_value = (*self._last_entry, values.bit_length() - 1)
-        self._block += entry.encode()
-        if len(self._block) >= self._block_bytes:
-            await self._flush()
 
-    async def _flush(self) -> None:
-        block, self._block = self._block, bytearray(BLOCK_VERSION)
-        if block != BLOCK_VERSION:
-            await self._writer.write(bytes(block))
-
-    async def finish(self, now_ms: int) -> CompactedRun:
-        await self._flush()
-        writer = self._writer
-        await writer.close()
+    def run(self, ledger_id: LedgerId, blocks: int, size_bytes: int, time_ms: int) -> CompactedRun:
         return CompactedRun(
-            writer.ledger_id,
-            writer.entries,
-            writer.size_bytes,
+            ledger_id,
+            blocks,
+            size_bytes,
             self._messages,
             self._start,
-            self._end,
+            self.end,
             self._last_entry,
             self._last_value,
-            now_ms,
+            time_ms,
         )
 
 
@@ -128,13 +114,23 @@ class Rewrite:
         store = self._log.compacted_blocks.store
         writer = await store.begin()
         try:
-            builder = _RunBuilder(writer, start, self._limits.compaction_block_bytes)
+            figures, block = RunFigures(start), bytearray()
             async for entry in entries:
-                await builder.add(entry)
-            run = await builder.finish(self._clock.wall_ms())
+                entry.since = figures.end
+                figures.add(entry)
+                block += entry.encode()
+                if len(block) >= self._limits.compaction_block_bytes:
+                    await writer.write(BLOCK_VERSION + block)
+                    block.clear()
+            if block:
+                await writer.write(BLOCK_VERSION + block)
+            await writer.close()
         except BaseException:
             writer.abandon("the compaction was interrupted")
             raise
+        run = figures.run(
+            writer.ledger_id, writer.entries, writer.size_bytes, self._clock.wall_ms()
+        )
         await store.change(lambda now: _reached(Compaction(run, now.target), run.horizon))
 
     async def _run_entries(self, run: CompactedRun | None) -> AsyncGenerator[CompactedEntry, None]:

@@ -126,6 +126,8 @@ class TopicState:
                 )
                 self._since_entries += 1
                 self._since_bytes += len(entry.body)
+        if (run := self._log.compacted_run) is not None:
+            self._log.resume(run.horizon, 0)  # an adopted run may have no log and no checkpoint
         self._log.restore_ledger_sizes()
 
     def _skip_lost_end(self, hole: Hole) -> None:

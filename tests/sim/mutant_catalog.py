@@ -1062,8 +1062,8 @@ CATALOG: tuple[Mutant, ...] = (
         "C1: a run counts before its entries are stored",
         (
             "broker/compaction/rewrite.py",
-            "        await writer.close()\n",
-            '        writer.abandon("")\n',
+            "            await writer.close()\n",
+            '            writer.abandon("")\n',
         ),
         workload="compaction",
     ),

@@ -154,7 +154,8 @@ class UnclaimedLedger:
     Attributes:
         ledger_id: The ledger's id.
         entries: The number of entries, according to the bookies that are up.
-        holds: What the ledger contains: `"messages"`, or a description if it is something else.
+        holds: What the ledger contains: `"messages"`, `"compacted messages"`, or a description if
+            it is something else.
         producer: The producer of the first message. Empty if it is unknown.
         first_time_ms: The time when the first message was stored, in milliseconds since the epoch.
             0 if it is unknown.

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from broker.administration.unclaimed import MESSAGES
+from broker.administration.unclaimed import COMPACTED, MESSAGES
 from magnetar import Client
 from magnetar.admin.values import UnclaimedLedger
 from magnetar.errors import InvalidArgument, ResourceExists, ResourceNotFound
@@ -26,12 +26,12 @@ async def publish(client: Client, topic: str, count: int) -> list[bytes]:
     return sent
 
 
-async def with_messages(client: Client, count: int) -> list[UnclaimedLedger]:
+async def with_messages(client: Client, count: int, holds: str = MESSAGES) -> list[UnclaimedLedger]:
     """Once bookies have found so many ledgers with messages."""
     async with asyncio.timeout(LIMIT_S):
         while True:
             found = await client.admin.ledgers.unclaimed()
-            wanted = [one for one in found if one.holds == MESSAGES]
+            wanted = [one for one in found if one.holds == holds]
             if len(wanted) == count:
                 return wanted
             await asyncio.sleep(0.1)
@@ -77,3 +77,31 @@ async def test_topics_newer_than_a_backup_are_adopted_or_dropped(tmp_path: Path)
         assert await read_log(cluster.service_url, "salaries") == salaries
         assert await read_log(cluster.service_url, "news") == news
         assert await read_log(cluster.service_url, "old") == old
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("with_log", [False, True])
+async def test_compacted_messages_are_adopted(tmp_path: Path, with_log: bool) -> None:
+    async with EmbeddedCluster(tmp_path) as cluster:
+        assert cluster.metadata is not None
+        backup = await copy_of(cluster.metadata.open_session())
+        async with Client(cluster.service_url) as client, client.create_producer("t") as producer:
+            for key, value in ("a1", "b1", "a2"):
+                await producer.send(value.encode(), partition_key=key)
+            await client.admin.topics.compact("t")
+            async with asyncio.timeout(LIMIT_S):
+                while (await client.admin.topics.stats("t")).compaction.status != "SUCCESS":
+                    await asyncio.sleep(0.01)
+            await producer.send(b"2", partition_key="b")
+
+        await restore(cluster, backup)
+
+        async with Client(cluster.service_url) as client:
+            found = await with_messages(client, 1, COMPACTED)
+            found += await with_messages(client, 1) if with_log else []
+            adopted = await client.admin.ledgers.adopt([one.ledger_id for one in found], "t")
+            await (await client.create_producer("t")).send(b"1", partition_key="c")
+            view = await client.create_table_view("t")
+
+            assert adopted == 2 + with_log
+            assert dict(view) == {"a": b"2", "b": b"2" if with_log else b"1", "c": b"1"}
