@@ -45,6 +45,7 @@ Subpackages (each may import only the ones below it):
 - `dispatch`: delivers messages to consumers.
 - `log`: writes and reads a topic's messages in ledgers.
 - `state`: stores a topic's cursors and deduplication state.
+- `schemas`: the schema registry.
 - `access`: authentication and authorization.
 - `peers`: connects to other clusters, and shares settings with them.
 - `rates`: rate limits.

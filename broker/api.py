@@ -18,6 +18,7 @@ from magnetar.errors import (
 )
 from magnetar.identity import Credentials
 from magnetar.runtime.network import Address
+from magnetar.schema_info import SchemaInfo
 from metadata.layouts import Layout
 
 REDRIVE_TIMEOUT_S = 30.0
@@ -419,6 +420,8 @@ class OpenConsumer:
     """The layout epoch that a reconnecting reader of a whole topic has been reading."""
     entry_formats: int = 0
     """The `Formats` bits of the batches that the client can read. The broker converts others."""
+    schema: SchemaInfo | None = None
+    """If set, a new consumer is refused unless this schema can read the topic's messages."""
     whole_entries: bool = False
     """If true, an entry is not split to fit permits or limits, and only compaction cuts it."""
     priority_level: int = 0

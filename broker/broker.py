@@ -13,10 +13,11 @@ from dataclasses import replace
 from typing import TypeVar
 
 from broker.access.reauthorization import Ending
-from broker.access.rules import CONSUME, LOOKUP, PRODUCE, REPLICATE, WATCH, Resource
+from broker.access.rules import CONSUME, GET_SCHEMA, LOOKUP, PRODUCE, REPLICATE, WATCH, Resource
 from broker.api import (
     SHARED_ACCESS,
     Access,
+    Joining,
     LookupResult,
     NotPermitted,
     OnDeliveries,
@@ -54,6 +55,7 @@ from magnetar.errors import (
     Unauthorized,
 )
 from magnetar.runtime.network import Address
+from magnetar.schema_info import SchemaInfo, SchemaVersion
 from magnetar.topic import TopicName
 from magnetar.wire.broker_pb2 import OpenReplication
 from metadata.store import Cancel, SessionState
@@ -91,6 +93,7 @@ class Broker:
         """
         self.directory = parts.directory
         self.catalog = parts.catalog
+        self.schemas = parts.schemas
         self.registry = parts.registry
         self.lifecycle = parts.topic_lifecycle
         self.topic_subscriptions = parts.topic_subscriptions
@@ -205,20 +208,53 @@ class Broker:
         reply: OnReceipts,
         ended: OnEnded,
         access: Access = SHARED_ACCESS,
+        schema: SchemaInfo | None = None,
     ) -> ProducerSession:
-        """Open a producer. `Publishing.open_producer` describes the arguments and errors."""
+        """Open a producer. `Publishing.open_producer` describes the arguments and errors.
+
+        `schema` is registered, and its number is the session's `schema_version`. Raises
+        IncompatibleSchema if the topic refuses the schema, or requires one.
+        """
         name = await self._authorize(principal, PRODUCE, topic)
+        known = None
+        if schema is not None and self.schemas.is_on:
+            known = await self.schemas.check(name, schema, automatic=True)
         opened = await self._locator.open(name)
         # Without access control, only its name identifies a broker's forwarding producer.
         forwards = is_forwarding(producer_name) and (principal.is_broker or not self.access.on)
         if opened.standby and not forwards:  # dead letters stay at their site
             raise NotOwner(f"{name.full}: {opened.standby}")
+        if schema is None and not forwards:
+            await self.schemas.check_no_schema(name, opened.policies)
         session = await opened.publishing.open_producer(
             producer_name, producer_epoch, reply, ended, access
         )
         session.host, session.protocol = principal.host, principal.protocol
+        if schema is not None and self.schemas.is_on:
+            try:  # only now, so that a refused producer adds no version
+                known = known or await self.schemas.register(name, schema, principal)
+            except BaseException:
+                session.close(permanently=not producer_epoch)
+                raise
+            session.schema_version = known.version
         self._reauthorizer.add(principal, PRODUCE, Resource.of(name), session)
         return session
+
+    async def register_schema(
+        self, principal: Principal, topic: str, schema: SchemaInfo | None
+    ) -> int | None:
+        """Return the version of a further schema of a producer. Raises IncompatibleSchema."""
+        name = await self._authorize(principal, PRODUCE, topic)
+        if schema is None:
+            await self.schemas.check_no_schema(name, await self.resolver.resolve(name))
+            return None
+        return (await self.schemas.register(name, schema, principal)).version
+
+    async def get_schema(
+        self, principal: Principal, topic: str, version: int | None = None
+    ) -> SchemaVersion:
+        """Return a version of a topic's schema, by default the latest. Raises ResourceNotFound."""
+        return await self.schemas.get(await self._authorize(principal, GET_SCHEMA, topic), version)
 
     async def open_consumer(
         self,
@@ -352,6 +388,8 @@ class Broker:
         """
         name = await self._authorize(principal, CONSUME, request.topic, request.subscription)
         check_consumer_name(request.consumer_name)
+        if request.schema is not None and request.joining is Joining.NEW:
+            await self.schemas.check_reader(name, request.schema)
         if request.dead_letter_topic:
             await self._authorize(
                 principal, PRODUCE, dead_letter_name(request.dead_letter_topic).full

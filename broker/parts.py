@@ -45,6 +45,7 @@ from broker.publishing.publishing import TopicCounters
 from broker.redrives import Redrives
 from broker.replication.replica import Site
 from broker.schedule.memory import ScheduleMemory
+from broker.schemas.registry import SchemaRegistry
 from broker.topic.context import TopicContext
 from broker.topic.factory import TopicFactory
 from broker.topic.topic import Topic
@@ -95,6 +96,7 @@ class BrokerParts:
         )
         self.directory = self.membership.brokers.directory()
         self.level = SteadyLevel(clock)
+        self.schemas = SchemaRegistry(store, context.resolver, clock, self._common_level)
 
     def _build_topic_factory(self, context: BrokerContext) -> None:
         clock, settings, limits = context.clock, context.settings, context.settings.limits
@@ -111,6 +113,7 @@ class BrokerParts:
             settings.queues,
             partial(_permit_dead_letters, context.access),
             self.catalog.is_resized,
+            self.schemas.version_of_copy,
         )
         self.site = Site(
             context.peers,
@@ -121,6 +124,7 @@ class BrokerParts:
             self.catalog.existing,
             DeletionMarks(context.store).get,
             self.epoch_progress.until_reached,
+            self.schemas,
             context.dialer,
         )
         shared = TopicContext(

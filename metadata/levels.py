@@ -59,6 +59,8 @@ EXTENDED_ENTRIES: Final = 11
 """The format version from which topics store batches of version 2, including Pulsar's."""
 COMPACTION: Final = 11
 """The format version that adds the compacted runs of topics."""
+SCHEMAS: Final = 11
+"""The format version from which topics have schema histories."""
 LEVEL: Final = EXTENDED_ENTRIES
 """The newest format version that this release can read."""
 

@@ -13,6 +13,7 @@
     /partitioned/TENANT/NAMESPACE/BB/TOPIC      the index of partitioned topics
     /subscriptions/TENANT/NAMESPACE/BB/TOPIC-MS/KEY  a subscription of all partitions of the
                                                 topic that was created at that time
+    /schemas/TENANT/NAMESPACE/BB/SUBJECT        the schema history of a topic, as TOPIC-value
     /patterns/TENANT/NAMESPACE/KEY              when a pattern subscription began
     /operations/KEY                             an unfinished operation on all partitions
     /pages/TENANT/NAMESPACE/BB/TOPIC/PAGE       oldest ledgers of a topic that has very many
@@ -167,6 +168,16 @@ def subscriptions_of(name: str, created_ms: int) -> str:
 def pattern_subscriptions_of(tenant_name: str, namespace_name: str) -> str:
     """Return the folder of a namespace's pattern subscriptions."""
     return f"/patterns/{encode_name(tenant_name)}/{encode_name(namespace_name)}"
+
+
+def subjects_of(tenant_name: str, namespace_name: str) -> str:
+    """Return the folder of a namespace's schema histories, which has a subfolder per bucket."""
+    return f"/schemas/{encode_name(tenant_name)}/{encode_name(namespace_name)}"
+
+
+def subject(tenant_name: str, namespace_name: str, name: str) -> str:
+    bucket = zlib.crc32(name.encode()) & 0xFF
+    return f"{subjects_of(tenant_name, namespace_name)}/{bucket:02x}/{encode_name(name)}"
 
 
 def operation(key: str) -> str:

@@ -25,6 +25,7 @@ from magnetar.topic import TopicName, check_name
 from metadata.deletion_marks import DeletionMarks
 from metadata.partitioned_topics import PartitionedTopicRecord, PartitionedTopicRepository
 from metadata.peers import PeerRepository
+from metadata.schemas import SchemaRepository
 from metadata.store import MetadataStore
 from metadata.subscriptions import PatternSubscriptions
 from metadata.tenants import (
@@ -278,7 +279,7 @@ class TenantAdministration:
         await self._delete_orphans(tenant, name)
 
     async def _delete_orphans(self, tenant: str, name: str) -> None:
-        """Delete the pattern subscriptions and topic policies that a deleted namespace left behind.
+        """Delete the pattern subscriptions, schemas and topic policies of a deleted namespace.
 
         The cleanup stops early if the namespace is recreated.
         """
@@ -286,6 +287,14 @@ class TenantAdministration:
             await self._namespaces.get(tenant, name)
             return
         await self._patterns.delete_all(tenant, name)
+
+        async def is_gone() -> bool:
+            with contextlib.suppress(NotFound):
+                await self._namespaces.get(tenant, name)
+                return False
+            return True
+
+        await SchemaRepository(self._store).delete_all(tenant, name, is_gone)
         for topic in await self._policies.topics(tenant, name):
             _, version = await self._topic_record(topic)
             with contextlib.suppress(NotFound):

@@ -73,6 +73,34 @@ class ReplicationStart(StrEnum):
     LATEST = "latest"
 
 
+class SchemaCompatibility(StrEnum):
+    """The changes of a topic's schema that are allowed. The names are those of Pulsar."""
+
+    FULL = "full"
+    BACKWARD = "backward"
+    FORWARD = "forward"
+    FULL_TRANSITIVE = "full_transitive"
+    BACKWARD_TRANSITIVE = "backward_transitive"
+    FORWARD_TRANSITIVE = "forward_transitive"
+    ALWAYS_COMPATIBLE = "always_compatible"
+    ALWAYS_INCOMPATIBLE = "always_incompatible"
+
+    @property
+    def is_backward(self) -> bool:
+        """Whether a new schema must read the messages of an earlier one."""
+        return self.startswith(("full", "backward"))
+
+    @property
+    def is_forward(self) -> bool:
+        """Whether an earlier schema must read the messages of a new one."""
+        return self.startswith(("full", "forward"))
+
+    @property
+    def is_transitive(self) -> bool:
+        """Whether that holds for all earlier versions, and not only for the latest."""
+        return self.endswith("transitive")
+
+
 @dataclass(frozen=True, slots=True)
 class Setting:
     """The definition of one policy.
@@ -358,6 +386,17 @@ class TopicPolicies:
     )
     deduplication: bool = _setting(
         True, "Whether a batch that is sent again is recognised and stored only once."
+    )
+    schema_compatibility: SchemaCompatibility = _setting(  # noqa: RUF009
+        SchemaCompatibility.FULL,
+        "Whether a new schema must read the messages of the latest one (backward), be readable by"
+        " it (forward), or both (full); transitive means all earlier versions.",
+    )
+    schema_auto_update: bool = _setting(
+        True, "Whether producers may add schema versions, or only administrators."
+    )
+    schema_validation_enforced: bool = _setting(
+        False, "Whether a topic that has a schema refuses producers without one."
     )
     publish_rate_messages: int = _limit(
         "Messages per second that a topic or partition accepts from all its producers"

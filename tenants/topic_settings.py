@@ -1,4 +1,4 @@
-"""Deletes a topic's policies and grants, which are stored outside the topic's record."""
+"""Deletes a topic's policies, grants and schemas, which are stored outside the topic's record."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from contextlib import suppress
 
 from magnetar.errors import NotFound
 from magnetar.topic import TopicName
+from metadata.schemas import SchemaRepository
 from metadata.store import MetadataStore
 from metadata.tenants import NamespaceRepository, PolicyRepository
 from tenants.administration import change_in_order, retry_on_conflict
@@ -16,7 +17,7 @@ from tenants.shared_settings import without_grants_of
 async def delete_topic_settings(
     store: MetadataStore, topic: TopicName, still_deleting: Callable[[], Awaitable[bool]]
 ) -> None:
-    """Delete the policies and grants of a topic that is being deleted.
+    """Delete the policies, grants and schemas of a topic that is being deleted.
 
     Call this function before deleting the topic's record. If the broker crashes between the two
     steps, the topic's record remains, so the whole deletion is repeated later. `still_deleting` is
@@ -36,6 +37,7 @@ async def delete_topic_settings(
         if changed.grants != record.grants and await still_deleting():
             await namespaces.update(changed, version)
 
+    await SchemaRepository(store).delete(topic, still_deleting)
     with suppress(NotFound):
         await retry_on_conflict(delete_policies, f"the policies of {topic.full}")
     with suppress(NotFound):

@@ -29,6 +29,7 @@ LOOKUP: Final = "topics.lookup"
 WATCH: Final = "topics.watch"
 SEARCH: Final = "messages.search"
 STATS: Final = "topics.stats"
+GET_SCHEMA: Final = "schemas.get"
 REPLICATE: Final = "topics.replicate"
 SET_RATES: Final = "policies.set_rates"
 RATE_POLICIES: Final = frozenset(
@@ -134,6 +135,10 @@ RULES: Final[Mapping[str, Need]] = {
     "messages.trace": Need.CONSUME,
     "messages.first_ids": Need.USE,
     "messages.last_ids": Need.USE,
+    GET_SCHEMA: Need.USE,
+    "schemas.check": Need.USE,
+    "schemas.upload": Need.TENANT,
+    "schemas.delete": Need.TENANT,
     "schedule.list": Need.CONSUME,
     "schedule.count": Need.USE,
     "schedule.cancel": Need.PRODUCE,

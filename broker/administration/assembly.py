@@ -118,6 +118,7 @@ def administration_of(
         RoutedTrace(routing, catalog, search, clock),
         cluster,
         Diagnosis(broker, routing, topics.topics, cluster),
+        broker.schemas,
         clock,
     )
     return AssembledAdministration(Administration(broker, api), resume_deletion)

@@ -13,6 +13,7 @@ from broker.administration.places import id_of, position_of
 from broker.administration.stats import space_value, topic_stats
 from broker.administration.stored_messages import message_at
 from broker.broker import Broker
+from broker.schemas.decoding import PayloadDecoder
 from broker.topic.space_report import space_report
 from magnetar.admin.topic_values import (
     SpaceReport,
@@ -106,7 +107,8 @@ class LocalMessages:
 
     async def get(self, topic: str, message_id: MessageId) -> StoredMessage:
         position = position_of(message_id, TopicName.parse(topic))
-        return await message_at(await self._broker.existing_topic(topic), position)
+        message = await message_at(await self._broker.existing_topic(topic), position)
+        return await PayloadDecoder(self._broker.schemas, TopicName.parse(topic)).with_json(message)
 
     async def first_ids(self, topic: str, from_ms: int) -> tuple[MessageId, ...]:
         log = (await self._broker.existing_topic(topic)).log

@@ -24,6 +24,7 @@ from broker.monitoring.history import BrokerSample
 from broker.monitoring.inventory import InventoryTopic
 from broker.monitoring.usage import base_name, usage_of_listed, usage_of_loaded
 from broker.ownership.topic_registry import LoadFailure
+from broker.schemas.decoding import PayloadDecoder
 from broker.topic.topic import Topic
 from magnetar.admin.inspection_values import MessageTrace
 from magnetar.admin.topic_values import Blocked, TopicStats
@@ -31,6 +32,7 @@ from magnetar.admin.values import Refusal
 from magnetar.message_id import MessageId
 from magnetar.runtime.clock import Clock, yield_to_loop
 from magnetar.scheduled_id import ScheduledId
+from magnetar.topic import TopicName
 from metadata.store import MetadataStore
 
 TOPICS_PER_TURN: Final = 250
@@ -62,12 +64,18 @@ class LocalInspection:
         self, topic: str, query: SearchQuery, position: SearchPosition, max_messages: int
     ) -> PartitionMatches:
         found = await self._broker.existing_topic(topic)
-        scan = PartitionScan(found, query, self._clock, self._pace)
+        scan = PartitionScan(found, query, self._clock, self._pace, self._decoder(topic))
         wanted = min(max_messages, PAGE_ITEMS_MAX)
         return await (scan.run(position, wanted) if wanted else scan.count())
 
     async def trace(self, topic: str, message_id: MessageId | ScheduledId) -> MessageTrace:
-        return await self._trace.of(await self._broker.existing_topic(topic), message_id)
+        found = await self._trace.of(await self._broker.existing_topic(topic), message_id)
+        if found.message is None:
+            return found
+        return replace(found, message=await self._decoder(topic).with_json(found.message))
+
+    def _decoder(self, topic: str) -> PayloadDecoder:
+        return PayloadDecoder(self._broker.schemas, TopicName.parse(topic))
 
     async def history(self, since_ms: int) -> list[BrokerSample]:
         return self._broker.history.since(since_ms)

@@ -12,6 +12,7 @@ from broker.administration.stats import stats_of
 from broker.administration.stored_messages import check_ledger_of, peek
 from broker.api import OpenConsumer
 from broker.broker import Broker
+from broker.schemas.decoding import PayloadDecoder
 from broker.state.subscription_name import group_of
 from broker.subscriptions.backlog import clear_backlog, expire_messages, skip_messages
 from broker.subscriptions.subscription import Subscription
@@ -204,7 +205,9 @@ class LocalSubscriptions:
                 f" of its {len(selected)} members, such as {selected[0].member!r}"
             )
         start = position_of(max(after), TopicName.parse(topic)) if after else None
-        return await peek(selected[0], owner, max_messages, start)
+        found = await peek(selected[0], owner, max_messages, start)
+        decoder = PayloadDecoder(self._broker.schemas, TopicName.parse(topic))
+        return PeekedMessages([await decoder.with_json(one) for one in found], found.stopped_at)
 
     async def _select(self, topic: str, subscription: str, member: str) -> Selection:
         return select(await self._broker.existing_topic(topic), subscription, member)

@@ -26,6 +26,7 @@ from broker.api import Principal
 from broker.balance.balancer import Balancer
 from broker.broker import Broker
 from broker.peers.sharing import Sharing
+from broker.schemas.registry import SchemaRegistry
 from magnetar.errors import NotOwner
 from magnetar.runtime.clock import Clock
 from tenants.administration import TenantAdministration
@@ -63,6 +64,7 @@ class AdministrationApi:
     trace: RoutedTrace
     cluster: ClusterView
     diagnosis: Diagnosis
+    schemas: SchemaRegistry
     clock: Clock
 
     if not TYPE_CHECKING:  # mypy would accept any attribute name

@@ -65,7 +65,7 @@ def _decoded(
     append_time_ms: int = 0,
     redelivery_count: int = 0,
 ) -> StoredMessage:
-    payload, origin = view.payload(index), view.origin(index)
+    payload, origin, version = view.payload(index), view.origin(index), view.schema_version(index)
     return StoredMessage(
         message_id=message_id,
         data=payload[:max_data_bytes],
@@ -82,6 +82,7 @@ def _decoded(
         append_timestamp=append_time_ms,
         redelivery_count=redelivery_count,
         scheduled_id=None if place is None else ScheduledId(topic.partition, *place),
+        schema_version=None if version < 0 else version,
     )
 
 
@@ -176,7 +177,9 @@ def size_of(message: StoredMessage) -> int:
     """Estimate the size of a message in a response, counting its variable-length fields."""
     properties = sum(len(name) + len(text) for name, text in message.properties.items())
     keys = len(message.partition_key or "") + len(message.ordering_key or "")
-    return len(message.data) + properties + keys + len(message.tag or "")
+    return (
+        len(message.data) + properties + keys + len(message.tag or "") + len(message.decoded or "")
+    )
 
 
 def _wanted_of(

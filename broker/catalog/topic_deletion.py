@@ -4,7 +4,7 @@
    fails.
 2. Fence the topic's ledgers, so that a former owner can confirm no more writes.
 3. Delete every ledger that the record names.
-4. Delete the topic's policies and grants. A partition has none of its own.
+4. Delete the topic's policies, grants and schemas. A partition has none of its own.
 5. Delete the record. A later topic of the same name is a new topic.
 
 Each step is idempotent. Only the topic's owner runs them. To resume a deletion whose owner is gone,

@@ -8,6 +8,7 @@ from typing import Protocol
 
 from broker.log.stored_entry import StoredEntry
 from magnetar.entry import (
+    NO_SCHEMA_VERSION,
     Codec,
     Columns,
     EntryView,
@@ -28,6 +29,7 @@ _COPIED_COLUMNS = columns_except(
     Flag.EXPIRES,  # dropped, or a dead letter could expire before it is examined
     Flag.PROVENANCE,  # kept without the position in the schedule
     Flag.PROPERTIES,  # supplied by the labels
+    Flag.SCHEMA_VERSIONS,  # replaced by the target topic's number
     Flag.TRANSACTIONS,  # the copy is no part of the transaction
 )
 
@@ -49,6 +51,7 @@ class Copy:
     """The compression of the original batch."""
     group: int | None
     """The message's `EntryView.batch_group`."""
+    schema_version: int
 
     @property
     def size_bytes(self) -> int:
@@ -90,6 +93,7 @@ def copy_of(view: EntryView, entry: StoredEntry, index: int, labels: Labels) -> 
         Provenance(name, sequence_id, time_ms),
         view.header.codec,
         view.batch_group(index),
+        view.schema_version(index),
     )
 
 
@@ -107,7 +111,11 @@ def view_of(entry: StoredEntry) -> EntryView:
 
 
 def encode_copies(
-    producer_name: str, first_sequence_id: int, copies: Sequence[Copy], now_ms: int
+    producer_name: str,
+    first_sequence_id: int,
+    copies: Sequence[Copy],
+    now_ms: int,
+    schema_version: int,
 ) -> bytes:
     """Encode message copies as one batch.
 
@@ -122,6 +130,8 @@ def encode_copies(
         provenance=[encode_provenance(copy.origin) for copy in copies],
         properties=properties if any(properties) else None,
     )
+    if schema_version != NO_SCHEMA_VERSION:
+        columns.schema_versions = [schema_version] * len(copies)
     for number, column in enumerate(_COPIED_COLUMNS):
         values = [copy.values[number] for copy in copies]
         if values.count(column.default) < len(values):

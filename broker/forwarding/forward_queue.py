@@ -30,7 +30,7 @@ from broker.on_done import OnDone, done
 from broker.settings import QueueLimits
 from broker.state.cursor import Cursor
 from broker.state.state_records import ForwardPlanned
-from magnetar.entry import EntryView, indexes_of
+from magnetar.entry import NO_SCHEMA_VERSION, EntryView, indexes_of
 from magnetar.errors import (
     CorruptRecord,
     InvalidFrame,
@@ -109,6 +109,10 @@ async def _never_resized(_topic: TopicName) -> bool:
     return False
 
 
+async def _same_version(_source: TopicName, version: int, _target: TopicName) -> int:
+    return version
+
+
 @dataclass(frozen=True, slots=True)
 class ForwardContext:
     """The resources that all `ForwardQueue` objects of a broker share."""
@@ -122,6 +126,8 @@ class ForwardContext:
     permit: Callable[[tuple[str, ...], str], Awaitable[None]]
     """Checks that the given roles may publish to a topic, and raises Unauthorized otherwise."""
     is_resized: Callable[[TopicName], Awaitable[bool]] = _never_resized
+    version_of_copy: Callable[[TopicName, int, TopicName], Awaitable[int]] = _same_version
+    """Returns the target topic's number for a schema version of the source topic."""
 
 
 class ForwardQueue:
@@ -393,8 +399,15 @@ class ForwardQueue:
 
     async def _send(self, producer: ForwardProducer, batch: ForwardBatch) -> None:
         name = producer_name(self._host.topic_name, self._host.name)
+        epoch, version = self._host.epoch, batch.copies[0].schema_version
+        if version != NO_SCHEMA_VERSION:
+            source, target = TopicName.parse(self._host.topic_name), TopicName.parse(self.target)
+            version = await self._context.version_of_copy(source, version, target)
+            if epoch != self._host.epoch:  # a seek intervened, so the batch is collected again
+                self._waiting.put_back(batch.pieces)
+                return
         first = producer.last_sequence_id + 1
-        encoded = encode_copies(name, first, batch.copies, self._clock.wall_ms())
+        encoded = encode_copies(name, first, batch.copies, self._clock.wall_ms(), version)
         while len(encoded) > producer.max_batch_bytes:
             if len(batch.copies) == 1:
                 [piece] = batch.pieces
@@ -402,8 +415,7 @@ class ForwardQueue:
                 self._set_aside(piece, batch.copies[0].key, self._too_large(len(encoded), producer))
                 return
             self._waiting.put_back(batch.cut())
-            encoded = encode_copies(name, first, batch.copies, self._clock.wall_ms())
-        epoch = self._host.epoch
+            encoded = encode_copies(name, first, batch.copies, self._clock.wall_ms(), version)
         plan = ForwardPlanned(self._host.name, self.target, first, batch.parts)
         self._host.forward_plans[self.target] = plan
         if self._host.durable:

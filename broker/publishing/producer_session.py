@@ -78,6 +78,7 @@ class ProducerSession:
         "outdated",
         "producer_epoch",
         "protocol",
+        "schema_version",
         "source",
         "stops_at_refusal",
         "topic_created_ms",
@@ -125,6 +126,8 @@ class ProducerSession:
         self.stops_at_refusal = False
         """Whether a refused batch bars the session, because its client would send it again."""
         self.host = self.protocol = ""
+        self.schema_version: int | None = None
+        """The number of the schema with which the producer was opened."""
         self.topic_created_ms = 0
         self.layout: Layout | None = None
         """The layout by which the producer routes, or None if it chooses partitions itself."""

@@ -21,6 +21,7 @@ Modules, in reading order:
 - `holdings`: the summary in which a peer reports which messages it has
 - `sender`: sends frames over one link
 - `layout_order`: holds a link back at each resize, until the peer has followed it
+- `schema_versions`: gives replicated batches the schema versions of the receiving cluster.
 - `selection`: chooses the messages to send
 - `cursor_changes`: finds the acknowledgements to send
 - `receiver`: stores the messages that peers send

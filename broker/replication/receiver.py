@@ -20,6 +20,7 @@ from broker.publishing.delayed_intake import delivery_times
 from broker.replication.holdings import describe
 from broker.replication.link import Link
 from broker.replication.replica import Replica, until_first_ends
+from broker.replication.schema_versions import ReceivedSchemas
 from broker.replication.selection import cut
 from broker.replication.shared_subscriptions import SharedSubscriptions
 from broker.state.cursor import full_mask
@@ -164,9 +165,11 @@ class Receiver:
     async def _read(
         self, sender: str, inbound: _Inbound, link: Link, received: asyncio.Queue[_ReceivedFrame]
     ) -> None:
+        schemas = ReceivedSchemas(self._replica)
         while True:
             frame = replicate_request(await link.read())
             peer_of(self._replica.site.peers.record, sender)
+            await schemas.renumber(frame)
             await self._until(self._has_capacity)
             self._topic.refuse_if_closing()
             # A frame can be read after a policy change, before `follow` has ended the link.

@@ -19,6 +19,7 @@ from broker.peers.directory import PeerDirectory
 from broker.publishing.publish_gate import PublishGate
 from broker.replication.link import Dialer, NoDialer
 from broker.schedule.schedule import Schedule
+from broker.schemas.registry import SchemaRegistry
 from broker.settings import BrokerLimits
 from broker.state.origin_map import HERE, OriginLedger, Run
 from broker.state.replication_records import Progress, ReplicationRecord
@@ -50,6 +51,7 @@ class Site:
     topic_record: Callable[[TopicName], Awaitable[AnyTopicRecord]]
     deletion_mark: Callable[[str], Awaitable[DeletionMark]]
     until_reached: UntilReached
+    schemas: SchemaRegistry
     dialer: Dialer = field(default_factory=NoDialer)
     discarded: Counter[tuple[str, str]] = field(default_factory=Counter)
     """The number of messages discarded without being replicated, by namespace label and peer.

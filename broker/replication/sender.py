@@ -15,6 +15,7 @@ from broker.replication.layout_order import LayoutOrder
 from broker.replication.link import Link
 from broker.replication.replica import Replica, until_first_ends
 from broker.replication.routes import Route
+from broker.replication.schema_versions import SentSchemas
 from broker.replication.selection import Selection
 from broker.schedule.records import Cancelled, decode_schedule_record
 from broker.state.origin_map import HERE, OriginLedger
@@ -94,6 +95,7 @@ class Sender:
         self._limits = replica.limits
         self._clock = replica.clock
         self._selection = selection
+        self._schemas = SentSchemas(replica)
         self._work = asyncio.Event()
         self.wake = self._work.set
         self._reader = LogReader(
@@ -224,6 +226,7 @@ class Sender:
             self._add_changes(frame, pending)
         while self._claims and self._has_sent(self._claims[0].end):
             frame.complete_until_ms.update(self._claims.popleft().complete_until_ms)
+        await self._schemas.add_to(frame)
         data = frame.SerializeToString()
         pending.sent = self._selection.take_sent()
         pending.end, pending.size_bytes = self._sent, len(data) if frame.copies else 0

@@ -18,6 +18,7 @@ from magnetar.runtime.network import Buffer
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.frames import decode_batches
 from magnetar.wire.multiplex import Substream
+from magnetar.wire.schemas import schema_of
 from metadata.levels import entry_formats
 
 MAX_RECEIPTS_WAITING = 10_000
@@ -58,6 +59,7 @@ class ProducerStream:
                 self._reply,
                 self._end,
                 access_of(opening, self._waiting),
+                schema_of(opening.schema) if opening.HasField("schema") else None,
             )
             session.on_held_up = self._held_up
             session.on_pace = lambda: self._send_pace(session)
@@ -74,6 +76,7 @@ class ProducerStream:
                 first_partitions=session.source.partitions,
                 topic_created_ms=session.topic_created_ms,
                 entry_formats=entry_formats(self._broker.format_level()),
+                schema_version=session.schema_version,
             )
             self._send_pace(session, opened)
             session.on_outdated = self._outdated

@@ -33,6 +33,7 @@ from magnetar.errors import InvalidFrame, MagnetarError, NotSupported
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import to_error
 from magnetar.wire.frames import Delivered, encode_deliveries
+from magnetar.wire.schemas import schema_of
 from metadata.layouts import Layout
 
 MAX_INDEX_BITMAP_BYTES = 1 << 17
@@ -161,6 +162,7 @@ def open_consumer_of(request: pb.OpenConsumer) -> OpenConsumer:
         layout_epoch=request.layout_epoch,
         entry_formats=request.entry_formats,
         read_compacted=request.read_compacted,
+        schema=schema_of(request.schema) if request.HasField("schema") else None,
     )
 
 

@@ -66,7 +66,7 @@ from magnetar.receiving.receive_queue import ReceiveQueue, check_size
 from magnetar.redelivery_backoff import Delay, RedeliveryBackoff
 from magnetar.redrive import RedriveOptions, RedriveReport, ignore_progress, redrive
 from magnetar.runtime.clock import Clock, SystemClock
-from magnetar.schema import Content, Schema, Value, check_schema
+from magnetar.schema import Content, Schema, Value, check_schema, info_of
 from magnetar.sending.intercepted_producer import (
     InterceptedPartitionedProducer,
     InterceptedProducer,
@@ -79,6 +79,7 @@ from magnetar.sending.producer_core import ProducerCore, ProducerLimits
 from magnetar.sending.routing import MessageRouter
 from magnetar.topic import TopicName
 from magnetar.wire.listener_name import LISTENER_VARIABLE, parse_listener_name
+from magnetar.wire.schemas import schema_message
 
 if TYPE_CHECKING:
     from magnetar.admin.admin import Admin
@@ -278,6 +279,7 @@ class Client(Handling, Closable):
             InvalidArgument: The topic name or another argument is invalid.
             TopicNotFound: The topic does not exist and is not created automatically.
             ProducerBusy: Other producers prevent the requested `access_mode`.
+            IncompatibleSchema: The topic refuses the schema, or requires one.
         """
         name = self._topic(topic)
         if initial_sequence_id is not None and initial_sequence_id < -1:
@@ -287,6 +289,7 @@ class Client(Handling, Closable):
         check_choice("message_routing_mode", message_routing_mode, PartitionsRoutingMode)
         check_choice("hashing_scheme", hashing_scheme, HashingScheme)
         check_schema(schema)
+        registered = schema_message(info) if (info := info_of(schema)) else None
         limits = _producer_limits(
             batching_enabled,
             batching_max_messages,
@@ -303,7 +306,9 @@ class Client(Handling, Closable):
                 send_timeout_s=send_timeout_millis / 1000,
             )
             core.producer_name = producer_name
-            return producer_class(self._connections, topic, core, properties or {}, access_mode)
+            made = producer_class(self._connections, topic, core, properties or {}, access_mode)
+            made._registered = registered
+            return made
 
         chain = select_interceptors(ProducerInterceptor, self._interceptors, interceptors)
         layout = await self._connections.layout(name)

@@ -6,6 +6,7 @@ The hierarchy is::
     ├── InvalidArgument            the call can never succeed as written
     │   ├── InvalidTopicName
     │   ├── MessageTooLarge
+    │   ├── IncompatibleSchema     the topic's schema or policy refuses this schema
     │   └── InvalidFrame           data violates the protocol or the stored format
     ├── InvalidPayload             a message does not match the consumer's schema
     ├── NotSupported               not available in this version or configuration
@@ -77,6 +78,10 @@ class MessageTooLarge(InvalidArgument):
 
     Send a smaller message, or increase the policy `max_message_size_bytes`.
     """
+
+
+class IncompatibleSchema(InvalidArgument):
+    """The topic refuses the schema, or requires one. The message names the field and the policy."""
 
 
 class InvalidFrame(InvalidArgument):

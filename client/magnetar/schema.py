@@ -1,7 +1,8 @@
 """Schemas, which convert between values and payloads. They have pulsar-client's names.
 
 A payload holds only the encoded value, without a header, so programs without a schema and in other
-languages can read it. Brokers do not check payloads.
+languages can read it. The broker registers a producer's schema, and refuses an incompatible one.
+It does not check payloads.
 
 Example::
 
@@ -14,6 +15,7 @@ from __future__ import annotations
 import json
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
+from copy import copy
 from dataclasses import is_dataclass
 from enum import Enum
 from functools import lru_cache
@@ -33,6 +35,8 @@ from typing import (
 
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidArgument, InvalidPayload, NotSupported
+from magnetar.schema_definitions import avro_definition, protobuf_definition
+from magnetar.schema_info import SchemaInfo
 
 if TYPE_CHECKING:  # Python 3.11 has no defaults for type variables
     import typing_extensions
@@ -61,6 +65,9 @@ class Schema(ABC, Generic[Value]):
     as `InvalidArgument` from `send`, and as `InvalidPayload` from `Message.value`.
     """
 
+    _is_checked = True
+    """False if the application has not chosen the schema, so that no broker should refuse it."""
+
     @abstractmethod
     def encode(self, obj: Value) -> bytes:
         """Return the payload for a value."""
@@ -68,6 +75,14 @@ class Schema(ABC, Generic[Value]):
     @abstractmethod
     def decode(self, data: bytes) -> Value:
         """Return the value in a payload."""
+
+    def schema_info(self) -> SchemaInfo | None:
+        """Describe the schema to the registry.
+
+        Returns:
+            None if there is nothing to register or check, which is the default.
+        """
+        return None
 
 
 class BytesSchema(Schema[bytes]):
@@ -89,6 +104,9 @@ class StringSchema(Schema[str]):
     def decode(self, data: bytes) -> str:
         return data.decode()
 
+    def schema_info(self) -> SchemaInfo | None:
+        return SchemaInfo("STRING")
+
 
 class JsonSchema(Schema[Value]):
     """JSON in UTF-8.
@@ -96,14 +114,22 @@ class JsonSchema(Schema[Value]):
     Args:
         record_cls: The type of the values, such as a dataclass, a Pydantic model or `list[Order]`.
             Pydantic validates each received value, so `magnetar[json]` must be installed. Without a
-            type, or with `dict` or `list`, the module `json` is used instead.
+            type, or with `dict` or `list`, the module `json` is used instead, and no schema is
+            registered.
+        schema_definition: A JSON Schema, as parsed JSON. It is registered as `JSON_SCHEMA`,
+            instead of the `JSON` schema that is derived from `record_cls`.
 
     Raises:
         InvalidArgument: The type has no JSON form.
         NotSupported: Pydantic is not installed.
     """
 
-    def __init__(self, record_cls: type[Value] | None = None) -> None:
+    def __init__(
+        self,
+        record_cls: type[Value] | None = None,
+        schema_definition: Mapping[str, Any] | None = None,
+    ) -> None:
+        self._json_schema = None if schema_definition is None else _json_text(schema_definition)
         self._type: type = record_cls or object
         self._adapter = None if self._type in (object, dict, list) else _type_adapter(self._type)
 
@@ -119,6 +145,17 @@ class JsonSchema(Schema[Value]):
         if self._adapter is not None:
             return cast("Value", self._adapter.validate_json(data))
         return cast("Value", _checked(json.loads(data), self._type))
+
+    def schema_info(self) -> SchemaInfo | None:
+        if self._json_schema is not None:
+            return SchemaInfo("JSON_SCHEMA", self._json_schema)
+        if self._adapter is None:
+            return None
+        try:
+            described = self._adapter.json_schema()
+        except _library("pydantic", "json").PydanticUserError:  # a field has no JSON Schema
+            return None
+        return SchemaInfo("JSON", avro_definition(described))
 
 
 class ProtobufNativeSchema(Schema[Value]):
@@ -145,11 +182,15 @@ class ProtobufNativeSchema(Schema[Value]):
     def decode(self, data: bytes) -> Value:
         return cast("Value", self._type.FromString(data))
 
+    def schema_info(self) -> SchemaInfo | None:
+        return SchemaInfo("PROTOBUF_NATIVE", protobuf_definition(self._type.DESCRIPTOR))
+
 
 class AvroSchema(Schema[Value]):
     """Avro's binary encoding. It needs `magnetar[avro]`.
 
-    Payloads do not name their definition, so producers and consumers must use the same one.
+    A consumer decodes each message with the definition that its producer has registered, and
+    converts the result to its own definition by Avro's rules.
 
     Args:
         record_cls: The type of the values, such as a dataclass or a Pydantic model. With None, a
@@ -170,6 +211,8 @@ class AvroSchema(Schema[Value]):
             self._definition = self._avro.parse_schema(dict(schema_definition))
         except Exception as error:
             raise InvalidArgument(f"invalid Avro schema_definition: {error!r}") from error
+        self._text = _json_text(schema_definition)
+        self._written = self._definition
 
     def encode(self, obj: Value) -> bytes:
         record: object = obj
@@ -183,12 +226,55 @@ class AvroSchema(Schema[Value]):
         return buffer.getvalue()
 
     def decode(self, data: bytes) -> Value:
-        record = self._avro.schemaless_reader(buffer := BytesIO(data), self._definition, None)
+        wanted = None if self._written is self._definition else self._definition
+        record = self._avro.schemaless_reader(buffer := BytesIO(data), self._written, wanted)
         if extra := len(data) - buffer.tell():
             raise ValueError(
                 f"{extra} bytes follow the record; was it written with another schema?"
             )
         return cast("Value", self._adapter.validate_python(record) if self._adapter else record)
+
+    def schema_info(self) -> SchemaInfo | None:
+        return SchemaInfo("AVRO", self._text)
+
+    def for_writer(self, written: SchemaInfo) -> Schema[Value]:
+        """Return a schema that decodes the payloads of another definition.
+
+        :meta private:
+        """
+        if written.type != "AVRO":
+            return Undecodable(f"it was written with a schema of type {written.type}")
+        if written.definition == self._text:
+            return self
+        resolving = copy(self)
+        try:
+            resolving._written = self._avro.parse_schema(json.loads(written.definition))
+        except Exception as error:
+            return Undecodable(f"the schema that wrote it is invalid: {error!r}")
+        return resolving
+
+
+class Undecodable(Schema):
+    """Stands for the schema of a message that must not be decoded with the consumer's own."""
+
+    def __init__(self, reason: str) -> None:
+        self._reason = reason
+
+    def encode(self, obj: object) -> bytes:
+        raise TypeError(self._reason)
+
+    def decode(self, data: bytes) -> object:
+        raise InvalidPayload(f"cannot decode the payload: {self._reason}")
+
+
+class AlreadyEncoded(BytesSchema):
+    """Payloads that the caller encodes with another schema, which the producer registers."""
+
+    def __init__(self, schema: Schema) -> None:
+        self._schema = schema
+
+    def schema_info(self) -> SchemaInfo | None:
+        return info_of(self._schema)
 
 
 class _MixedJson(JsonSchema):
@@ -251,6 +337,11 @@ def check_schema(schema: object) -> None:
         )
 
 
+def info_of(schema: Schema | None) -> SchemaInfo | None:
+    """Return what a producer or consumer with this schema tells the broker."""
+    return schema.schema_info() if schema is not None and schema._is_checked else None
+
+
 def encoded(schema: Schema, value: object) -> bytes:
     """Return the payload for a value. Raises InvalidArgument."""
     try:
@@ -266,6 +357,8 @@ def decoded(schema: Schema[Value], payload: bytes) -> Value:
     try:
         return schema.decode(payload)
     except Exception as error:
+        if isinstance(schema, Undecodable):
+            raise
         reason = str(error) or type(error).__name__
         raise InvalidPayload(
             f"{type(schema).__name__} cannot decode the payload: {reason}"
@@ -276,6 +369,13 @@ def _plain_json(value: object, default: Callable[[Any], object] | None = None) -
     return json.dumps(
         value, ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=default
     ).encode()
+
+
+def _json_text(definition: Mapping[str, Any]) -> str:
+    try:
+        return json.dumps(dict(definition))
+    except (TypeError, ValueError) as error:
+        raise InvalidArgument(f"invalid schema_definition: {error}; give parsed JSON") from error
 
 
 def _without_enums(value: object) -> object:

@@ -13,6 +13,7 @@ import pytest
 from magnetar.errors import InvalidArgument, InvalidFrame, InvalidTopicName, NotSupported
 from magnetar.ids import BookieId, BrokerId, EntryId, LedgerId
 from magnetar.runtime.network import Address
+from magnetar.schema_info import SchemaInfo, SchemaVersion
 from metadata import paths
 from metadata.bookie_marks import BookieMark, decode_mark, encode_mark
 from metadata.bookies import BookieRegistration, decode_bookie, encode_bookie
@@ -35,6 +36,7 @@ from metadata.revoked_tokens import (
     decode_revoked_tokens,
     encode_revoked_tokens,
 )
+from metadata.schemas import SchemaHistory, decode_history, encode_history
 from metadata.served.wire import (
     Reply,
     ReplyKind,
@@ -137,6 +139,10 @@ RECORDS: dict[str, tuple[Any, Encode, Decode]] = {
     "revoked_tokens": (
         RevokedTokensRecord({"5f" * 16: 1_700_000_000_000}), encode_revoked_tokens,
         decode_revoked_tokens,
+    ),
+    "schema_history": (
+        SchemaHistory((SchemaVersion(2, SchemaInfo("AVRO", '"int"', {"a": "b"}), 17, True),), 3),
+        encode_history, decode_history,
     ),
     "bookie_mark": (BookieMark(14, 1 << 27), encode_mark, decode_mark),
     "broker": (

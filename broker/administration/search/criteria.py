@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from broker.administration.search.values import SearchQuery
 from broker.selector.evaluation import condition_of
@@ -16,9 +16,17 @@ from magnetar.errors import InvalidArgument
 
 
 class Criteria:
-    """A compiled `SearchQuery`. Raises InvalidArgument if the query is malformed."""
+    """A compiled `SearchQuery`. Raises InvalidArgument if the query is malformed.
 
-    def __init__(self, query: SearchQuery) -> None:
+    `json_of` converts a payload of a schema version to JSON, or returns None.
+    """
+
+    def __init__(
+        self,
+        query: SearchQuery,
+        json_of: Callable[[int, bytes], str | None] = lambda _version, _payload: None,
+    ) -> None:
+        self._json_of = json_of
         if query.since_ms < 0 or query.until_ms < 0:
             raise InvalidArgument("the times of a search must be milliseconds since 1970")
         if 0 < query.until_ms <= query.since_ms:
@@ -70,11 +78,16 @@ class Criteria:
         if self._condition is None:
             return True
         try:
-            document = parse_document(view.payload(index)) if self._reads_body else None
+            document = parse_document(self._body(view, index)) if self._reads_body else None
         except NotJson:
             self.not_json_messages += 1
             return False
         return self._condition(MessageFields(view, index, document)) is True
+
+    def _body(self, view: EntryView, index: int) -> bytes:
+        payload = view.payload(index)
+        decoded = self._json_of(view.schema_version(index), payload)
+        return payload if decoded is None else decoded.encode()
 
     def matches_delayed(self, view: EntryView, index: int) -> bool:
         """Check a delayed message that is not due yet. Its time is the time of publishing."""

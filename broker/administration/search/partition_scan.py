@@ -18,6 +18,7 @@ from broker.administration.stored_messages import delayed_message_of, message_of
 from broker.log.holes import LOST
 from broker.log.stored_entry import StoredEntry
 from broker.schedule.runs.due import Due
+from broker.schemas.decoding import PayloadDecoder
 from broker.topic.topic import Topic
 from ledger.position import BEFORE_FIRST, Position
 from magnetar.admin.topic_values import StoredMessage
@@ -35,11 +36,19 @@ MAX_WARNINGS: Final = 10
 
 
 class PartitionScan:
-    def __init__(self, topic: Topic, query: SearchQuery, clock: Clock, pace: SearchPace) -> None:
+    def __init__(
+        self,
+        topic: Topic,
+        query: SearchQuery,
+        clock: Clock,
+        pace: SearchPace,
+        decoder: PayloadDecoder,
+    ) -> None:
         self._topic = topic
         self._name = TopicName.parse(topic.name)
         self._query = query
-        self._criteria = Criteria(query)
+        self._criteria = Criteria(query, decoder.json_of)
+        self._decoder = decoder
         self._max_data_bytes = query.max_data_bytes or MAX_UNCOMPRESSED_BYTES
         self._clock = clock
         self._pace = pace
@@ -98,7 +107,10 @@ class PartitionScan:
             await self._pace.pause(self._slice_from_s)
             self._slice_from_s = self._clock.monotonic_s()
 
-    def _keep(self, message: StoredMessage) -> None:
+    def _keep(self, message: StoredMessage, view: EntryView, index: int) -> None:
+        if message.schema_version is not None:
+            decoded = self._decoder.json_of(message.schema_version, view.payload(index))
+            message = replace(message, decoded=decoded)
         self._found.append(message)
         self._messages_left -= 1
         self._bytes_left -= size_of(message)
@@ -132,9 +144,12 @@ class PartitionScan:
                 break
             for mark, due in some:
                 self._scanned += 1
+                await self._decoder.load(due.view.schema_version(due.batch_index))
                 if self._criteria.matches_delayed(due.view, due.batch_index):
                     self._keep(
-                        delayed_message_of(due, mark.due_ms, self._name, self._max_data_bytes)
+                        delayed_message_of(due, mark.due_ms, self._name, self._max_data_bytes),
+                        due.view,
+                        due.batch_index,
                     )
                 await self._pause_if_due()
                 if self._is_over:
@@ -199,9 +214,14 @@ class PartitionScan:
             # The ledger client has verified the entry's checksum.
             view = EntryView(parse_prefix(entry.body)[1], verify=False)
             indexes = range(start - base, end - base)
+            await self._decoder.load(view.schema_version(0))
             for index in self._criteria.candidates(view, entry.body, indexes):
                 if self._criteria.matches(view, index):
-                    self._keep(message_of(entry, view, index, self._name, 0, self._max_data_bytes))
+                    self._keep(
+                        message_of(entry, view, index, self._name, 0, self._max_data_bytes),
+                        view,
+                        index,
+                    )
                 self._advance_to(base + index + 1)
                 await self._pause_if_due()
                 if self._is_over:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import codecs
 import json
 import re
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from magnetar.admin.topic_values import StoredMessage
@@ -27,7 +28,13 @@ class Payload(NamedTuple):
 def payload_of(
     message: StoredMessage, wanted: str, max_characters: int, indent: bool = True
 ) -> Payload:
-    """Format a payload. "auto" shows invalid UTF-8 as digits, and JSON indented if `indent`."""
+    """Format a payload. "auto" shows invalid UTF-8 as digits, and JSON indented if `indent`.
+
+    "auto" and "json" show what the message's schema has decoded, if anything.
+    """
+    if message.decoded is not None and wanted in ("auto", "json"):
+        data = message.decoded.encode()
+        message = replace(message, data=data, data_bytes=len(data))
     data, is_whole = message.data, len(message.data) == message.data_bytes
     shown, text = wanted, None
     is_indented = wanted == "json" or (wanted == "auto" and indent)

@@ -58,8 +58,6 @@ def _routes(
 
 
 ROUTES: Final = (
-    *_routes("schemaValidationEnforced", "POST", bool, False),
-    *_routes("isAllowAutoUpdateSchema", "POST", bool, True),
     *_routes("offloadThreshold", "PUT", Int64, -1),
     *_routes("subscriptionExpirationTime", "POST", Count, 0, is_set=False),
 )

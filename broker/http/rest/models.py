@@ -82,6 +82,19 @@ class Model(Checked):
     )
 
 
+SchemaStrategy = Literal[
+    "UNDEFINED",
+    "ALWAYS_INCOMPATIBLE",
+    "ALWAYS_COMPATIBLE",
+    "BACKWARD",
+    "FORWARD",
+    "FULL",
+    "BACKWARD_TRANSITIVE",
+    "FORWARD_TRANSITIVE",
+    "FULL_TRANSITIVE",
+]
+
+
 class Reason(Model):
     """The body of an error response."""
 
@@ -216,17 +229,14 @@ class NamespacePolicies(Checked):
                 "dispatcherPauseOnAckStatePersistentEnabled",
                 "encryption_required",
                 "migrated",
-                "schema_validation_enforced",
                 "subscription_expiration_time_minutes",
             ),
             (0,),
         ),
         **dict.fromkeys(
             (
-                "is_allow_auto_update_schema",
                 "latency_stats_sample_rate",
                 "schema_auto_update_compatibility_strategy",
-                "schema_compatibility_strategy",
             ),
             ANY_VALUE,
         ),
@@ -254,6 +264,9 @@ class NamespacePolicies(Checked):
     max_topics_per_namespace: Count | None = None
     max_unacked_messages_per_consumer: Limit | None = None
     max_unacked_messages_per_subscription: Limit | None = None
+    schema_compatibility_strategy: SchemaStrategy | None = None
+    is_allow_auto_update_schema: bool | None = None
+    schema_validation_enforced: bool | None = None
     # By the name of the cluster:
     publish_rate: MapOf[str, PublishRate] | None = Field(
         default=None, alias="publishMaxMessageRate"

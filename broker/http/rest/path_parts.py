@@ -42,6 +42,7 @@ PARTS: Final[dict[str, Part]] = {
     "seconds": Part(Count, "Age in seconds"),
     "milliseconds": Part(Count, "Time in milliseconds since the epoch"),
     "number": Part(Count, "Position in the backlog, starting at 1"),
+    "version": Part(Count, "Number of a schema version"),
     "messageId": Part(str, "Id of a message or delayed message, as `send` returned it"),
     "scheduled": Part(str, "Id of the delayed message, as `send` returned it"),
 }
@@ -70,7 +71,9 @@ def parsed_path(encoded: Mapping[str, str]) -> dict[str, Any]:
 
 def topic_of(path: Mapping[str, Any]) -> str:
     """Return the full name of the topic in the path."""
-    return f"{path['domain']}://{path['tenant']}/{path['namespace']}/{path['topic']}"
+    return (
+        f"{path.get('domain', 'persistent')}://{path['tenant']}/{path['namespace']}/{path['topic']}"
+    )
 
 
 def resource_of(path: Mapping[str, Any]) -> Resource:

@@ -125,7 +125,7 @@ def _routes_of(policy: PulsarPolicy, name: str, level: str) -> Iterator[Route]:
         query=Applied,
     )
     yield Route(
-        "POST",
+        policy.method,
         path,
         "policies.set",
         f"Set {name} of a {level}",

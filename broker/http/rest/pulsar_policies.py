@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from http import HTTPStatus
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 from broker.http.rest.models import (
     AutoTopicCreation,
@@ -22,6 +22,7 @@ from broker.http.rest.models import (
     Persistence,
     PublishRate,
     Retention,
+    SchemaStrategy,
     SubscribeRate,
 )
 from broker.http.rest.quotas import PolicyValues, check_eviction, quota_changes, quotas_of
@@ -50,6 +51,7 @@ class PulsarPolicy:
     bad_value: HTTPStatus = HTTPStatus.PRECONDITION_FAILED
     unset: object = None
     """The value that the policy's GET route returns while the policy is not set."""
+    method: Literal["POST", "PUT"] = "POST"
 
     def of(self, found: PolicyValues) -> object:
         """Return the policy in Pulsar's format, or None if it is not set."""
@@ -274,6 +276,30 @@ OF_NAMESPACE: Final = {
         _auto_creation_changes,
         HTTPStatus.BAD_REQUEST,
     ),
+    "schema_compatibility_strategy": PulsarPolicy(
+        "schemaCompatibilityStrategy",
+        "schemaCompatibilityStrategy",
+        SchemaStrategy,
+        ("schema_compatibility",),
+        lambda found: str(found["schema_compatibility"]).upper(),
+        lambda name: {"schema_compatibility": None if name == "UNDEFINED" else name},
+        unset="UNDEFINED",
+        method="PUT",
+    ),
+    "is_allow_auto_update_schema": replace(
+        _plain("isAllowAutoUpdateSchema", "", "schema_auto_update", bool),
+        topic_path=None,
+        unset=True,
+    ),
+    "schema_validation_enforced": replace(
+        _plain(
+            "schemaValidationEnforced",
+            "schemaValidationEnforced",
+            "schema_validation_enforced",
+            bool,
+        ),
+        unset=False,
+    ),
     **{bound.settings[0]: bound for bound in BOUNDS},
     **RATES,
 }
@@ -315,7 +341,8 @@ def changes_of(wanted: NamespacePolicies, cluster: str, inherited: PolicyValues)
         value = getattr(wanted, field)
         if field in RATES:
             value = (value or {}).get(cluster)
-        if value is not None:
+        # Pulsar's clients send these defaults even if the user has set nothing.
+        if value is not None and not ("schema" in field and value == policy.unset):
             changes |= policy.write(value)
     quotas: dict[str, Any] = {}
     for kind, quota in (wanted.backlog_quota_map or {}).items():

@@ -16,6 +16,7 @@ from broker.http.rest.unsupported import missing_feature
 from broker.http.statuses import MESSAGING_STATUSES, status_of
 from broker.request_limits import shortened
 from magnetar.errors import (
+    IncompatibleSchema,
     InvalidArgument,
     InvalidTopicName,
     LedgerError,
@@ -56,7 +57,9 @@ def refusal(error: Exception, route: Route) -> web.Response:
         return response
     if isinstance(error, ResourceInUse):
         return refused(route.in_use, str(error))
-    if isinstance(error, InvalidArgument) and not isinstance(error, InvalidTopicName):
+    if isinstance(error, InvalidArgument) and not isinstance(
+        error, InvalidTopicName | IncompatibleSchema
+    ):
         return refused(route.bad_value, str(error))
     if status := status_of(error):
         return refused(status, str(error))

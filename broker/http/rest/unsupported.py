@@ -11,7 +11,7 @@ _OWNER: Final = re.compile(
 """Matches the start of a path, including any tenant, namespace and topic names."""
 
 FEATURES: Final = {
-    r"schema": "schemas",
+    r"schemaAutoUpdateCompatibilityStrategy": "this deprecated policy",
     r"functions|sources|sinks|packages|worker": "functions and connectors",
     r"offload|removeOffload": "offloading",
     r"transactions": "transactions",

@@ -45,7 +45,7 @@ class Connection(asyncio.Protocol):
         tls = transport.get_extra_info("ssl_object")
         self._login = login = ConnectionLogin(link, (tls and tls.getpeercert(True)) or b"")
         self._schemas = Schemas(link, login)
-        self._producers = Producers(link, login, self._schemas)
+        self._producers = Producers(link, login)
         self._consumers = Consumers(link, login, self._schemas, self._seeks)
         link.on_drained = self._consumers.resume
         self._connections.add(self)

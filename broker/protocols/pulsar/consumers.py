@@ -40,7 +40,7 @@ from broker.protocols.pulsar.outbound import (
     messages_of,
     with_gaps,
 )
-from broker.protocols.pulsar.schemas import Schemas
+from broker.protocols.pulsar.schemas import Schemas, schema_of
 from magnetar.entry import Formats, parse_header, parse_prefix
 from magnetar.errors import InvalidArgument, InvalidFrame, MagnetarError, NotOwner, NotSupported
 from magnetar.topic import TopicName
@@ -196,7 +196,6 @@ class Consumer:
         try:
             link.check_stream_limit()
             opening = self._open_request()
-            await consumers.schemas.admit_consumer(self._request)
             self.session = await link.broker.open_consumer(
                 consumers.login.principal_for(self),
                 opening,
@@ -205,6 +204,7 @@ class Consumer:
                 link.unsent_bytes,
                 self._on_event,
             )
+            await consumers.schemas.consumer_opened(opening.topic, opening.schema)
             if self.session.closed:
                 raise NotOwner(f"{opening.topic} closed the new consumer; subscribe again")
         except BaseException:
@@ -245,6 +245,7 @@ class Consumer:
             whole_entries=True,
             read_compacted=request.read_compacted,
             priority_level=request.priority_level,
+            schema=schema_of(request.schema),
         )
 
     # --- delivering

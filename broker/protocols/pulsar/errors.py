@@ -44,6 +44,7 @@ _CODES: Final[dict[type, Code]] = {
     errors.BacklogQuotaExceeded: Code.QUOTA_EXCEEDED,
     errors.ConnectionFailed: Code.METADATA,
     errors.ConsumerBusy: Code.CONSUMER_BUSY,
+    errors.IncompatibleSchema: Code.INCOMPATIBLE_SCHEMA,
     errors.InvalidArgument: Code.NOT_ALLOWED,
     errors.LedgerError: Code.PERSISTENCE,
     errors.MetadataError: Code.METADATA,

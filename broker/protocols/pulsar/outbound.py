@@ -116,6 +116,9 @@ def _single(view: EntryView, index: int, entry_id: int, max_bytes: int) -> Outbo
         return Outbound(entry_id, _compressed(metadata, payload, max_bytes), 1)
     metadata = pulsar.parse_metadata(envelope)
     metadata.ClearField("properties")
+    metadata.ClearField("schema_version")  # a copy in another topic has another number
+    if version := _batch_fields(view, index).get("schema_version"):
+        metadata.schema_version = version
     metadata.MergeFrom(Metadata(properties=fields.get("properties", ())))
     return Outbound(entry_id, _framed(metadata, payload), metadata.messages)
 

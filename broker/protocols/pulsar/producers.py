@@ -22,7 +22,7 @@ from broker.protocols.pulsar.inbound import check_batch
 from broker.protocols.pulsar.link import NO_REQUEST, Link
 from broker.protocols.pulsar.login import ConnectionLogin
 from broker.protocols.pulsar.message_ids import id_fields
-from broker.protocols.pulsar.schemas import Schemas
+from broker.protocols.pulsar.schemas import schema_of, version_bytes
 from broker.publishing.producer_session import ProducerSession
 from broker.publishing.unordered_ids import UnorderedIds
 from magnetar.entry.pulsar import MAX_NUMBER
@@ -54,10 +54,9 @@ _refusals = LogThrottle()
 
 
 class Producers:
-    def __init__(self, link: Link, login: ConnectionLogin, schemas: Schemas) -> None:
+    def __init__(self, link: Link, login: ConnectionLogin) -> None:
         self.link = link
         self.login = login
-        self.schemas = schemas
         self._all: dict[int, Producer] = {}
         self._waiting_bytes = 0
         self._pause: asyncio.Task[None] | None = None
@@ -131,7 +130,7 @@ class Producer:
 
     async def _open(self, request: pb.OpenProducer) -> None:
         try:
-            session, schema_version = await self._open_session(request)
+            session = await self._open_session(request)
             if session.closed:
                 raise NotOwner(f"{session.topic} closed the new producer; open it again")
         except BaseException:
@@ -145,11 +144,11 @@ class Producer:
             request_id=request.request_id,
             producer_name=session.producer_name,
             last_sequence_id=session.last_sequence_id,
-            schema_version=schema_version,
+            schema_version=version_bytes(session.schema_version),
             topic_epoch=session.topic_epoch or None,
         )
 
-    async def _open_session(self, request: pb.OpenProducer) -> tuple[ProducerSession, bytes]:
+    async def _open_session(self, request: pb.OpenProducer) -> ProducerSession:
         link, broker, topic = self._link, self._link.broker, text(request.topic)
         link.check_stream_limit()
         if request.access_mode not in [*AccessMode]:
@@ -178,11 +177,11 @@ class Producer:
             takes_name_over=is_generated,
             has_generated_name=is_generated,
         )
-        schema_version = await self._producers.schemas.admit_producer(request)
+        schema = schema_of(request.schema)
         principal = self._producers.login.principal_for(self)
         try:
             self._session = session = await broker.open_producer(
-                principal, topic, name, 0, self._on_receipts, self._on_ended, access
+                principal, topic, name, 0, self._on_receipts, self._on_ended, access, schema
             )
         except ProducerBusy as error:
             if access.mode is AccessMode.EXCLUSIVE and not access.topic_epoch:
@@ -193,7 +192,7 @@ class Producer:
             raise refusal
         if request.initial_subscription:
             await self._create_subscription(topic, text(request.initial_subscription))
-        return session, schema_version
+        return session
 
     async def _create_subscription(self, topic: str, subscription: str) -> None:
         """Create the subscription that keeps a client's dead letters."""

@@ -23,6 +23,7 @@ from broker.rpc.administration.cluster_calls import ClusterCalls
 from broker.rpc.administration.inspection_calls import InspectionCalls
 from broker.rpc.administration.operation_calls import OperationCalls
 from broker.rpc.administration.permission_calls import PermissionCalls
+from broker.rpc.administration.schema_calls import SchemaCalls
 from broker.rpc.administration.tenant_calls import TenantCalls
 from broker.rpc.administration.topic_calls import TopicCalls
 from broker.rpc.administration.unclaimed_calls import UnclaimedCalls
@@ -44,6 +45,7 @@ CALL_GROUPS = (
     OperationCalls,
     InspectionCalls,
     UnclaimedCalls,
+    SchemaCalls,
 )
 """Each RPC is handled by the method of the same name in one of these classes."""
 

@@ -15,6 +15,7 @@ Modules:
 - `subscriptions`: subscriptions and their backlogs.
 - `messages`: looks up, searches and traces messages.
 - `schedule`: delayed messages.
+- `schemas`: the schemas of topics.
 - `cluster`: the brokers and bookies of this cluster.
 - `clusters`: peer clusters and failover.
 - `ledgers`: ledgers that are missing from the metadata after a backup was restored.

@@ -11,6 +11,7 @@ from magnetar.admin.ledgers import Ledgers
 from magnetar.admin.messages import Messages
 from magnetar.admin.permissions import Permissions
 from magnetar.admin.schedule import Schedule
+from magnetar.admin.schemas import Schemas
 from magnetar.admin.subscriptions import Subscriptions
 from magnetar.admin.tenants import Namespaces, Policies, Tenants
 from magnetar.admin.topics import Topics, full
@@ -41,6 +42,7 @@ class Admin:
         subscriptions: Subscriptions and their backlogs.
         messages: Lookup, search and trace of messages.
         schedule: Delayed messages.
+        schemas: The schemas of topics.
         brokers: The brokers of this cluster.
         bookies: The bookies of this cluster.
         ledgers: Ledgers that are missing from the metadata after a backup was restored.
@@ -58,6 +60,7 @@ class Admin:
         self.subscriptions = Subscriptions(transport)
         self.messages = Messages(transport)
         self.schedule = Schedule(transport)
+        self.schemas = Schemas(transport)
         self.brokers = Brokers(transport)
         self.bookies = Bookies(transport)
         self.ledgers = Ledgers(transport)

@@ -15,6 +15,7 @@ from magnetar.admin.ledgers import Ledgers as AsyncLedgers
 from magnetar.admin.messages import Messages as AsyncMessages
 from magnetar.admin.permissions import Permissions as AsyncPermissions
 from magnetar.admin.schedule import Schedule as AsyncSchedule
+from magnetar.admin.schemas import Schemas as AsyncSchemas
 from magnetar.admin.subscriptions import Subscriptions as AsyncSubscriptions
 from magnetar.admin.tenants import Namespaces as AsyncNamespaces
 from magnetar.admin.tenants import Policies as AsyncPolicies
@@ -169,6 +170,16 @@ class Schedule(_Blocking[AsyncSchedule]):
     move = _blocking(AsyncSchedule.move)
 
 
+class Schemas(_Blocking[AsyncSchemas]):
+    """The blocking version of `magnetar.admin.schemas.Schemas`."""
+
+    get = _blocking(AsyncSchemas.get)
+    list = _blocking(AsyncSchemas.list)
+    upload = _blocking(AsyncSchemas.upload)
+    check = _blocking(AsyncSchemas.check)
+    delete = _blocking(AsyncSchemas.delete)
+
+
 class Brokers(_Blocking[AsyncBrokers]):
     """The blocking version of `magnetar.admin.cluster.Brokers`."""
 
@@ -209,6 +220,7 @@ class Admin(_Blocking[asynchronous.Admin]):
         self.subscriptions = Subscriptions(admin.subscriptions, run)
         self.messages = Messages(admin.messages, run)
         self.schedule = Schedule(admin.schedule, run)
+        self.schemas = Schemas(admin.schemas, run)
         self.brokers = Brokers(admin.brokers, run)
         self.bookies = Bookies(admin.bookies, run)
         self.ledgers = Ledgers(admin.ledgers, run)

@@ -548,6 +548,8 @@ class StoredMessage:
         scheduled_id: The id that `send` returned if the message was delayed, otherwise None.
         deliver_at_ms: The delivery time of a delayed message that is not due yet, otherwise 0. Such
             a message is not in the topic's log, so the ledger id in its `message_id` is -1.
+        schema_version: The version of the topic's schema that wrote the message, or None.
+        decoded: An Avro or Protobuf payload as JSON, or None if it was not decoded.
     """
 
     message_id: MessageId
@@ -566,6 +568,8 @@ class StoredMessage:
     redelivery_count: int = 0
     scheduled_id: ScheduledId | None = None
     deliver_at_ms: int = 0
+    schema_version: int | None = None
+    decoded: str | None = None
 
 
 class PeekedMessages(tuple[StoredMessage, ...]):

@@ -47,6 +47,9 @@ READS = frozenset(
         "ListRefusals",
         "GetBrokerLoad",
         "ListClusters",
+        "GetSchema",
+        "ListSchemas",
+        "CheckSchema",
     }
 )
 """The calls that change nothing."""
@@ -64,6 +67,7 @@ REPEATABLE = READS | {
     "DrainBroker",
     "SubscribePattern",
     "Unsubscribe",
+    "UploadSchema",
 }
 """The idempotent calls, which are retried if their reply is lost."""
 

@@ -28,6 +28,7 @@ from magnetar.message import Message, cluster_of
 from magnetar.message_id import MessageId
 from magnetar.receiving.offer import Offer
 from magnetar.receiving.receive_queue import Position, ReceiveQueue
+from magnetar.receiving.writer_schemas import checked_schema, writer_schemas
 from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import RETRYABLE, to_exception
@@ -63,6 +64,8 @@ class ConsumerLink(KeptLink):
         super().__init__(connections)
         self._topic = topic
         self._queue = queue
+        self._unchecked = checked_schema(queue.schema)
+        self._writers = writer_schemas(connections, topic, queue.schema)
         self._offer = Offer()
         self._receivers = Waiters()
         self._requests: dict[int, tuple[Fill, asyncio.Future[pb.ConsumeReply]]] = {}
@@ -406,6 +409,8 @@ class ConsumerLink(KeptLink):
         opening = self._open_request()
         opening.topic, opening.relay, opening.must_exist = self.topic, relay, self.must_exist
         opening.keep_alive_ms = self._connections.settings.keep_alive_ms
+        if self._unchecked is not None:
+            opening.schema.CopyFrom(self._unchecked)
         request = pb.ConsumeRequest(open=opening)
         self._queue.chunks.expand(request)
         return request.SerializeToString()
@@ -415,6 +420,9 @@ class ConsumerLink(KeptLink):
         if not reply.HasField("opened"):
             raise ConnectionFailed("the broker did not confirm the opening of the consumer")
         self._assigned_name = reply.opened.consumer_name
+        self._unchecked = None
+        if self._writers is not None:
+            self._writers.clear()
         self._skipped += reply.opened.skipped_messages
         if reply.opened.missed_messages:
             _log.warning(
@@ -496,6 +504,10 @@ class ConsumerLink(KeptLink):
         while True:
             frame = await stream.read()
             deliveries = decode_deliveries(frame)
+            if self._writers is not None:
+                self._queue.decoders = await self._writers.fetch(
+                    deliveries or _parsed(frame).deliveries, self._queue.cluster
+                )
             # The offer has the first messages of the queue, so new ones at its end leave it valid.
             if (
                 not deliveries

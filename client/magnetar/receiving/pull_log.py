@@ -7,13 +7,13 @@ leases.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 
 from magnetar.entry import parse_prefix
 from magnetar.errors import (
     ConsumerBusy,
+    IncompatibleSchema,
     InvalidArgument,
     SubscriptionNotFound,
     TopicNotFound,
@@ -26,6 +26,8 @@ from magnetar.message_id import MessageId
 from magnetar.receiving.acknowledgements import cumulative_position, position_of
 from magnetar.receiving.consumer_options import ConsumerOptions
 from magnetar.receiving.receive_queue import parse_delivery
+from magnetar.receiving.writer_schemas import checked_schema, decoder_of, writer_schemas
+from magnetar.schema import Schema
 from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import to_exception
@@ -87,6 +89,7 @@ class PullLog:
         self._options = options
         self._lease_ms = lease_ms
         self._calls = OwnerCalls(connections, topic.full)
+        self._writers = writer_schemas(connections, topic, options.schema)
         self._subscribed = subscribed
         self._pulled = False
         self._pulled_at: int | None = None
@@ -109,12 +112,14 @@ class PullLog:
         """
         opening = self._options.open_request()
         opening.topic = self._topic.full
+        if (schema := checked_schema(self._options.schema)) is not None:
+            opening.schema.CopyFrom(schema)
 
         def request(relay: bool) -> bytes:
             opening.relay = relay
             return pb.ReceiveRequest(consumer=opening, subscribe_only=True).SerializeToString()
 
-        with suppress(ConsumerBusy, InvalidArgument, Unauthorized):
+        try:
             await self._calls.call(
                 "Receive",
                 request,
@@ -122,6 +127,9 @@ class PullLog:
                 call_timeout_s=SLACK_S,
                 retry_timeout_s=self._connections.settings.operation_timeout_s,
             )
+        except (ConsumerBusy, InvalidArgument, Unauthorized) as error:
+            if isinstance(error, IncompatibleSchema):
+                raise
 
     async def receive(
         self, max_messages: int, max_bytes: int, wait_ms: int, *, wait_only: bool = False
@@ -167,21 +175,25 @@ class PullLog:
             ).SerializeToString()
 
         self._pulled = True
-        return await self._calls.call(
+        reply = await self._calls.call(
             "Receive",
             request,
-            lambda frame: self._received(frame, cluster),
+            _reply_of,
             call_timeout_s=wait_ms / 1000 + SLACK_S,
             retry_timeout_s=self._connections.settings.operation_timeout_s,
         )
-
-    def _received(self, frame: bytes, cluster: int) -> list[Message]:
-        reply = _reply_of(frame)
         self.at_end, self._pulled_at = reply.end_of_topic, cluster
         self._subscribed.cluster, self.available = cluster, reply.available
-        return [message for one in reply.deliveries for message in self._messages(one, cluster)]
+        decoders = await self._writers.fetch(reply.deliveries, cluster) if self._writers else None
+        return [
+            message
+            for one in reply.deliveries
+            for message in self._messages(one, cluster, decoders)
+        ]
 
-    def _messages(self, delivery: pb.Delivery, cluster: int) -> Iterable[Message]:
+    def _messages(
+        self, delivery: pb.Delivery, cluster: int, decoders: dict[tuple[int, int], Schema] | None
+    ) -> Iterable[Message]:
         prefix, client_part = parse_prefix(memoryview(delivery.entry))
         view, indexes = parse_delivery(
             client_part,
@@ -205,7 +217,9 @@ class PullLog:
             delivery.redelivery_count,
             delivery.epoch,
             cluster=cluster,
-            schema=self._options.schema,
+            schema=decoder_of(decoders, delivery.ledger_id, view)
+            if decoders
+            else self._options.schema,
         )
         entry.appended_ms = prefix.append_time_ms
         return [Message(entry, index) for index in indexes]

@@ -19,6 +19,7 @@ from magnetar.errors import InvalidArgument, InvalidFrame
 from magnetar.message import Message, ReceivedEntry
 from magnetar.receiving.chunked_messages import ChunkedMessages
 from magnetar.receiving.picked_view import PickedView
+from magnetar.receiving.writer_schemas import decoder_of
 from magnetar.schema import Schema
 from magnetar.wire.frames import Delivered
 
@@ -119,7 +120,9 @@ class ReceiveQueue:
         holds: bool = True,
         schema: Schema | None = None,
     ) -> None:
-        self._schema = schema
+        self.schema = schema
+        self.decoders: dict[tuple[int, int], Schema] | None = None
+        """For an Avro consumer, the result of `WriterSchemas.fetch` for the next deliveries."""
         self.topic_name = topic_name
         self._partition = partition
         self._fixed_window = fixed_window
@@ -204,7 +207,7 @@ class ReceiveQueue:
             int.from_bytes(delivered.suspects, "little"),
             delivered.last_chance,
             self.cluster,
-            self._schema,
+            self.schema if self.decoders is None else decoder_of(self.decoders, position[0], view),
         )
         entry.appended_ms, entry.received_ms = prefix.append_time_ms, self.wall_ms()
         self._append(entry)

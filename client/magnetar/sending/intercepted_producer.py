@@ -11,7 +11,7 @@ from magnetar.cluster_names import with_clusters
 from magnetar.errors import ProducerQueueFull
 from magnetar.interceptors import ProducerInterceptor, ProducerInterceptors
 from magnetar.outgoing_message import OutgoingMessage
-from magnetar.schema import Schema
+from magnetar.schema import AlreadyEncoded, Schema
 from magnetar.sending.partitioned_producer import PartitionedProducer
 from magnetar.sending.partitioned_tickets import PartitionedTickets
 from magnetar.sending.payloads import payload_of, payloads_of
@@ -151,6 +151,8 @@ def configured(
     producer: Sender, chain: Sequence[ProducerInterceptor], schema: Schema | None
 ) -> Sender:
     """Attach the interceptors and the schema to a producer, before it is opened."""
+    if isinstance(schema, AlreadyEncoded):
+        schema = None
     if isinstance(producer, Intercepting):
         producer.interceptors, producer._outer_schema = ProducerInterceptors(chain), schema
     else:

@@ -15,7 +15,7 @@ from magnetar.admin.schedule_values import ScheduleOutcome
 from magnetar.cluster_names import with_clusters
 from magnetar.concurrency.closable import Closable, in_own_loop
 from magnetar.concurrency.waiters import Waiters
-from magnetar.entry import Attribute, Formats
+from magnetar.entry import NO_SCHEMA_VERSION, Attribute, Formats
 from magnetar.enums import ProducerAccessMode
 from magnetar.errors import (
     AlreadyClosed,
@@ -64,6 +64,7 @@ class Producer(KeptLink, Closable, Generic[Content]):
 
     _kind = "producer"
     _schema: Schema | None = None
+    _registered: pb.SchemaInfo | None = None
     _fails_together = False
     _retryable_errors = (*RETRYABLE, SequenceOverlap)
     _cancellation_note = "; what was not acknowledged by then may or may not be stored"
@@ -572,6 +573,7 @@ class Producer(KeptLink, Closable, Generic[Content]):
             topic_epoch=self._topic_epoch,
             keep_alive_ms=self._connections.settings.keep_alive_ms,
             partitions=self._topic_partitions,
+            schema=self._registered,
         )
 
     def _opened(self, frame: bytes) -> bool:
@@ -586,6 +588,8 @@ class Producer(KeptLink, Closable, Generic[Content]):
             raise ConnectionFailed("the broker did not confirm the opening of the producer")
         opened = reply.opened
         self._core.counts_delays = opened.counts_delays
+        has_version = opened.HasField("schema_version")
+        self._core.schema_version = opened.schema_version if has_version else NO_SCHEMA_VERSION
         self._first_partitions = opened.first_partitions
         self._entry_formats = opened.entry_formats
         self._core.opened(

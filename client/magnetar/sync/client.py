@@ -35,7 +35,7 @@ from magnetar.receiving.consuming import OnActiveChanged
 from magnetar.redelivery_backoff import Delay, RedeliveryBackoff
 from magnetar.redrive import RedriveReport, ignore_progress
 from magnetar.runtime.clock import Clock
-from magnetar.schema import Content, Schema, Value, check_schema
+from magnetar.schema import AlreadyEncoded, Content, Schema, Value, check_schema
 from magnetar.sending.routing import MessageRouter
 from magnetar.sync.closable import Closable
 from magnetar.sync.consumer import Consumer
@@ -193,6 +193,7 @@ class Client(Closable):
                     message_routing_mode=message_routing_mode,
                     hashing_scheme=hashing_scheme,
                     message_router=message_router,
+                    schema=schema and AlreadyEncoded(schema),
                     interceptors=interceptors,
                 )
             ),

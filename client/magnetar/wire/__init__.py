@@ -8,6 +8,7 @@ Its schema is in `proto/magnetar/wire`.
 - `frames`: faster, hand-written protobuf codecs for the frames that carry messages.
 - `multiplex`: many streams in one call, each with its own flow control.
 - `errors`: converts between exceptions and wire errors.
+- `schemas`: converts schemas to and from their messages.
 - `options`: gRPC options of clients and servers.
 - `listener_name`: the header with which a client chooses among a broker's advertised addresses.
 - `renewal`: the headers for renewing the credentials of open streams.

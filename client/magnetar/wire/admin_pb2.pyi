@@ -3143,6 +3143,8 @@ class StoredMessage(_message.Message):
     TOPIC_NAME_FIELD_NUMBER: _builtins.int
     SCHEDULED_ID_FIELD_NUMBER: _builtins.int
     DELIVER_AT_MS_FIELD_NUMBER: _builtins.int
+    SCHEMA_VERSION_FIELD_NUMBER: _builtins.int
+    DECODED_FIELD_NUMBER: _builtins.int
     data: _builtins.bytes
     """The payload, truncated to 1 MiB."""
     data_bytes: _builtins.int
@@ -3160,6 +3162,9 @@ class StoredMessage(_message.Message):
     topic_name: _builtins.str
     deliver_at_ms: _builtins.int
     """Set for a delayed message that is not due yet. Its message_id is then not a position."""
+    schema_version: _builtins.int
+    decoded: _builtins.str
+    """The payload as JSON, if its schema has a binary encoding."""
     @_builtins.property
     def message_id(self) -> Global___MessageIdData: ...
     @_builtins.property
@@ -3187,21 +3192,31 @@ class StoredMessage(_message.Message):
         topic_name: _builtins.str = ...,
         scheduled_id: Global___MessageIdData | None = ...,
         deliver_at_ms: _builtins.int = ...,
+        schema_version: _builtins.int | None = ...,
+        decoded: _builtins.str | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_ordering_key", b"_ordering_key", "_partition_key", b"_partition_key", "_tag", b"_tag", "message_id", b"message_id", "ordering_key", b"ordering_key", "partition_key", b"partition_key", "scheduled_id", b"scheduled_id", "tag", b"tag"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_decoded", b"_decoded", "_ordering_key", b"_ordering_key", "_partition_key", b"_partition_key", "_schema_version", b"_schema_version", "_tag", b"_tag", "decoded", b"decoded", "message_id", b"message_id", "ordering_key", b"ordering_key", "partition_key", b"partition_key", "scheduled_id", b"scheduled_id", "schema_version", b"schema_version", "tag", b"tag"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_ordering_key", b"_ordering_key", "_partition_key", b"_partition_key", "_tag", b"_tag", "append_timestamp", b"append_timestamp", "data", b"data", "data_bytes", b"data_bytes", "deliver_at_ms", b"deliver_at_ms", "event_timestamp", b"event_timestamp", "message_id", b"message_id", "ordering_key", b"ordering_key", "partition_key", b"partition_key", "producer_name", b"producer_name", "properties", b"properties", "publish_timestamp", b"publish_timestamp", "redelivery_count", b"redelivery_count", "scheduled_id", b"scheduled_id", "sequence_id", b"sequence_id", "tag", b"tag", "topic_name", b"topic_name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_decoded", b"_decoded", "_ordering_key", b"_ordering_key", "_partition_key", b"_partition_key", "_schema_version", b"_schema_version", "_tag", b"_tag", "append_timestamp", b"append_timestamp", "data", b"data", "data_bytes", b"data_bytes", "decoded", b"decoded", "deliver_at_ms", b"deliver_at_ms", "event_timestamp", b"event_timestamp", "message_id", b"message_id", "ordering_key", b"ordering_key", "partition_key", b"partition_key", "producer_name", b"producer_name", "properties", b"properties", "publish_timestamp", b"publish_timestamp", "redelivery_count", b"redelivery_count", "scheduled_id", b"scheduled_id", "schema_version", b"schema_version", "sequence_id", b"sequence_id", "tag", b"tag", "topic_name", b"topic_name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__decoded: _TypeAlias = _typing.Literal["decoded"]  # noqa: Y015
+    _WhichOneofArgType__decoded: _TypeAlias = _typing.Literal["_decoded", b"_decoded"]  # noqa: Y015
     _WhichOneofReturnType__ordering_key: _TypeAlias = _typing.Literal["ordering_key"]  # noqa: Y015
     _WhichOneofArgType__ordering_key: _TypeAlias = _typing.Literal["_ordering_key", b"_ordering_key"]  # noqa: Y015
     _WhichOneofReturnType__partition_key: _TypeAlias = _typing.Literal["partition_key"]  # noqa: Y015
     _WhichOneofArgType__partition_key: _TypeAlias = _typing.Literal["_partition_key", b"_partition_key"]  # noqa: Y015
+    _WhichOneofReturnType__schema_version: _TypeAlias = _typing.Literal["schema_version"]  # noqa: Y015
+    _WhichOneofArgType__schema_version: _TypeAlias = _typing.Literal["_schema_version", b"_schema_version"]  # noqa: Y015
     _WhichOneofReturnType__tag: _TypeAlias = _typing.Literal["tag"]  # noqa: Y015
     _WhichOneofArgType__tag: _TypeAlias = _typing.Literal["_tag", b"_tag"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__decoded) -> _WhichOneofReturnType__decoded | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__ordering_key) -> _WhichOneofReturnType__ordering_key | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__partition_key) -> _WhichOneofReturnType__partition_key | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__schema_version) -> _WhichOneofReturnType__schema_version | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__tag) -> _WhichOneofReturnType__tag | None: ...
 
@@ -4764,3 +4779,121 @@ class DropLedgersRequest(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___DropLedgersRequest: _TypeAlias = DropLedgersRequest  # noqa: Y015
+
+@_typing.final
+class GetSchemaRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    version: _builtins.int
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+        version: _builtins.int | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_version", b"_version", "version", b"version"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_version", b"_version", "topic", b"topic", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__version: _TypeAlias = _typing.Literal["version"]  # noqa: Y015
+    _WhichOneofArgType__version: _TypeAlias = _typing.Literal["_version", b"_version"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__version) -> _WhichOneofReturnType__version | None: ...
+
+Global___GetSchemaRequest: _TypeAlias = GetSchemaRequest  # noqa: Y015
+
+@_typing.final
+class SchemaRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    SCHEMA_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    @_builtins.property
+    def schema(self) -> _broker_pb2.SchemaInfo: ...
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+        schema: _broker_pb2.SchemaInfo | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["schema", b"schema"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["schema", b"schema", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SchemaRequest: _TypeAlias = SchemaRequest  # noqa: Y015
+
+@_typing.final
+class DeleteSchemaRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    FORCE_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    force: _builtins.bool
+    """Also remove the definitions that stored messages may need."""
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+        force: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["force", b"force", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DeleteSchemaRequest: _TypeAlias = DeleteSchemaRequest  # noqa: Y015
+
+@_typing.final
+class SchemaReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    SCHEMA_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def schema(self) -> _broker_pb2.SchemaVersion: ...
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        schema: _broker_pb2.SchemaVersion | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "schema", b"schema"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "schema", b"schema"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SchemaReply: _TypeAlias = SchemaReply  # noqa: Y015
+
+@_typing.final
+class ListSchemasReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    VERSIONS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def versions(self) -> _containers.RepeatedCompositeFieldContainer[_broker_pb2.SchemaVersion]: ...
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        versions: _abc.Iterable[_broker_pb2.SchemaVersion] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "versions", b"versions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListSchemasReply: _TypeAlias = ListSchemasReply  # noqa: Y015

@@ -329,6 +329,31 @@ class AdminStub:
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.TraceMessageRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.TraceMessageReply.FromString,
                 _registered_method=True)
+        self.GetSchema = channel.unary_unary(
+                '/magnetar.v1.Admin/GetSchema',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.GetSchemaRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.SchemaReply.FromString,
+                _registered_method=True)
+        self.ListSchemas = channel.unary_unary(
+                '/magnetar.v1.Admin/ListSchemas',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.TopicRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.ListSchemasReply.FromString,
+                _registered_method=True)
+        self.UploadSchema = channel.unary_unary(
+                '/magnetar.v1.Admin/UploadSchema',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.SchemaRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.SchemaReply.FromString,
+                _registered_method=True)
+        self.CheckSchema = channel.unary_unary(
+                '/magnetar.v1.Admin/CheckSchema',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.SchemaRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+                _registered_method=True)
+        self.DeleteSchema = channel.unary_unary(
+                '/magnetar.v1.Admin/DeleteSchema',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.DeleteSchemaRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+                _registered_method=True)
         self.Diagnose = channel.unary_unary(
                 '/magnetar.v1.Admin/Diagnose',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.DiagnoseRequest.SerializeToString,
@@ -807,6 +832,40 @@ class AdminServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def GetSchema(self, request, context):
+        """Returns one version of a topic's schema, by default the latest.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListSchemas(self, request, context):
+        """Returns the versions of a topic's schema that are not deleted, oldest first.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def UploadSchema(self, request, context):
+        """Registers a schema unless the topic has it, and returns its version.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CheckSchema(self, request, context):
+        """Fails if UploadSchema would refuse the schema.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DeleteSchema(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def Diagnose(self, request, context):
         """Finds the problems of the cluster or of one topic.
         """
@@ -1220,6 +1279,31 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.TraceMessage,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.TraceMessageRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.TraceMessageReply.SerializeToString,
+            ),
+            'GetSchema': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetSchema,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.GetSchemaRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.SchemaReply.SerializeToString,
+            ),
+            'ListSchemas': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListSchemas,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.TopicRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.ListSchemasReply.SerializeToString,
+            ),
+            'UploadSchema': grpc.unary_unary_rpc_method_handler(
+                    servicer.UploadSchema,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.SchemaRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.SchemaReply.SerializeToString,
+            ),
+            'CheckSchema': grpc.unary_unary_rpc_method_handler(
+                    servicer.CheckSchema,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.SchemaRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.SerializeToString,
+            ),
+            'DeleteSchema': grpc.unary_unary_rpc_method_handler(
+                    servicer.DeleteSchema,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.DeleteSchemaRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.SerializeToString,
             ),
             'Diagnose': grpc.unary_unary_rpc_method_handler(
                     servicer.Diagnose,
@@ -2905,6 +2989,141 @@ class Admin:
             '/magnetar.v1.Admin/TraceMessage',
             magnetar_dot_wire_dot_admin__pb2.TraceMessageRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.TraceMessageReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetSchema(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/GetSchema',
+            magnetar_dot_wire_dot_admin__pb2.GetSchemaRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.SchemaReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListSchemas(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ListSchemas',
+            magnetar_dot_wire_dot_admin__pb2.TopicRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.ListSchemasReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def UploadSchema(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/UploadSchema',
+            magnetar_dot_wire_dot_admin__pb2.SchemaRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.SchemaReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CheckSchema(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/CheckSchema',
+            magnetar_dot_wire_dot_admin__pb2.SchemaRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DeleteSchema(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/DeleteSchema',
+            magnetar_dot_wire_dot_admin__pb2.DeleteSchemaRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
             options,
             channel_credentials,
             insecure,

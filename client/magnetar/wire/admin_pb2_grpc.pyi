@@ -125,6 +125,15 @@ class AdminStub:
     """Between brokers. Asks a partition's owner for one step of a search."""
     TraceMessage: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TraceMessageRequest, _admin_pb2.TraceMessageReply]
     """Reports where a message is stored, and its state at each peer and in each subscription."""
+    GetSchema: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GetSchemaRequest, _admin_pb2.SchemaReply]
+    """Returns one version of a topic's schema, by default the latest."""
+    ListSchemas: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.ListSchemasReply]
+    """Returns the versions of a topic's schema that are not deleted, oldest first."""
+    UploadSchema: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SchemaRequest, _admin_pb2.SchemaReply]
+    """Registers a schema unless the topic has it, and returns its version."""
+    CheckSchema: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SchemaRequest, _admin_pb2.DoneReply]
+    """Fails if UploadSchema would refuse the schema."""
+    DeleteSchema: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DeleteSchemaRequest, _admin_pb2.DoneReply]
     Diagnose: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DiagnoseRequest, _admin_pb2.DiagnoseReply]
     """Finds the problems of the cluster or of one topic."""
     ListTopicUsage: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListTopicUsageRequest, _admin_pb2.ListTopicUsageReply]
@@ -246,6 +255,15 @@ class AdminAsyncStub(AdminStub):
     """Between brokers. Asks a partition's owner for one step of a search."""
     TraceMessage: _aio.UnaryUnaryMultiCallable[_admin_pb2.TraceMessageRequest, _admin_pb2.TraceMessageReply]  # type: ignore[assignment]
     """Reports where a message is stored, and its state at each peer and in each subscription."""
+    GetSchema: _aio.UnaryUnaryMultiCallable[_admin_pb2.GetSchemaRequest, _admin_pb2.SchemaReply]  # type: ignore[assignment]
+    """Returns one version of a topic's schema, by default the latest."""
+    ListSchemas: _aio.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.ListSchemasReply]  # type: ignore[assignment]
+    """Returns the versions of a topic's schema that are not deleted, oldest first."""
+    UploadSchema: _aio.UnaryUnaryMultiCallable[_admin_pb2.SchemaRequest, _admin_pb2.SchemaReply]  # type: ignore[assignment]
+    """Registers a schema unless the topic has it, and returns its version."""
+    CheckSchema: _aio.UnaryUnaryMultiCallable[_admin_pb2.SchemaRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
+    """Fails if UploadSchema would refuse the schema."""
+    DeleteSchema: _aio.UnaryUnaryMultiCallable[_admin_pb2.DeleteSchemaRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
     Diagnose: _aio.UnaryUnaryMultiCallable[_admin_pb2.DiagnoseRequest, _admin_pb2.DiagnoseReply]  # type: ignore[assignment]
     """Finds the problems of the cluster or of one topic."""
     ListTopicUsage: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListTopicUsageRequest, _admin_pb2.ListTopicUsageReply]  # type: ignore[assignment]
@@ -718,6 +736,45 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.TraceMessageReply, _abc.Awaitable[_admin_pb2.TraceMessageReply]]:
         """Reports where a message is stored, and its state at each peer and in each subscription."""
+
+    @_abc_1.abstractmethod
+    def GetSchema(
+        self,
+        request: _admin_pb2.GetSchemaRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.SchemaReply, _abc.Awaitable[_admin_pb2.SchemaReply]]:
+        """Returns one version of a topic's schema, by default the latest."""
+
+    @_abc_1.abstractmethod
+    def ListSchemas(
+        self,
+        request: _admin_pb2.TopicRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.ListSchemasReply, _abc.Awaitable[_admin_pb2.ListSchemasReply]]:
+        """Returns the versions of a topic's schema that are not deleted, oldest first."""
+
+    @_abc_1.abstractmethod
+    def UploadSchema(
+        self,
+        request: _admin_pb2.SchemaRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.SchemaReply, _abc.Awaitable[_admin_pb2.SchemaReply]]:
+        """Registers a schema unless the topic has it, and returns its version."""
+
+    @_abc_1.abstractmethod
+    def CheckSchema(
+        self,
+        request: _admin_pb2.SchemaRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.DoneReply, _abc.Awaitable[_admin_pb2.DoneReply]]:
+        """Fails if UploadSchema would refuse the schema."""
+
+    @_abc_1.abstractmethod
+    def DeleteSchema(
+        self,
+        request: _admin_pb2.DeleteSchemaRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.DoneReply, _abc.Awaitable[_admin_pb2.DoneReply]]: ...
 
     @_abc_1.abstractmethod
     def Diagnose(

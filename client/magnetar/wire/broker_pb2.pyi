@@ -643,6 +643,7 @@ class Error(_message.Message):
     LAST_SEQUENCE_ID_FIELD_NUMBER: _builtins.int
     OWNER_ADDRESS_FIELD_NUMBER: _builtins.int
     PARTITION_MISSING_FIELD_NUMBER: _builtins.int
+    INCOMPATIBLE_SCHEMA_FIELD_NUMBER: _builtins.int
     code: Global___ErrorCode.ValueType
     message: _builtins.str
     """A description of the problem and its remedy, for people."""
@@ -654,6 +655,8 @@ class Error(_message.Message):
     """
     partition_missing: _builtins.bool
     """Set with TOPIC_NOT_FOUND if the topic exists, but not the partition."""
+    incompatible_schema: _builtins.bool
+    """Set with INVALID_ARGUMENT if the topic refuses the schema."""
     def __init__(
         self,
         *,
@@ -662,10 +665,11 @@ class Error(_message.Message):
         last_sequence_id: _builtins.int = ...,
         owner_address: _builtins.str = ...,
         partition_missing: _builtins.bool = ...,
+        incompatible_schema: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["code", b"code", "last_sequence_id", b"last_sequence_id", "message", b"message", "owner_address", b"owner_address", "partition_missing", b"partition_missing"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["code", b"code", "incompatible_schema", b"incompatible_schema", "last_sequence_id", b"last_sequence_id", "message", b"message", "owner_address", b"owner_address", "partition_missing", b"partition_missing"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -721,6 +725,84 @@ class Position(_message.Message):
 Global___Position: _TypeAlias = Position  # noqa: Y015
 
 @_typing.final
+class SchemaInfo(_message.Message):
+    """A schema. See docs/cookbook/schemas.md for the types and their definitions."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class PropertiesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    TYPE_FIELD_NUMBER: _builtins.int
+    DEFINITION_FIELD_NUMBER: _builtins.int
+    PROPERTIES_FIELD_NUMBER: _builtins.int
+    type: _builtins.str
+    definition: _builtins.str
+    @_builtins.property
+    def properties(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        type: _builtins.str = ...,
+        definition: _builtins.str = ...,
+        properties: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["definition", b"definition", "properties", b"properties", "type", b"type"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SchemaInfo: _TypeAlias = SchemaInfo  # noqa: Y015
+
+@_typing.final
+class SchemaVersion(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    VERSION_FIELD_NUMBER: _builtins.int
+    SCHEMA_FIELD_NUMBER: _builtins.int
+    CREATED_MS_FIELD_NUMBER: _builtins.int
+    DELETED_FIELD_NUMBER: _builtins.int
+    version: _builtins.int
+    created_ms: _builtins.int
+    deleted: _builtins.bool
+    """The version is only kept to decode stored messages."""
+    @_builtins.property
+    def schema(self) -> Global___SchemaInfo: ...
+    def __init__(
+        self,
+        *,
+        version: _builtins.int = ...,
+        schema: Global___SchemaInfo | None = ...,
+        created_ms: _builtins.int = ...,
+        deleted: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["schema", b"schema"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_ms", b"created_ms", "deleted", b"deleted", "schema", b"schema", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SchemaVersion: _TypeAlias = SchemaVersion  # noqa: Y015
+
+@_typing.final
 class OpenProducer(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -756,6 +838,7 @@ class OpenProducer(_message.Message):
     LAYOUT_FIELD_NUMBER: _builtins.int
     KEEPS_PARTITION_FIELD_NUMBER: _builtins.int
     TOPIC_CREATED_MS_FIELD_NUMBER: _builtins.int
+    SCHEMA_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     producer_name: _builtins.str
     """If empty, the broker assigns a name, and forgets it when the session ends."""
@@ -780,6 +863,10 @@ class OpenProducer(_message.Message):
     def layout(self) -> Global___Layout:
         """Set if the producer follows resizes: the layout by which it routes."""
 
+    @_builtins.property
+    def schema(self) -> Global___SchemaInfo:
+        """The schema of the messages, which the broker checks and registers."""
+
     def __init__(
         self,
         *,
@@ -795,10 +882,11 @@ class OpenProducer(_message.Message):
         layout: Global___Layout | None = ...,
         keeps_partition: _builtins.bool = ...,
         topic_created_ms: _builtins.int = ...,
+        schema: Global___SchemaInfo | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["layout", b"layout"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["layout", b"layout", "schema", b"schema"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_mode", b"access_mode", "keep_alive_ms", b"keep_alive_ms", "keeps_partition", b"keeps_partition", "layout", b"layout", "partitions", b"partitions", "producer_epoch", b"producer_epoch", "producer_name", b"producer_name", "properties", b"properties", "relay", b"relay", "topic", b"topic", "topic_created_ms", b"topic_created_ms", "topic_epoch", b"topic_epoch"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_mode", b"access_mode", "keep_alive_ms", b"keep_alive_ms", "keeps_partition", b"keeps_partition", "layout", b"layout", "partitions", b"partitions", "producer_epoch", b"producer_epoch", "producer_name", b"producer_name", "properties", b"properties", "relay", b"relay", "schema", b"schema", "topic", b"topic", "topic_created_ms", b"topic_created_ms", "topic_epoch", b"topic_epoch"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -819,6 +907,7 @@ class ProducerOpened(_message.Message):
     FIRST_PARTITIONS_FIELD_NUMBER: _builtins.int
     TOPIC_CREATED_MS_FIELD_NUMBER: _builtins.int
     ENTRY_FORMATS_FIELD_NUMBER: _builtins.int
+    SCHEMA_VERSION_FIELD_NUMBER: _builtins.int
     producer_name: _builtins.str
     producer_epoch: _builtins.int
     last_sequence_id: _builtins.int
@@ -841,6 +930,8 @@ class ProducerOpened(_message.Message):
     """It changes if a partition is removed and added again."""
     entry_formats: _builtins.int
     """The batches that the cluster stores; see OpenConsumer."""
+    schema_version: _builtins.int
+    """The version of OpenProducer.schema, for the batches. Not set if the cluster cannot store it yet."""
     def __init__(
         self,
         *,
@@ -855,12 +946,15 @@ class ProducerOpened(_message.Message):
         first_partitions: _builtins.int = ...,
         topic_created_ms: _builtins.int = ...,
         entry_formats: _builtins.int = ...,
+        schema_version: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_schema_version", b"_schema_version", "schema_version", b"schema_version"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["counts_delays", b"counts_delays", "entry_formats", b"entry_formats", "first_partitions", b"first_partitions", "keep_alive_ms", b"keep_alive_ms", "last_sequence_id", b"last_sequence_id", "max_message_size_bytes", b"max_message_size_bytes", "producer_epoch", b"producer_epoch", "producer_name", b"producer_name", "topic", b"topic", "topic_created_ms", b"topic_created_ms", "topic_epoch", b"topic_epoch"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_schema_version", b"_schema_version", "counts_delays", b"counts_delays", "entry_formats", b"entry_formats", "first_partitions", b"first_partitions", "keep_alive_ms", b"keep_alive_ms", "last_sequence_id", b"last_sequence_id", "max_message_size_bytes", b"max_message_size_bytes", "producer_epoch", b"producer_epoch", "producer_name", b"producer_name", "schema_version", b"schema_version", "topic", b"topic", "topic_created_ms", b"topic_created_ms", "topic_epoch", b"topic_epoch"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__schema_version: _TypeAlias = _typing.Literal["schema_version"]  # noqa: Y015
+    _WhichOneofArgType__schema_version: _TypeAlias = _typing.Literal["_schema_version", b"_schema_version"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__schema_version) -> _WhichOneofReturnType__schema_version | None: ...
 
 Global___ProducerOpened: _TypeAlias = ProducerOpened  # noqa: Y015
 
@@ -1089,6 +1183,7 @@ class OpenConsumer(_message.Message):
     LAYOUT_EPOCH_FIELD_NUMBER: _builtins.int
     ENTRY_FORMATS_FIELD_NUMBER: _builtins.int
     READ_COMPACTED_FIELD_NUMBER: _builtins.int
+    SCHEMA_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     subscription: _builtins.str
     """Empty for a reader, which has no stored cursor."""
@@ -1154,6 +1249,10 @@ class OpenConsumer(_message.Message):
     def in_hand(self) -> _containers.RepeatedCompositeFieldContainer[Global___Position]:
         """When reconnecting, the messages that the application has received but not acknowledged."""
 
+    @_builtins.property
+    def schema(self) -> Global___SchemaInfo:
+        """If set, the broker checks that it can read the topic's messages."""
+
     def __init__(
         self,
         *,
@@ -1184,10 +1283,11 @@ class OpenConsumer(_message.Message):
         layout_epoch: _builtins.int = ...,
         entry_formats: _builtins.int = ...,
         read_compacted: _builtins.bool = ...,
+        schema: Global___SchemaInfo | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["start", b"start"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["schema", b"schema", "start", b"start"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer_name", b"consumer_name", "dead_letter_topic", b"dead_letter_topic", "durable", b"durable", "entry_formats", b"entry_formats", "filter", b"filter", "hold_failed_keys", b"hold_failed_keys", "in_hand", b"in_hand", "initial_position", b"initial_position", "keep_alive_ms", b"keep_alive_ms", "layout_epoch", b"layout_epoch", "max_deliveries", b"max_deliveries", "must_exist", b"must_exist", "read_compacted", b"read_compacted", "reconnecting", b"reconnecting", "relay", b"relay", "replicate_subscription", b"replicate_subscription", "return_token", b"return_token", "site_changed", b"site_changed", "start", b"start", "start_inclusive", b"start_inclusive", "subscribed_ms", b"subscribed_ms", "subscription", b"subscription", "tags", b"tags", "tells_beginnings", b"tells_beginnings", "topic", b"topic", "type", b"type", "whole_topic", b"whole_topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer_name", b"consumer_name", "dead_letter_topic", b"dead_letter_topic", "durable", b"durable", "entry_formats", b"entry_formats", "filter", b"filter", "hold_failed_keys", b"hold_failed_keys", "in_hand", b"in_hand", "initial_position", b"initial_position", "keep_alive_ms", b"keep_alive_ms", "layout_epoch", b"layout_epoch", "max_deliveries", b"max_deliveries", "must_exist", b"must_exist", "read_compacted", b"read_compacted", "reconnecting", b"reconnecting", "relay", b"relay", "replicate_subscription", b"replicate_subscription", "return_token", b"return_token", "schema", b"schema", "site_changed", b"site_changed", "start", b"start", "start_inclusive", b"start_inclusive", "subscribed_ms", b"subscribed_ms", "subscription", b"subscription", "tags", b"tags", "tells_beginnings", b"tells_beginnings", "topic", b"topic", "type", b"type", "whole_topic", b"whole_topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2265,6 +2365,7 @@ class ReplicateRequest(_message.Message):
     CANCELLED_FIELD_NUMBER: _builtins.int
     COMPLETE_UNTIL_MS_FIELD_NUMBER: _builtins.int
     IDS_WENT_BACK_FIELD_NUMBER: _builtins.int
+    SCHEMAS_FIELD_NUMBER: _builtins.int
     ids_went_back: _builtins.bool
     """The sender's new ids may be below the receiver's watermarks, so the receiver must not use the
     watermarks to detect duplicates.
@@ -2285,6 +2386,10 @@ class ReplicateRequest(_message.Message):
         stored this frame.
         """
 
+    @_builtins.property
+    def schemas(self) -> _containers.RepeatedCompositeFieldContainer[Global___SchemaVersion]:
+        """The sender's schemas, each once per stream, no later than the first copy that refers to it."""
+
     def __init__(
         self,
         *,
@@ -2294,10 +2399,11 @@ class ReplicateRequest(_message.Message):
         cancelled: _abc.Iterable[Global___Span] | None = ...,
         complete_until_ms: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
         ids_went_back: _builtins.bool = ...,
+        schemas: _abc.Iterable[Global___SchemaVersion] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["open", b"open"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "complete_until_ms", b"complete_until_ms", "copies", b"copies", "ids_went_back", b"ids_went_back", "open", b"open", "subscriptions", b"subscriptions"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "complete_until_ms", b"complete_until_ms", "copies", b"copies", "ids_went_back", b"ids_went_back", "open", b"open", "schemas", b"schemas", "subscriptions", b"subscriptions"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -76,6 +76,8 @@ def _to_exception(error: pb.Error) -> errors.MagnetarError:
         return errors.TopicMoved(error.message, error.owner_address)
     if error.code == pb.TOPIC_NOT_FOUND and error.partition_missing:
         return errors.PartitionNotFound(error.message)
+    if error.code == pb.INVALID_ARGUMENT and error.incompatible_schema:
+        return errors.IncompatibleSchema(error.message)
     kind = _CLASSES.get(error.code)
     if kind is None:
         return errors.ConnectionFailed(f"the broker failed: {error.message}")
@@ -91,5 +93,6 @@ def to_error(exception: BaseException) -> pb.Error:
             if isinstance(exception, errors.SequenceOverlap):
                 error.last_sequence_id = exception.last_sequence_id
             error.partition_missing = isinstance(exception, errors.PartitionNotFound)
+            error.incompatible_schema = isinstance(exception, errors.IncompatibleSchema)
             return error
     return pb.Error(code=pb.INTERNAL, message=f"{type(exception).__name__}: {exception}")

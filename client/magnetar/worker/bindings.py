@@ -54,6 +54,7 @@ def listen(
 def _handler(binding: Binding, publisher: Publisher, threads: HandlerThreads) -> Handler:
     """Return the coroutine function that the listener calls for each message."""
     function, outputs = binding.handler, binding.outputs
+    publisher = publisher.with_schema(outputs.schema if outputs else None)
     uses_loop = is_asynchronous(function) or inspect.isasyncgenfunction(function)
 
     def call(message: Message) -> object:

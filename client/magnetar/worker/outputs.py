@@ -20,7 +20,7 @@ from magnetar.errors import (
 )
 from magnetar.message import Message
 from magnetar.runtime.clock import SystemClock
-from magnetar.schema import Schema, Value, encoded, schema_for_instances
+from magnetar.schema import AlreadyEncoded, Schema, Value, encoded, schema_for_instances
 from magnetar.sending.batch import Options
 from magnetar.sending.partitioned_producer import AnyProducer
 from magnetar.sending.producer_cache import ProducerCache
@@ -116,16 +116,26 @@ class Outputs:
 class Publisher:
     """Publishes the results of an app's functions."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: Client, schema: Schema | None = None) -> None:
         self._client = client
         self._connections = client._connections
+        self._schema = schema and AlreadyEncoded(schema)
         self._producers = ProducerCache(self._create_producer, MAX_OUTPUT_TOPICS)
+        self._with_schemas: dict[int, Publisher] = {}
+
+    def with_schema(self, schema: Schema | None) -> Publisher:
+        """Return the publisher whose producers register an `output_schema`."""
+        if schema is None:
+            return self
+        return self._with_schemas.setdefault(id(schema), Publisher(self._client, schema))
 
     async def close(self) -> None:
+        for publisher in self._with_schemas.values():
+            await publisher.close()
         await self._producers.close()
 
     async def _create_producer(self, topic: str) -> AnyProducer:
-        producer = await self._client.create_producer(topic)
+        producer = await self._client.create_producer(topic, schema=self._schema)
         producer._keep_order_on_failure()
         return producer
 

@@ -52,6 +52,7 @@ def signature_of(handler: Callable[..., object], schema: Schema | None) -> Signa
         first = next(iter(get_args(first)), _NONE)
     if schema is None and first is not _NONE:
         schema = schema_for(object if first is Any else first)
+        schema._is_checked = False
     takes_message = bool(others) or not takes_value or _has_optional_message(handler, parameters)
     return Signature(schema, takes_value, takes_message)
 

@@ -34,7 +34,7 @@ ALLOWED = {
     ROLES[1:]: "cluster.get cluster.metrics cluster.diagnose",
     ("app", "reader", "boss", "root"): """
         topics.lookup topics.watch topics.list topics.get topics.stats messages.first_ids
-        messages.last_ids schedule.count""",
+        messages.last_ids schedule.count schemas.get schemas.check""",
     ("app", "boss", "root"): "topics.produce schedule.cancel schedule.move",
     ("reader", "boss", "root"): """
         topics.consume topics.redrive messages.get schedule.list subscriptions.list
@@ -45,7 +45,7 @@ ALLOWED = {
         tenants.get namespaces.list namespaces.get namespaces.create namespaces.delete
         namespaces.update permissions.list permissions.set policies.get policies.set topics.create
         topics.grow topics.resize topics.delete topics.terminate topics.truncate topics.unload
-        topics.compact""",
+        topics.compact schemas.upload schemas.delete""",
 }
 """All other operations are for `root` alone."""
 

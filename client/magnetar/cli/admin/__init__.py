@@ -7,7 +7,7 @@ Each command parses its arguments, calls `client.admin` and prints the result.
 - `arguments`: shared options and the confirmation prompt.
 - `tenants`, `namespaces`, `policies`: tenants, namespaces and their policies.
 - `permissions`, `access`: access control.
-- `topics`, `subscriptions`, `messages`, `schedule`: topics and their content.
+- `topics`, `subscriptions`, `messages`, `schedule`, `schemas`: topics and their content.
 - `topic_report`: prints statistics as text.
 - `cluster`: the brokers and bookies of this cluster.
 - `clusters`: peer clusters and failover.

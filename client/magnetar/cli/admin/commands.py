@@ -14,6 +14,7 @@ from magnetar.cli.admin import (
     permissions,
     policies,
     schedule,
+    schemas,
     subscriptions,
     tenants,
     topics,
@@ -29,6 +30,7 @@ app.add_typer(topics.app, name="topics")
 app.add_typer(subscriptions.app, name="subscriptions")
 app.add_typer(messages.app, name="messages")
 app.add_typer(schedule.app, name="schedule")
+app.add_typer(schemas.app, name="schemas")
 app.add_typer(cluster.brokers, name="brokers")
 app.add_typer(cluster.bookies, name="bookies")
 app.add_typer(clusters.app, name="clusters")

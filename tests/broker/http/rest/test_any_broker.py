@@ -42,6 +42,7 @@ async def test_two_brokers_give_the_same_responses() -> None:
         await second("PUT", "persistent/public/default/plain")
         for topic in ("parted", "plain"):
             await first("PUT", f"persistent/public/default/{topic}/subscription/{REDRIVE}")
+            await first("POST", f"schemas/public/default/{topic}/schema", {"type": "STRING"})
             sent = await (await client.create_producer(topic)).send(b"1")
 
         for question in QUESTIONS:
@@ -59,6 +60,7 @@ async def test_two_brokers_give_the_same_responses() -> None:
                     ledger=sent.ledger_id,
                     entry=sent.entry_id,
                     number=1,
+                    version=0,
                     milliseconds=1,
                 )
                 status, answer = await first("GET", path, allow_redirects=False)

@@ -41,7 +41,7 @@ JSON = {"Content-Type": "application/json"}
             403,
             "another site",
         ),
-        ("GET", "schemas/public/default/a/schema", {}, 501, "schemas"),
+        ("GET", "schemas/public/default/a/schema", {}, 404, "has no schema"),
         ("GET", "/admin/v3/functions/public/default", {}, 501, "functions"),
         ("GET", "namespaces/public/default/offloadPolicies", {}, 501, "offloading"),
         ("PATCH", "tenants/functions", {}, 405, "use DELETE"),

@@ -14,8 +14,6 @@ TOPIC = "persistent/public/default/t"
 async def test_defaults_of_missing_policies_are_returned_and_accepted() -> None:
     async with rest() as call:
         for method, name, answer, default, other in [
-            ("POST", "schemaValidationEnforced", (200, False), False, True),
-            ("POST", "isAllowAutoUpdateSchema", (200, True), True, False),
             ("PUT", "offloadThreshold", (200, -1), -1, 100),
             ("POST", "subscriptionExpirationTime", (204, ""), 0, 5),
         ]:

@@ -1,0 +1,33 @@
+"""The gRPC handlers for the schema registry."""
+
+from __future__ import annotations
+
+from broker.administration.requests import AdministrationApi
+from magnetar.topic import TopicName
+from magnetar.wire import admin_pb2 as pb
+from magnetar.wire.schemas import schema_of, version_message
+
+
+class SchemaCalls:
+    def __init__(self, administration: AdministrationApi) -> None:
+        self._schemas = administration.schemas
+
+    async def GetSchema(self, request: pb.GetSchemaRequest, reply: pb.SchemaReply) -> None:
+        version = request.version if request.HasField("version") else None
+        found = await self._schemas.get(TopicName.parse(request.topic), version)
+        reply.schema.CopyFrom(version_message(found))
+
+    async def ListSchemas(self, request: pb.TopicRequest, reply: pb.ListSchemasReply) -> None:
+        history = await self._schemas.history(TopicName.parse(request.topic))
+        reply.versions.extend(map(version_message, history.current))
+
+    async def UploadSchema(self, request: pb.SchemaRequest, reply: pb.SchemaReply) -> None:
+        name = TopicName.parse(request.topic)
+        found = await self._schemas.register(name, schema_of(request.schema))
+        reply.schema.CopyFrom(version_message(found))
+
+    async def CheckSchema(self, request: pb.SchemaRequest, _: pb.DoneReply) -> None:
+        await self._schemas.check(TopicName.parse(request.topic), schema_of(request.schema))
+
+    async def DeleteSchema(self, request: pb.DeleteSchemaRequest, _: pb.DoneReply) -> None:
+        await self._schemas.delete(TopicName.parse(request.topic), force=request.force)

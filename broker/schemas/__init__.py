@@ -1,0 +1,8 @@
+"""The schema registry. The libraries of the schema languages are imported on first use.
+
+- `registry`: registers, checks, reads and deletes the schemas of topics.
+- `definitions`: validates a schema of any type, and compares two.
+- `language`: what the schema languages have in common, and the limits on their work.
+- `avro_language`, `json_schema_language`, `protobuf_language`: one language each.
+- `decoding`: shows stored payloads as JSON.
+"""

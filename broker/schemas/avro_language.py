@@ -1,0 +1,178 @@
+"""Schemas that are defined in Avro: Pulsar's types AVRO, JSON and PROTOBUF."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from io import BytesIO
+from typing import Any, Final, Self
+
+from avro import compatibility, io, schema
+from avro.compatibility import SchemaCompatibilityResult, SchemaCompatibilityType
+from avro.compatibility import SchemaIncompatibilityType as Kind
+
+from broker.schemas.language import Parsed, Steps, at_field
+
+MAX_NUMBER_BYTES: Final = 10
+_SAME_IN_JSON: Final = ({"int", "long"}, {"float", "double"}, {"enum", "string"})
+"""Each language describes the same JSON value by another of these types."""
+
+
+class AvroDefinition(Parsed):
+    """`kind` is the schema's type, which says how its payloads are encoded."""
+
+    def __init__(self, document: object, kind: str) -> None:
+        # Java's nested classes give names with a `$`.
+        self._schema = schema.make_avsc_object(_physical(document), validate_names=False)
+        self._kind = kind
+
+    def why_unreadable(self, writer: Self, steps: Steps) -> str:
+        checker = _Checker(steps, self._kind)
+        if _is_compatible(checker.get_compatibility(self._schema, writer._schema)):
+            return ""
+        return checker.explain(self._schema, writer._schema, ())
+
+    def decode(self, payload: bytes, steps: Steps) -> object:
+        buffer = BytesIO(payload)
+        value = _Reader(self._schema, steps).read(_Decoder(buffer))
+        if buffer.tell() != len(payload):
+            raise ValueError("bytes follow the value")
+        return value
+
+
+def _physical(document: Any) -> Any:
+    """Remove the logical types. They change no encoding, and a decimal's cost has no bound."""
+    if isinstance(document, list):
+        return [_physical(one) for one in document]
+    if isinstance(document, dict):
+        return {key: _physical(one) for key, one in document.items() if key != "logicalType"}
+    return document
+
+
+def _is_compatible(result: SchemaCompatibilityResult) -> bool:
+    return result.compatibility is not SchemaCompatibilityType.incompatible
+
+
+class _Checker(compatibility.ReaderWriterCompatibilityChecker):
+    """Counts the library's steps, and names fields where the library gives their positions."""
+
+    def __init__(self, steps: Steps, kind: str) -> None:
+        super().__init__()  # type: ignore[no-untyped-call]
+        self._steps = steps
+        self._kind = kind
+        self._results: dict[tuple[int, int], SchemaCompatibilityResult] = {}
+        self._explained: set[tuple[int, int]] = set()
+
+    def get_compatibility(
+        self, reader: Any, writer: Any, reference_token: str = "", location: object = None
+    ) -> SchemaCompatibilityResult:
+        """Replace the library's cache, whose hashes collide for large schemas."""
+        self._steps.take()
+        if (pair := (id(reader), id(writer))) not in self._results:
+            self._results[pair] = compatibility.CompatibleResult  # for a recursive type
+            self._results[pair] = self.calculate_compatibility(reader, writer, [])
+        return self._results[pair]
+
+    def calculate_compatibility(
+        self, reader: Any, writer: Any, location: list[str]
+    ) -> SchemaCompatibilityResult:
+        if self._kind == "JSON" and {reader.type, writer.type} in _SAME_IN_JSON:
+            return compatibility.CompatibleResult
+        if reader.type == writer.type == "enum":
+            self._steps.take((len(reader.symbols) + len(writer.symbols)) // 50)
+        if reader.type == writer.type == "record":
+            # For each name and alias of the reader, the library indexes the writer's fields.
+            names = sum(1 + len(one.props.get("aliases") or ()) for one in reader.fields)
+            self._steps.take(names + names * len(writer.fields) // 200)
+        result = super().calculate_compatibility(reader, writer, location)
+        kinds = set(result.incompatibilities)
+        if self._kind != "AVRO":  # other readers ignore the names of types
+            kinds.discard(Kind.name_mismatch)
+        if not kinds:
+            return compatibility.CompatibleResult
+        # The library joins the lists of all parts, which can double their length at each level.
+        return SchemaCompatibilityResult(SchemaCompatibilityType.incompatible, [*kinds])
+
+    def explain(self, reader: Any, writer: Any, path: tuple[str, ...]) -> str:
+        """Describe the first problem of two incompatible schemas."""
+        self._explained.add((id(reader), id(writer)))
+        parts = [(*pair, path) for pair in _inner_pairs(reader, writer)]
+        if reader.type == writer.type == "record":
+            for field in reader.fields:
+                if written := compatibility.lookup_writer_field(writer, field):
+                    parts.append((field.type, written.type, (*path, field.name)))
+                elif not field.has_default:
+                    return at_field((*path, field.name), "is not written, and has no default")
+        for reads, writes, at in parts:
+            is_new = (id(reads), id(writes)) not in self._explained
+            if is_new and not _is_compatible(self.get_compatibility(reads, writes)):
+                return self.explain(reads, writes, at)
+        if reader.type == writer.type == "enum" and (
+            unknown := set(writer.symbols) - set(reader.symbols)
+        ):
+            return at_field(path, f"may be {min(unknown)!r}, which the reader's enum lacks")
+        return at_field(path, f"is written as {_shown(writer)}, but read as {_shown(reader)}")
+
+
+def _inner_pairs(reader: Any, writer: Any) -> list[tuple[Any, Any]]:
+    if writer.type == "union":
+        return [(reader, branch) for branch in writer.schemas]
+    if reader.type == "union":
+        return [(branch, writer) for branch in reader.schemas if branch.type == writer.type]
+    if reader.type == writer.type == "array":
+        return [(reader.items, writer.items)]
+    return [(reader.values, writer.values)] if reader.type == writer.type == "map" else []
+
+
+def _shown(one: Any) -> str:
+    if one.type == "union":
+        return " or ".join(map(_shown, one.schemas))
+    size = f" of {one.size} bytes" if one.type == "fixed" else ""
+    return f"{one.type} {one.name}{size}" if isinstance(one, schema.NamedSchema) else str(one.type)
+
+
+class _Reader(io.DatumReader):
+    """Counts values, because a few bytes can announce any number of empty ones."""
+
+    def __init__(self, written: schema.Schema, steps: Steps) -> None:
+        super().__init__(written)
+        self._steps = steps
+
+    def read_data(self, writers_schema: Any, readers_schema: Any, decoder: Any) -> object:
+        self._steps.take()
+        # The library would search the reader's union for the branch, and may pick a wider type.
+        if writers_schema.type == "union":
+            index = decoder.read_long()
+            if index < 0:
+                raise ValueError("negative index of a union's branch")
+            branch = writers_schema.schemas[index]
+            return self.read_data(branch, branch, decoder)
+        # The library's estimate of an item's size takes exponential time for some schemas.
+        if writers_schema.type == "array":
+            items = writers_schema.items
+            return [self.read_data(items, items, decoder) for _ in _items(decoder)]
+        if writers_schema.type == "map":
+            values = writers_schema.values
+            return {
+                decoder.read_utf8(): self.read_data(values, values, decoder)
+                for _ in _items(decoder)
+            }
+        return super().read_data(writers_schema, readers_schema, decoder)
+
+
+def _items(decoder: io.BinaryDecoder) -> Iterator[int]:
+    """Yield once before each item of an array or map. A negative count is followed by a size."""
+    while count := decoder.read_long():
+        if count < 0:
+            decoder.read_long()
+        yield from range(abs(count))
+
+
+class _Decoder(io.BinaryDecoder):
+    """Refuses overlong numbers, which the library reads in quadratic time."""
+
+    def read_long(self) -> int:
+        start = self.reader.tell()
+        if min(self.reader.read(MAX_NUMBER_BYTES), default=0) >= 0x80:
+            raise ValueError("invalid number")
+        self.reader.seek(start)
+        return super().read_long()

@@ -1,0 +1,61 @@
+"""The interface of a parsed schema, and the limits that bound the work on untrusted input."""
+
+from __future__ import annotations
+
+import json
+from typing import Any, Final, Self
+
+MAX_DEPTH: Final = 100
+"""The maximum nesting of a definition's JSON. A nested Avro record takes three or four levels."""
+MAX_ITEMS: Final = 2_000
+"""The maximum length of a list or object in a definition, such as the fields of a record."""
+MAX_VALUES: Final = 20_000
+"""The maximum number of JSON values in a definition."""
+
+
+class TooComplex(ValueError):
+    """A comparison or a payload needs more steps than it may take."""
+
+
+class Steps:
+    """Counts down the steps that one comparison or decoding may still take."""
+
+    def __init__(self, left: int) -> None:
+        self._left = left
+
+    def take(self, count: int = 1) -> None:
+        self._left -= count
+        if self._left < 0:
+            raise TooComplex
+
+
+class Parsed:
+    """A valid schema. This base class serves the primitive types, which have no definition."""
+
+    def why_unreadable(self, writer: Self, steps: Steps) -> str:
+        """Return why this schema cannot read all that `writer` writes, or "" if it can."""
+        return ""
+
+    def decode(self, payload: bytes, steps: Steps) -> object:
+        """Return a payload as JSON values. Raises any exception if that is impossible."""
+        raise ValueError("the type has no binary encoding of records")
+
+
+def parse_json(definition: str) -> Any:
+    """Parse a definition within the limits. Raises ValueError or RecursionError."""
+    document = json.loads(definition)
+    level, count = [document], 0
+    for _ in range(MAX_DEPTH):
+        parts = [one for one in level if isinstance(one, dict | list)]
+        if any(len(one) > MAX_ITEMS for one in parts):
+            raise ValueError(f"a list or object has more than {MAX_ITEMS:,} items")
+        level = [item for one in parts for item in (one.values() if type(one) is dict else one)]
+        if (count := count + len(level)) > MAX_VALUES:
+            raise ValueError(f"it has more than {MAX_VALUES:,} JSON values")
+        if not level:
+            return document
+    raise ValueError(f"it is nested more than {MAX_DEPTH} levels deep")
+
+
+def at_field(path: tuple[str, ...], problem: str) -> str:
+    return f"field {'.'.join(path)!r} {problem}" if path else f"the value {problem}"

@@ -1,0 +1,100 @@
+"""Pulsar's type PROTOBUF_NATIVE, which is defined by a `FileDescriptorSet` and a message name."""
+
+from __future__ import annotations
+
+from base64 import b64decode
+from graphlib import TopologicalSorter
+from typing import Any, Final, Self
+
+from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
+from google.protobuf.descriptor import FieldDescriptor
+
+from broker.schemas.language import Parsed, Steps, at_field
+
+_TYPE_NAMES: Final = {
+    number: name.removeprefix("TYPE_").lower()
+    for name, number in descriptor_pb2.FieldDescriptorProto.Type.items()
+}
+_INTERCHANGEABLE: Final = (
+    {"int32", "uint32", "int64", "uint64", "bool", "enum"},
+    {"sint32", "sint64"},
+    {"fixed32", "sfixed32"},
+    {"fixed64", "sfixed64"},
+    {"string", "bytes"},
+)
+"""The types that Protobuf's language guide allows a field to change between."""
+
+
+class ProtobufDefinition(Parsed):
+    def __init__(self, document: Any) -> None:
+        if not {"fileDescriptorSet", "rootMessageTypeName"} <= set(document):
+            raise ValueError("expected an object with fileDescriptorSet and rootMessageTypeName")
+        encoded = b64decode(document["fileDescriptorSet"])
+        files = {one.name: one for one in descriptor_pb2.FileDescriptorSet.FromString(encoded).file}
+        self._pool = descriptor_pool.DescriptorPool()
+        imports = {name: one.dependency for name, one in files.items()}
+        for name in TopologicalSorter(imports).static_order():
+            if name not in files:
+                raise ValueError(f"fileDescriptorSet lacks the imported file {name!r}")
+            self._pool.AddSerializedFile(files[name].SerializeToString())
+        self._root = self._pool.FindMessageTypeByName(document["rootMessageTypeName"])
+
+    def why_unreadable(self, writer: Self, steps: Steps) -> str:
+        if self._root.full_name != writer._root.full_name:
+            return f"message {writer._root.full_name} is read as {self._root.full_name}"
+        pending: list[tuple[Any, Any, tuple[str, ...]]] = [(self._root, writer._root, ())]
+        seen = set()
+        while pending:
+            reads, writes, path = pending.pop()
+            for field in reads.fields:
+                steps.take(1 + len(path) // 50)
+                written = writes.fields_by_number.get(field.number)
+                if problem := _problem_of(field, written):
+                    return at_field((*path, field.name), problem)
+                if written is not None and field.message_type is not None:
+                    pair = field.message_type, written.message_type
+                    if (names := (pair[0].full_name, pair[1].full_name)) not in seen:
+                        seen.add(names)
+                        pending.append((*pair, (*path, field.name)))
+        return ""
+
+    def decode(self, payload: bytes, steps: Steps) -> object:
+        return _fields_of(message_factory.GetMessageClass(self._root).FromString(payload), steps)
+
+
+def _problem_of(read: Any, written: Any) -> str:
+    if read.is_required and (written is None or not written.is_required):
+        return "is required, but not always written"
+    if written is None:
+        return ""
+    reads, writes = _TYPE_NAMES[read.type], _TYPE_NAMES[written.type]
+    if reads != writes and not any({reads, writes} <= group for group in _INTERCHANGEABLE):
+        return f"is written as {writes}, but read as {reads}"
+    if written.is_repeated and not read.is_repeated:
+        return "is written as a list, but read as one value"
+    return ""
+
+
+def _fields_of(message: Any, steps: Steps) -> dict[str, object]:
+    """Convert a message with its default values. `json_format` has no limit on its work."""
+    found: dict[str, object] = {}
+    for field in message.DESCRIPTOR.fields:
+        steps.take()
+        if field.has_presence and not message.HasField(field.name):
+            continue
+        value = getattr(message, field.name)
+        if field.message_type is not None and field.message_type.GetOptions().map_entry:
+            item = field.message_type.fields_by_name["value"]
+            found[field.name] = {key: _value_of(item, value[key], steps) for key in value}
+        elif field.is_repeated:
+            found[field.name] = [_value_of(field, one, steps) for one in value]
+        else:
+            found[field.name] = _value_of(field, value, steps)
+    return found
+
+
+def _value_of(field: Any, value: Any, steps: Steps) -> object:
+    steps.take()
+    if field.type == FieldDescriptor.TYPE_ENUM and value in field.enum_type.values_by_number:
+        return field.enum_type.values_by_number[value].name
+    return value if field.message_type is None else _fields_of(value, steps)

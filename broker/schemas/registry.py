@@ -1,0 +1,259 @@
+"""Registers and checks the schemas of topics. Any broker serves any topic, from the metadata."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import nullcontext, suppress
+from dataclasses import replace
+from typing import Final
+
+from broker.access.audit import audited
+from broker.api import Principal
+from broker.schemas.definitions import identity_of, normalized, parse, why_unreadable
+from magnetar.errors import (
+    IncompatibleSchema,
+    InvalidArgument,
+    NotFound,
+    NotSupported,
+    ResourceNotFound,
+)
+from magnetar.runtime.clock import Clock, yield_to_loop
+from magnetar.schema_info import SchemaInfo, SchemaVersion
+from magnetar.topic import TopicName
+from metadata.levels import SCHEMAS
+from metadata.partitioned_topics import PartitionedTopicRepository
+from metadata.restorations import Restorations
+from metadata.schemas import SchemaHistory, SchemaRepository, encode_history
+from metadata.store import MetadataStore
+from metadata.topics import TopicRecord
+from tenants.policies import SchemaCompatibility, TopicPolicies
+from tenants.resolver import PolicyResolver
+
+MAX_VERSIONS: Final = 1_000
+MAX_HISTORY_BYTES: Final = 900_000
+UNKNOWN_VERSION: Final = (1 << 62) - 1
+"""The version of a copied message whose schema is lost. No schema ever has this number."""
+
+
+class SchemaRegistry:
+    """Takes the name of a topic or of any of its partitions, and checks no permission.
+
+    Every method may raise MetadataError, and InvalidArgument for an invalid schema.
+    """
+
+    def __init__(
+        self, store: MetadataStore, resolver: PolicyResolver, clock: Clock, level: Callable[[], int]
+    ) -> None:
+        self._histories = SchemaRepository(store)
+        self._topics = PartitionedTopicRepository(store)
+        self._restorations = Restorations(store)
+        self._resolver = resolver
+        self._clock = clock
+        self._level = level
+
+    @property
+    def is_on(self) -> bool:
+        """False while a broker of an older release runs, which would not delete histories."""
+        return self._level() >= SCHEMAS
+
+    async def history(self, topic: TopicName) -> SchemaHistory:
+        return await self._histories.read(topic)
+
+    async def get(self, topic: TopicName, version: int | None = None) -> SchemaVersion:
+        """Return the latest version, or the given one even if deleted. Raises ResourceNotFound."""
+        history = await self.history(topic)
+        if version is None and history.current:
+            return history.current[-1]
+        if version is not None and (found := history.find(version)):
+            return found
+        which = "schema" if version is None else f"schema version {version}"
+        raise ResourceNotFound(f"{topic.base.full} has no {which}")
+
+    async def check(
+        self, topic: TopicName, schema: SchemaInfo, *, automatic: bool = False
+    ) -> SchemaVersion | None:
+        """Raise IncompatibleSchema if `register` would. Return the version if it exists already."""
+        schema, policies = normalized(schema), await self._resolver.resolve(topic)
+        history = await self.history(topic)
+        if (known := _find(history.current, schema)) is None:
+            await _check_new(topic, schema, history, policies, automatic)
+        return known
+
+    async def register(
+        self, topic: TopicName, schema: SchemaInfo, client: Principal | None = None
+    ) -> SchemaVersion:
+        """Return the schema's version, adding one if necessary. Raises IncompatibleSchema.
+
+        `client` is the producer or consumer that brings the schema, or None for an administrator.
+        """
+        if not self.is_on:
+            raise NotSupported(
+                "cannot register a schema: a broker runs a release without schemas; wait until ten"
+                " minutes after all brokers were upgraded"
+            )
+        schema, policies = normalized(schema), await self._resolver.resolve(topic)
+        if known := _find((await self.history(topic)).current, schema):
+            return known
+
+        async def added(history: SchemaHistory) -> SchemaHistory:
+            if _find(history.current, schema):
+                return history
+            await _check_new(topic, schema, history, policies, client is not None)
+            return await self._appended(topic, history, schema)
+
+        action = f"register a schema of type {schema.type} for {topic.base.full}"
+        with audited(client, action) if client else nullcontext():
+            found = _find((await self._histories.change(topic, added)).current, schema)
+        assert found is not None
+        return found
+
+    async def check_reader(self, topic: TopicName, schema: SchemaInfo) -> None:
+        """Raise IncompatibleSchema unless a consumer's schema can read the topic's messages."""
+        schema, policies = normalized(schema), await self._resolver.resolve(topic)
+        current, strategy = (await self.history(topic)).current, policies.schema_compatibility
+        if strategy is not SchemaCompatibility.ALWAYS_COMPATIBLE and not _find(current, schema):
+            is_all = strategy.is_backward and strategy.is_transitive
+            await _compare(
+                topic, schema, current if is_all else current[-1:], strategy, True, False
+            )
+
+    async def check_no_schema(self, topic: TopicName, policies: TopicPolicies) -> None:
+        """Raise IncompatibleSchema if the topic refuses producers that have no schema."""
+        if policies.schema_validation_enforced and (await self.history(topic)).current:
+            raise IncompatibleSchema(
+                f"{topic.base.full} accepts only producers with a schema (policy"
+                " schema_validation_enforced); give the producer the topic's schema"
+            )
+
+    async def delete(self, topic: TopicName, *, force: bool = False) -> int:
+        """Delete all versions, and return the number of the last. Raises ResourceNotFound.
+
+        Without `force`, the definitions are kept for stored messages.
+        """
+        before = await self.history(topic)
+        if not (versions := before.versions if force else before.current):
+            raise ResourceNotFound(f"{topic.base.full} has no schema")
+
+        async def deleted(history: SchemaHistory) -> SchemaHistory:
+            kept = () if force else tuple(replace(one, deleted=True) for one in history.versions)
+            return replace(history, versions=kept)
+
+        await self._histories.change(topic, deleted)
+        return versions[-1].version
+
+    async def version_of_copy(self, source: TopicName, version: int, target: TopicName) -> int:
+        """Return the version that a message of `source` must have as a message of `target`."""
+        found = (await self.history(source)).find(version)
+        return UNKNOWN_VERSION if found is None else await self.accept(target, found)
+
+    async def accept(self, topic: TopicName, foreign: SchemaVersion) -> int:
+        """Return the topic's number for another topic's schema, which is never refused.
+
+        A schema that a producer could not register is stored as deleted.
+        """
+        policies = await self._resolver.resolve(topic)
+
+        async def added(history: SchemaHistory) -> SchemaHistory:
+            if _find(history.versions, schema):
+                return history
+            is_refused = True
+            with suppress(IncompatibleSchema):
+                await _check_new(topic, schema, history, policies, automatic=True)
+                is_refused = False
+            return await self._appended(topic, history, schema, foreign.deleted or is_refused)
+
+        try:
+            schema = normalized(foreign.schema)
+            found = _find((await self._histories.change(topic, added)).versions, schema)
+        except InvalidArgument:  # the history is full, or the type is of a newer release
+            return UNKNOWN_VERSION
+        assert found is not None
+        return found.version
+
+    async def _appended(
+        self, topic: TopicName, history: SchemaHistory, schema: SchemaInfo, deleted: bool = False
+    ) -> SchemaHistory:
+        number = max(history.next_version, await self._first_after_restore(topic))
+        versions = (
+            *history.versions,
+            SchemaVersion(number, schema, self._clock.wall_ms(), deleted),
+        )
+        history = replace(history, versions=versions, next_version=number + 1)
+        if len(versions) > MAX_VERSIONS or len(encode_history(history)) > MAX_HISTORY_BYTES:
+            raise InvalidArgument(
+                f"the schema history of {topic.base.full} is full ({MAX_VERSIONS:,} versions or"
+                f" {MAX_HISTORY_BYTES:,} bytes); use a new topic, or `magnetar admin schemas"
+                " delete --force` once the stored messages are consumed"
+            )
+        return history
+
+    async def _first_after_restore(self, topic: TopicName) -> int:
+        """Return a number above all that a metadata restore may have lost, or 0."""
+        restored = await self._restorations.read()
+        if not restored.restorations or not topic.persistent:
+            return 0
+        noticed_ms = restored.restorations[-1].noticed_ms
+        with suppress(NotFound):
+            record = await self._topics.read(topic.base.full)
+            ledgers = record.ledgers if isinstance(record, TopicRecord) else ()
+            is_adopted = any(restored.may_lack(one.ledger_id) for one in ledgers)
+            if is_adopted or record.created_ms <= noticed_ms:
+                return noticed_ms // 1000
+        return 0
+
+
+def _find(versions: Sequence[SchemaVersion], schema: SchemaInfo) -> SchemaVersion | None:
+    identity = identity_of(schema)
+    return next((one for one in reversed(versions) if identity_of(one.schema) == identity), None)
+
+
+async def _check_new(
+    topic: TopicName,
+    schema: SchemaInfo,
+    history: SchemaHistory,
+    policies: TopicPolicies,
+    automatic: bool,
+) -> None:
+    strategy, current = policies.schema_compatibility, history.current
+    if strategy is SchemaCompatibility.ALWAYS_COMPATIBLE:
+        current = ()
+    others = current if strategy.is_transitive else current[-1:]
+    await _compare(topic, schema, others, strategy, strategy.is_backward, strategy.is_forward)
+    if automatic and not policies.schema_auto_update:
+        raise IncompatibleSchema(
+            f"{topic.base.full} does not have this schema, and clients may not add one (policy"
+            " schema_auto_update); add it with `magnetar admin schemas upload`"
+        )
+    if current and strategy is SchemaCompatibility.ALWAYS_INCOMPATIBLE:
+        raise IncompatibleSchema(
+            f"the schema of {topic.base.full} may not change (policy schema_compatibility is"
+            f" {strategy}); use version {current[-1].version}, or change the policy"
+        )
+
+
+async def _compare(
+    topic: TopicName,
+    schema: SchemaInfo,
+    others: Sequence[SchemaVersion],
+    strategy: SchemaCompatibility,
+    must_read: bool,
+    must_be_read: bool,
+) -> None:
+    """Validate a schema, and raise IncompatibleSchema at the newest version that conflicts."""
+    new = parse(schema)
+    for other in reversed(others):
+        await yield_to_loop()
+        problem, name = "", f"version {other.version}"
+        if other.schema.type != schema.type:
+            problem = f"its type is {schema.type}, but that of {name} is {other.schema.type}"
+        else:
+            old = parse(other.schema)
+            if must_read and (reason := why_unreadable(new, old)):
+                problem = f"it cannot read messages of {name}: {reason}"
+            elif must_be_read and (reason := why_unreadable(old, new)):
+                problem = f"{name} cannot read its messages: {reason}"
+        if problem:
+            raise IncompatibleSchema(
+                f"incompatible schema for {topic.base.full}: {problem}; change the schema, or the"
+                f" policy schema_compatibility ({strategy})"
+            )

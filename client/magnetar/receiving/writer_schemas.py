@@ -1,0 +1,85 @@
+"""Fetches the schemas that wrote the received entries, so that `Message.value` need not wait."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Final
+
+from magnetar.entry import NO_SCHEMA_VERSION, EntryView, Flag, parse_prefix, schema_version_of
+from magnetar.errors import InvalidFrame, ResourceNotFound
+from magnetar.links.connection import Connections
+from magnetar.schema import AvroSchema, Schema, Undecodable, info_of
+from magnetar.topic import TopicName
+from magnetar.wire import broker_pb2 as pb
+from magnetar.wire.frames import Delivered
+from magnetar.wire.schemas import schema_message
+
+MAX_KEPT: Final = 100
+
+
+class WriterSchemas:
+    """The decoders of one topic's Avro consumer.
+
+    They are kept by ledger, because a re-created topic uses the same versions for other schemas.
+    """
+
+    def __init__(self, connections: Connections, topic: TopicName, reader: AvroSchema) -> None:
+        from magnetar.admin.any_broker import AnyBroker
+        from magnetar.admin.schemas import Schemas
+
+        self._registry = Schemas(AnyBroker(connections, f"{topic.tenant}/{topic.namespace}"))
+        self._sites = connections.sites
+        self._topic = topic.full
+        self._reader = reader
+        self._decoders: dict[tuple[int, int, int], Schema] = {}
+
+    def clear(self) -> None:
+        self._decoders = {}
+
+    async def fetch(
+        self, deliveries: Iterable[Delivered | pb.Delivery], cluster: int
+    ) -> dict[tuple[int, int], Schema]:
+        """Return the decoders of these entries by (ledger id, schema version)."""
+        needed = set()
+        for one in deliveries:
+            with suppress(InvalidFrame):  # reported when the entry is queued
+                needed.add((one.ledger_id, schema_version_of(parse_prefix(one.entry)[1])))
+        if len(self._decoders) > MAX_KEPT:
+            self.clear()
+        found = {}
+        for ledger_id, version in sorted(needed):
+            if (decoder := self._decoders.get((cluster, ledger_id, version))) is None:
+                decoder = await self._decoder(version, cluster)
+            found[ledger_id, version] = self._decoders[cluster, ledger_id, version] = decoder
+        return found
+
+    async def _decoder(self, version: int, cluster: int) -> Schema:
+        if version == NO_SCHEMA_VERSION:
+            return self._reader
+        try:
+            written = await self._registry.get(self._topic, version)
+        except ResourceNotFound as error:
+            return Undecodable(f"the schema that wrote it is lost: {error}")
+        if self._sites.cluster_of(self._topic) != cluster:
+            return Undecodable("it is from the cluster before a failover, and will arrive again")
+        return self._reader.for_writer(written.schema)
+
+
+def writer_schemas(
+    connections: Connections, topic: TopicName, schema: Schema | None
+) -> WriterSchemas | None:
+    """Return None for the schemas that decode without knowing the writer's."""
+    return WriterSchemas(connections, topic, schema) if isinstance(schema, AvroSchema) else None
+
+
+def decoder_of(decoders: dict[tuple[int, int], Schema], ledger_id: int, view: EntryView) -> Schema:
+    has_version = view.header.flags & Flag.SCHEMA_VERSIONS
+    version = view.numbers(Flag.SCHEMA_VERSIONS)[0] if has_version else NO_SCHEMA_VERSION
+    return decoders.get((ledger_id, version)) or Undecodable("its schema version is unreadable")
+
+
+def checked_schema(schema: Schema | None) -> pb.SchemaInfo | None:
+    """Return the schema that the broker checks for a new consumer. Text can read any JSON too."""
+    info = info_of(schema)
+    return None if info is None or info.type == "STRING" else schema_message(info)

@@ -1,0 +1,42 @@
+"""Schemas as the registry stores them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+__all__ = ["SchemaInfo", "SchemaVersion"]
+
+
+@dataclass(frozen=True, slots=True)
+class SchemaInfo:
+    """The description of a schema.
+
+    Attributes:
+        type: `AVRO`, `JSON`, `JSON_SCHEMA`, `PROTOBUF`, `PROTOBUF_NATIVE`, `KEY_VALUE`, or one of
+            Pulsar's primitive types, such as `STRING` or `INT64`.
+        definition: A JSON document, or empty for a primitive type. As in Pulsar, the types `JSON`
+            and `PROTOBUF` are defined by an Avro schema.
+        properties: Free-form properties. A `KEY_VALUE` schema has the types of its two parts here.
+    """
+
+    type: str
+    definition: str = ""
+    properties: Mapping[str, str] = field(default_factory=dict, hash=False)
+
+
+@dataclass(frozen=True, slots=True)
+class SchemaVersion:
+    """One version in the schema history of a topic.
+
+    Attributes:
+        version: The number that messages refer to.
+        schema: The schema.
+        created_ms: The time of the registration, in milliseconds since the epoch.
+        deleted: Whether the version is only kept to decode stored messages.
+    """
+
+    version: int
+    schema: SchemaInfo
+    created_ms: int = 0
+    deleted: bool = False
