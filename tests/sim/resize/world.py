@@ -98,7 +98,7 @@ class Site(ClusterWorld):
 
     def check_marks(self, released: Layout) -> None:
         """Record a violation if a partition of a layout that a producer has got lacks its mark."""
-        if self.stored.current_layout.epoch != released.epoch:
+        if not released.epoch or self.stored.current_layout.epoch != released.epoch:
             return
         for name in map(partition_name, range(released.partitions)):
             node = self.service.tree.nodes.get(paths.topic(name))
