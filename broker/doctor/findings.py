@@ -36,6 +36,7 @@ class Code(StrEnum):
     BACKLOG_QUOTA = auto()
     MESSAGES_UNREADABLE = auto()
     BROKER_DOWN = auto()
+    PROTOCOL_MISSING = auto()
     ACCESS_REFUSED = auto()
     DEAD_LETTERS_BLOCKED = auto()
     DELIVERY_PAUSED = auto()

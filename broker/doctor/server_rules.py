@@ -15,7 +15,7 @@ from magnetar.admin.inspection_values import Finding
 from magnetar.admin.values import Refusal
 from magnetar.ids import BookieId
 from metadata.bookies import BookieRegistration
-from metadata.brokers import BrokerRegistration
+from metadata.brokers import PULSAR, BrokerRegistration
 from metadata.replication_lag import PeerLag
 
 _FEWER_COPIES: Final = "its messages have one copy fewer"
@@ -53,8 +53,22 @@ def of_servers(servers: Servers) -> Iterator[Finding]:
         )
     yield from _of_ledgers(servers.ledgers or LedgerCounts(), servers.unclaimed_ledgers)
     yield from _of_connections(servers.brokers, roster)
+    yield from _of_protocols(servers.brokers)
     for bookie in servers.bookies:
         yield from _of_bookie(bookie, roster)
+
+
+def _of_protocols(brokers: Sequence[BrokerRegistration]) -> Iterator[Finding]:
+    lacking = [one.broker_id for one in brokers if PULSAR not in one.more_addresses]
+    for name in lacking if len(lacking) < len(brokers) else ():
+        yield Finding(
+            WARNING,
+            Code.PROTOCOL_MISSING,
+            f"broker {name} has no port for Pulsar's clients, although other brokers have",
+            "those clients cannot use its topics",
+            "restart it with --pulsar-port, or move its topics away",
+            magnetar("admin brokers drain", name),
+        )
 
 
 def _of_connections(brokers: Sequence[BrokerRegistration], roster: Roster) -> Iterator[Finding]:

@@ -289,3 +289,21 @@ async def test_a_terminated_topic_ends_producers_and_consumers_that_understand_i
         await client.next("close_producer")
         assert await refusal(client.open_producer(TOPIC)) is Code.TOPIC_TERMINATED
         assert [one[0] for one in client.unread] == ([] if "Go" in version else ["end_of_topic"])
+
+
+async def test_a_broker_without_the_port_is_named_by_lookups_and_the_doctor():
+    async with (
+        machine() as made,
+        made.broker("b1", pulsar_port=0) as node,
+        made.broker("b2") as other,
+        Client(f"magnetar://{node.address}") as sdk,
+        connected(node.pulsar_address) as client,
+    ):
+
+        async def is_diagnosed():
+            return [one for one in await sdk.admin.diagnose() if one.code == "protocol_missing"]
+
+        await eventually(is_diagnosed)
+        with pytest.raises(Refused, match=f"{other.address}, does not serve Pulsar"):
+            for number in range(50):
+                await client.request("lookup", "lookup_result", topic=f"t{number}")
