@@ -78,7 +78,12 @@ class Writer(Client):
             if first == len(reference.sent):
                 if self.world.enough_published():
                     continue
-                reference.sent += map(self._draw, range(first, first + self.random.randint(1, 7)))
+                if self.world.healed and first >= self.world.config.publish_target:
+                    reference.sent.append(Sent("k0", None))  # an entry that nothing has to keep
+                    self.world.has_published = True
+                else:
+                    count = self.random.randint(1, 7)
+                    reference.sent += map(self._draw, range(first, first + count))
             stream.send(messages.Publish([self._batch(first)]))
             (receipt,) = (await stream.receive(KEEPALIVE_S)).receipts
             if receipt.error is not None:

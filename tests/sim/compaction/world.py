@@ -46,6 +46,7 @@ class CompactionWorld(ClusterWorld):
         config.store.loss_chance = min(config.store.loss_chance, 0.05)
         super().__init__(config, keep_trace)
         self.watch, self.reference = Unwatched(), Reference()
+        self.has_published = False
         self.request_share = chance.choice((0.0, 0.5))
         self.policies = replace(
             self.policies,
@@ -67,7 +68,7 @@ class CompactionWorld(ClusterWorld):
         return replace(outcome, violations=violations, acknowledged=self.reference.confirmed)
 
     def enough_published(self) -> bool:
-        return self.healed and len(self.reference.sent) >= self.config.publish_target
+        return self.has_published
 
     def settled(self) -> bool:
         return self.reference.confirmed == len(self.reference.sent)
