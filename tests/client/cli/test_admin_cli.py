@@ -437,3 +437,19 @@ def test_no_call_is_left_out_of_the_blocking_client() -> None:
         }
 
     assert shown(blocking) == shown(calls)
+
+
+def test_schemas_are_uploaded_checked_shown_and_deleted(shell: Shell, tmp_path: Any) -> None:
+    good, bad = tmp_path / "good.avsc", tmp_path / "bad.avsc"
+    good.write_bytes(b'\xef\xbb\xbf"long"\r\n')
+    bad.write_text('"string"')
+
+    assert shell.text("schemas upload typed --type avro --file", str(good)) == "version 0\n"
+    assert shell.text("schemas check typed --type avro --file", str(good)) == "compatible\n"
+    assert shell.run("schemas check typed --type avro --file", str(bad)).exit_code
+    assert shell.run("schemas upload typed --type avro --file", str(tmp_path / "none")).exit_code
+    assert shell.text("schemas get typed") == '"long"\n'
+    assert "AVRO" in shell.text("schemas list typed")
+    assert shell.json("schemas get typed")["schema"]["type"] == "AVRO"
+    shell.text("schemas delete typed --yes")
+    assert shell.json("schemas list typed") == []

@@ -14,7 +14,7 @@ from magnetar import App, DeadLetterPolicy, Message, Output
 from magnetar.dead_letter import REASON
 from magnetar.entry import EntryView, select
 from magnetar.errors import BacklogQuotaExceeded, InvalidArgument, MagnetarError, OperationTimeout
-from magnetar.schema import JsonSchema
+from magnetar.schema import AvroSchema, JsonSchema, StringSchema
 from magnetar.sending.producer_core import ProducerCore
 from magnetar.testing import wait_until_drained
 from magnetar.worker.monitoring import page
@@ -314,3 +314,22 @@ def test_an_ended_consumer_shows_in_the_pages_and_is_raised(url, client, topic):
 
     with pytest.raises(MagnetarError, match="subscription"):
         asyncio.run(run())
+
+
+def test_an_output_schema_is_registered_and_an_annotation_is_not_checked(url, client, topic):
+    written = {"type": "record", "name": "Job", "fields": [{"name": "number", "type": "long"}]}
+    reading = {
+        **written,
+        "fields": [{"name": "a", "type": "int", "default": 0}, *written["fields"]],
+    }
+    client.create_producer(topic, schema=StringSchema()).send('{"number": 7}')
+    app = App()
+
+    @app.function(topic, "s", output=f"{topic}-out", output_schema=AvroSchema(Job, written))
+    def convert(job: Job):
+        return job
+
+    drain(app, url, (topic, "s"))
+
+    [message] = read_all(client, f"{topic}-out", schema=AvroSchema(None, reading))
+    assert message.value == {"a": 0, "number": 7}

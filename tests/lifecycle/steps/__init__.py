@@ -12,6 +12,7 @@ from tests.lifecycle.steps import (  # noqa: F401
     pulsar,
     refusals,
     replication,
+    schemas,
     topics,
 )
 from tests.lifecycle.steps.registry import STEPS, Step
