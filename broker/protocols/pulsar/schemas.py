@@ -111,6 +111,11 @@ class Schemas:
 
     async def _get(self, request: pb.GetSchema) -> None:
         topic, given = text(request.topic), request.schema_version
+        if request.HasField("schema_version") and not given:
+            # The Go client writes an empty version for its bytes schema, and asks for it.
+            bytes_schema = {"name": "", "type": 0, "data": b""}
+            self._link.send("schema_result", request_id=request.request_id, schema=bytes_schema)
+            return
         if len(given) not in (0, VERSION_BYTES):
             raise InvalidArgument(
                 f"invalid schema version: expected {VERSION_BYTES} bytes, got {len(given)}"
