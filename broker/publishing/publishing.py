@@ -308,8 +308,8 @@ class Publishing:
 
     def source_of(self, session: ProducerSession, *, delayed: bool) -> Source:
         """Return a producer's deduplication state in the schedule or in the log."""
-        source = session.source
-        return self._state.schedule.sources.counterpart(source) if delayed else source
+        in_log = session.source
+        return self._state.schedule.sources.counterpart(in_log) if delayed else in_log
 
     def quota_refusal(self) -> MagnetarError | None:
         return self._host.publish_gate.quota_refusal()

@@ -495,8 +495,8 @@ CATALOG: tuple[Mutant, ...] = (
         "a member that joins becomes active while the active one has messages",
         (
             "broker/dispatch/failover.py",
-            "return self.active if self.active is not None else next(iter(self._members))\n",
-            "return next(reversed(self._members))\n",
+            "return self.active if self.active in candidates else candidates[0]\n",
+            "return candidates[-1]\n",
         ),
         (
             "broker/dispatch/failover.py",
@@ -852,7 +852,7 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "copy_enters_producer_names",
         "G1: replay takes a copy for a batch of a local producer",
-        ("broker/topic/topic_state.py", " and prefix.origin is None:", ":"),
+        ("broker/topic/topic_state.py", " and prefix.origin is None and", " and"),
         workload="sites",
     ),
     _mutant(
