@@ -70,8 +70,11 @@ func trySubscribe(options consumerOptions) (pulsar.Consumer, error) {
 	if options.SubscriptionName == "" {
 		options.SubscriptionName = "s"
 	}
-	options.SubscriptionInitialPosition = pulsar.SubscriptionPositionEarliest
-	options.AckWithResponse = true
+	if !strings.HasPrefix(options.Topic, "non-") {
+		options.SubscriptionInitialPosition = pulsar.SubscriptionPositionEarliest
+	}
+	// With a retry topic, the client would wait for the response in the goroutine that reads it.
+	options.AckWithResponse = !options.RetryEnable
 	return client.Subscribe(options)
 }
 
