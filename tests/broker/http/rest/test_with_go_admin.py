@@ -29,16 +29,6 @@ EXPECTED_FAILURES = {
         "TestPeekMessagesWithProperties",
         "TestTopicStatsTimestamps",
     ],
-    "schemas": [
-        "TestNamespaces_GetSchemaCompatibilityStrategy",
-        "TestNamespaces_SetSchemaCompatibilityStrategy",
-        "TestSchemaCompatibilityStrategy",
-        "TestSchemaValidationEnforced",
-        "TestSchemas_CreateSchemaBySchemaInfo",
-        "TestSchemas_DeleteSchema",
-        "TestSchemas_ForceDeleteSchema",
-        "TestSchemas_GetAllSchemas",
-    ],
     "offloading": [
         "TestNamespaceOffloadPoliciesIntegration",
         "TestNamespaces_GetOffloadThresholdInSeconds",
@@ -69,6 +59,7 @@ EXPECTED_FAILURES = {
     ],
     "Pulsar's exact words in a refusal": [
         "TestNamespaces_SetMaxTopicsPerNamespace",
+        "TestNamespaces_SetSchemaCompatibilityStrategy",
         "TestSetTopicAutoCreation",
     ],
 }
