@@ -76,7 +76,10 @@ def get(
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Print the definition of a topic's schema, or the name of a primitive type."""
+    """Print the definition of a topic's schema.
+
+    For a primitive type, which has none, the type's name is printed.
+    """
     with administration(url) as admin:
         found = admin.schemas.get(topic, version)
     if output.structured:
