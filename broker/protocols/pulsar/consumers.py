@@ -41,6 +41,7 @@ from broker.protocols.pulsar.outbound import (
     with_gaps,
 )
 from broker.protocols.pulsar.schemas import Schemas, schema_of
+from broker.protocols.pulsar.sent_chunks import SentChunks
 from magnetar.entry import Formats, parse_header, parse_prefix
 from magnetar.errors import InvalidArgument, InvalidFrame, MagnetarError, NotOwner, NotSupported
 from magnetar.topic import TopicName
@@ -178,6 +179,7 @@ class Consumer:
 
         Its batch indexes are then not those of the log.
         """
+        self._chunks = SentChunks()
         self._partition = -1
         self._seek_key = ("", "", "")
         self._opening: asyncio.Task[None] | None = None
@@ -261,6 +263,8 @@ class Consumer:
                 count = parse_header(parse_prefix(delivery.entry)[1]).count
                 charged = count - int.from_bytes(delivery.skip, "little").bit_count()
                 session.permits -= sum(one.messages for one in batches) - charged
+            elif self._is_shared:
+                self._chunks.add(delivery, session.held)
             for entry_id, batch, _, pending in batches:
                 link.write(
                     encode(
@@ -356,7 +360,7 @@ class Consumer:
             positions = _positions(request.message_ids)
             if self._is_renumbered:
                 positions = [replace(one, batch_mask=0) for one in positions]
-            session.redeliver(positions)
+            session.redeliver(self._chunks.completed(positions))
             return
         if request.HasField("consumer_epoch"):
             self._epoch = request.consumer_epoch

@@ -102,6 +102,23 @@ def test_the_chunks_of_a_message_go_to_one_consumer_of_a_shared_subscription(cli
     until_no_backlog(sdk, topic)
 
 
+@pytest.mark.parametrize("kind", [ConsumerType.Shared, ConsumerType.KeyShared])
+def test_a_negative_acknowledgement_brings_back_all_chunks(client, sdk, topic, kind):
+    consumer = client.subscribe(topic, "s", kind, negative_ack_redelivery_delay_ms=10)
+    producer = client.create_producer(topic, chunking_enabled=True)
+    for letter in (b"a", b"b"):
+        producer.send(letter * (6 << 20))
+    first, second = received(consumer, 2, acknowledge=False)
+
+    consumer.negative_acknowledge(second)
+
+    [again] = received(consumer, 1)
+    assert (again.data() == second.data(), again.redelivery_count()) == (True, 1)
+    expect_nothing(consumer)
+    consumer.acknowledge(first)
+    until_no_backlog(sdk, topic)
+
+
 def test_exclusive_and_failover(client, topic):
     client.subscribe(topic, "alone")
     with pytest.raises(pulsar.ConsumerBusy):
