@@ -32,6 +32,7 @@ class ExpiryHost(Protocol):
 
     name: str
     durable: bool
+    is_reader: bool
     epoch: int
     cursor: Cursor
     counts: RedeliveryCounts
@@ -112,7 +113,7 @@ class Expiry:
         The expired messages are acknowledged or dead-lettered. `mask` must select only
         unacknowledged messages.
         """
-        if not self._host.name:
+        if self._host.is_reader:
             return mask
         if entry.is_compacted and self._dead_letters is not None:
             return mask  # dead letters are copied from the log, which may not have these any more

@@ -76,6 +76,7 @@ class SenderHost(Protocol):
     expiry: Expiry
     meters: Meters
     durable: bool
+    is_reader: bool
 
     @property
     def reads_compacted(self) -> bool: ...
@@ -154,8 +155,8 @@ class Sender:
         policies = self.host.policies
         self._consumer_bound = _bound(policies.max_unacked_messages_per_consumer)
         self._subscription_bound = _bound(policies.max_unacked_messages_per_subscription)
-        if self.host.reads_compacted and not self.host.durable:
-            # Pulsar's readers acknowledge only at a batch's first message, which may be removed.
+        if self.host.is_reader or (self.host.reads_compacted and not self.host.durable):
+            # Pulsar's readers acknowledge a batch only at the next one's first message, if any.
             self._consumer_bound = self._subscription_bound = NO_BOUND
         self.budget = budget
         self.reading = False

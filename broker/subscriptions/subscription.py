@@ -162,6 +162,8 @@ class Subscription:
         self.meters = host.meters
         self.kind = kind
         self.durable = durable
+        self.is_reader = not name
+        """Also true for Pulsar's readers, whose subscriptions have a name."""
         self.created_ms = created_ms
         self.cursor = Cursor(floor)
         self.start = floor
@@ -433,6 +435,8 @@ class Subscription:
             if not self.consumers:
                 self.dispatcher.reader.filter = request.filter
             self.kind = request.kind
+            if request.whole_entries and not (request.durable or self.durable):
+                self.is_reader = mode.single_consumer
             number = self._host.next_consumer_id()
             session = ConsumerSession(
                 self,

@@ -207,6 +207,25 @@ def test_readers_start_and_end_at_the_right_message(client, topic):
     assert read_all(client.create_reader(topic, MessageId.latest)) == []
 
 
+@pytest.mark.parametrize("scope", ["consumer", "subscription"])
+def test_a_reader_passes_a_batch_that_exceeds_the_unacknowledged_limit(client, sdk, topic, scope):
+    sdk.admin.policies.set({f"max_unacked_messages_per_{scope}": 4}, topic=topic)
+    producer = client.create_producer(topic, **BATCHED)
+    for first in (0, 10):
+        send_batch(producer, numbers(first, first + 10))
+
+    assert read_all(client.create_reader(topic, MessageId.earliest)) == numbers(0, 20)
+
+
+def test_messages_expire_for_a_consumer_but_not_for_a_reader(client, sdk, topic):
+    sdk.admin.policies.set({"message_ttl_ms": 1, "retention_minutes": -1}, topic=topic)
+    send_batch(client.create_producer(topic), numbers(0, 3))
+    time.sleep(0.01)
+
+    expect_nothing(client.subscribe(topic, "s", **EARLIEST))
+    assert read_all(client.create_reader(topic, MessageId.earliest)) == numbers(0, 3)
+
+
 @pytest.mark.parametrize("durable", [False, True])
 def test_seek_to_an_id_a_time_and_both_ends(client, sdk, topic, durable):
     producer = client.create_producer(topic)
