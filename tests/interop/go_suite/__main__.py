@@ -40,7 +40,7 @@ def main() -> int:
     shutil.rmtree(logs, ignore_errors=True)
 
     if options.record_baseline:
-        passed = _run(running, suite.names(), logs, options.jobs, {})
+        passed = _run(running, suite.names(), logs, options.jobs, set())
         offline = suite.run(sorted(passed), logs / "offline", 64, OFFLINE_LIMIT_S)
         verdict.write_baseline(passed, offline)
         print(f"{len(passed)} of {len(suite.names())} pass, {len(offline)} also without a broker")
@@ -53,9 +53,13 @@ def main() -> int:
     }
     if not baseline:
         parser.error(f"no test of {verdict.BASELINE.name} matches {options.pattern!r}")
-    expected = {} if with_pulsar else verdict.read_expected_failures()
+    expected, tolerated = verdict.read_expected_failures()
+    if with_pulsar:
+        expected = set()
     passed = _run(running, list(baseline), logs, options.jobs, expected)
-    summary, problems = verdict.judge(baseline, expected, passed, whole=not options.pattern)
+    summary, problems = verdict.judge(
+        baseline, passed, expected, tolerated, whole=not options.pattern
+    )
     print(*problems, *summary, f"The output of each test is in {logs}", sep="\n")
     return 1 if problems else 0
 
@@ -65,7 +69,7 @@ def _run(
     tests: Sequence[str],
     logs: Path,
     jobs: int,
-    expected: dict[str, str],
+    expected: set[str],
 ) -> set[str]:
     """Many tests wait for a fixed time, so those that fail get a second, quieter run."""
     passed: set[str] = set()

@@ -5,16 +5,16 @@ from __future__ import annotations
 from tests.interop.go_suite.verdict import judge, read_baseline, read_expected_failures
 
 BASELINE = {"TestOffline": False, "TestTxn_Commit": True} | {f"Test{n}": True for n in range(10)}
-TRANSACTIONS = {"TestTxn_Commit": "not supported"}
+TRANSACTIONS = {"TestTxn_Commit"}
 
 
-def _judge(failed: set[str], expected: dict[str, str]) -> tuple[list[str], list[str]]:
+def _judge(failed: set[str], expected: set[str]) -> tuple[list[str], list[str]]:
     passed = BASELINE.keys() - TRANSACTIONS - failed
-    return judge(BASELINE, TRANSACTIONS | expected, passed, whole=True)
+    return judge(BASELINE, passed, TRANSACTIONS | expected, {"Test9"}, whole=True)
 
 
 def test_expected_failures_lower_the_share_but_transactions_do_not():
-    summary, problems = _judge({"Test0"}, {"Test0": "why"})
+    summary, problems = _judge({"Test0"}, {"Test0"})
 
     assert problems == []
     assert summary == [
@@ -24,16 +24,22 @@ def test_expected_failures_lower_the_share_but_transactions_do_not():
 
 
 def test_a_result_that_is_not_expected_is_a_problem():
-    _, problems = _judge({"Test0"}, {"Test1": "why"})
+    _, problems = _judge({"Test0"}, {"Test1"})
 
     assert problems == ["Test0 failed", "Test1 passed; remove it from expected_failures.toml"]
 
 
+def test_a_test_that_depends_on_timing_may_fail():
+    _, problems = _judge({"Test9"}, set())
+
+    assert problems == []
+
+
 def test_too_many_expected_failures_are_a_problem():
-    _, problems = _judge({"Test0", "Test1"}, {"Test0": "why", "Test1": "why"})
+    _, problems = _judge({"Test0", "Test1"}, {"Test0", "Test1"})
 
     assert "fewer than 90% of the tests that need a broker pass" in problems
 
 
 def test_each_expected_failure_is_in_the_baseline():
-    assert read_expected_failures().keys() <= read_baseline().keys()
+    assert set.union(*read_expected_failures()) <= read_baseline().keys()

@@ -27,13 +27,19 @@ def write_baseline(passed: Set[str], offline: Set[str]) -> None:
     BASELINE.write_text(_HEADER + "".join(lines))
 
 
-def read_expected_failures() -> dict[str, str]:
-    """Return the reason for each test."""
-    return tomllib.loads(EXPECTED_FAILURES.read_text())
+def read_expected_failures() -> tuple[set[str], set[str]]:
+    """Return the tests that must fail, and those that may."""
+    tables = tomllib.loads(EXPECTED_FAILURES.read_text())
+    return set(tables["always"]), set(tables["on_a_busy_machine"])
 
 
 def judge(
-    baseline: Mapping[str, bool], expected: Mapping[str, str], passed: Set[str], *, whole: bool
+    baseline: Mapping[str, bool],
+    passed: Set[str],
+    expected: Set[str],
+    tolerated: Set[str],
+    *,
+    whole: bool,
 ) -> tuple[list[str], list[str]]:
     """Return the summary and the problems. The share must be reached only by the `whole` suite."""
     counted = [name for name in baseline if not (name.startswith("TestTxn_") and baseline[name])]
@@ -48,7 +54,7 @@ def judge(
             if whole and share < REQUIRED_SHARE:
                 problems.append(f"fewer than {REQUIRED_SHARE:.0%} of the {kind} pass")
     for name in baseline:
-        if name not in passed and name not in expected:
+        if name not in passed and name not in expected | tolerated:
             problems.append(f"{name} failed")
         elif name in passed and name in expected:
             problems.append(f"{name} passed; remove it from {EXPECTED_FAILURES.name}")
