@@ -13,6 +13,8 @@ from heapq import heapify, heappop, heappush
 from broker.dispatch.consumer_session import ConsumerSession
 from broker.log.stored_entry import StoredEntry
 from broker.state.cursor import full_mask
+from magnetar.entry import parse_prefix
+from magnetar.entry.chunks import chunk_of
 
 Key = tuple[int, int]
 """Identifies a log entry as (ledger id, entry id)."""
@@ -42,10 +44,11 @@ class Part:
 class InFlightEntry:
     """An entry with messages in flight.
 
-    If the subscription orders messages by key, `keys` lists the key of each message.
+    If the subscription orders messages by key, `keys` lists the key of each message, and
+    `is_partial` is true for a chunk other than the last of its message.
     """
 
-    __slots__ = ("count", "first_ordinal", "keys", "parts")
+    __slots__ = ("count", "first_ordinal", "is_partial", "keys", "parts")
 
     def __init__(
         self, first_ordinal: int, count: int, keys: Sequence[str | None] | None, parts: list[Part]
@@ -54,6 +57,7 @@ class InFlightEntry:
         self.count = count
         self.keys = keys
         self.parts = parts
+        self.is_partial = False
 
 
 class InFlightEntries:
@@ -111,7 +115,10 @@ class InFlightEntries:
         if sent is not None:
             sent.parts.append(part)
             return
-        self.entries[key] = InFlightEntry(entry.first_ordinal, entry.count, keys, [part])
+        sent = self.entries[key] = InFlightEntry(entry.first_ordinal, entry.count, keys, [part])
+        if keys is not None and entry.count == 1 and entry.is_extended:
+            chunk = chunk_of(parse_prefix(entry.body)[1])
+            sent.is_partial = chunk is not None and not chunk.is_last
         if key >= self._newest:
             self._newest = key
             return

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Protocol
 
 from broker.dispatch.consumer_session import ConsumerSession
@@ -114,6 +114,8 @@ class OutcomeHandler:
             return False
         if key in consumer.begun:
             consumer.begun[key] &= ~mask
+        if sent.is_partial:  # it cannot be acknowledged without the later chunks
+            failure = replace(failure, holds=False)
         for hit, redelivered, reason in self._in_flight.take(key, consumer, mask):
             self._requeue(
                 key,

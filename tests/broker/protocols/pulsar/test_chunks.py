@@ -28,6 +28,7 @@ async def send_chunks(node, order: str) -> None:
                 fields = {
                     "chunks": 3,
                     "chunk_index": number,
+                    "partition_key": name[0].encode(),
                     "chunked_message_id": name[0].encode(),
                 }
                 metadata, _ = single(whole, compression=2, properties=[{"key": b"p"}], **fields)
@@ -49,7 +50,9 @@ async def until_no_backlog(sdk) -> None:
     await eventually(is_empty)
 
 
-@pytest.mark.parametrize("kind", [ConsumerType.Exclusive, ConsumerType.Shared])
+@pytest.mark.parametrize(
+    "kind", [ConsumerType.Exclusive, ConsumerType.Shared, ConsumerType.KeyShared]
+)
 async def test_interleaved_and_repeated_chunks_are_joined_redelivered_and_acknowledged(
     served, kind
 ):

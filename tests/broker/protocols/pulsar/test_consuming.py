@@ -107,7 +107,7 @@ def test_a_negative_acknowledgement_brings_back_all_chunks(client, sdk, topic, k
     consumer = client.subscribe(topic, "s", kind, negative_ack_redelivery_delay_ms=10)
     producer = client.create_producer(topic, chunking_enabled=True)
     for letter in (b"a", b"b"):
-        producer.send(letter * (6 << 20))
+        producer.send(letter * (6 << 20), partition_key="k")
     first, second = received(consumer, 2, acknowledge=False)
 
     consumer.negative_acknowledge(second)
