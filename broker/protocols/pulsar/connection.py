@@ -23,6 +23,7 @@ from magnetar.errors import ConnectionFailed, InvalidFrame, MagnetarError, NotSu
 PROTOCOL_VERSION: Final = 20
 MIN_PROTOCOL_VERSION: Final = 12
 GO_CLIENTS: Final = ("Pulsar Go", "Pulsar-Go")
+CPP_CLIENT: Final = "Pulsar-CPP"
 METADATA_BYTES: Final = 8 << 10
 """How much less than the policy allows is announced, because clients count only the payload."""
 
@@ -102,6 +103,7 @@ class Connection(asyncio.Protocol):
             self._refuse(error)
             return
         link.is_go_client = str(request.client_version).startswith(GO_CLIENTS)
+        link.is_cpp_client = str(request.client_version).startswith(CPP_CLIENT)
         link.max_message_bytes = max(max_bytes - METADATA_BYTES, max_bytes // 2)
         self._reader.max_frame_bytes = max_bytes + MAX_COMMAND_BYTES
         self._commands, self._is_connected = self._all_commands(), True

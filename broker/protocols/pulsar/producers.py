@@ -121,7 +121,7 @@ class Producer:
         self._published: deque[pb.Send] = deque()
         self._refused: tuple[pb.Send, MagnetarError] | None = None
         self._close_request: int | None = None
-        self._is_open = self._is_discarded = False
+        self._is_open = self._is_discarded = self._has_chunks = False
 
     # --- opening
 
@@ -240,6 +240,7 @@ class Producer:
             return
         try:
             checked = check_batch(batch, self._link.broker.clock.wall_ms())
+            self._has_chunks |= checked.metadata.chunks > 1
             (first, last), ids = checked.sequence_ids, None
             if last <= MAX_NUMBER:
                 source = session.source_for(delayed=bool(checked.deliver_at_ms))
@@ -308,7 +309,9 @@ class Producer:
         if isinstance(error, BacklogQuotaExceeded | TopicTerminated):
             return  # the client gets this error when it opens the producer again
         fields = error_fields(error)
-        if isinstance(error, ChecksumMismatch):
+        # After giving up one chunk, the client would report the receipt of the last as a success.
+        must_give_up = fields["code"] == Code.NOT_ALLOWED and not self._has_chunks
+        if isinstance(error, ChecksumMismatch) or (must_give_up and self._link.is_cpp_client):
             fields["code"] = Code.CHECKSUM
         if not self._link.is_go_client:
             self._link.send(

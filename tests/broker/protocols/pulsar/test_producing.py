@@ -186,6 +186,19 @@ def test_refusals_have_pulsars_codes(client, sdk, topic):
         client.create_producer("persistent://nobody/nowhere/t")
 
 
+def test_a_batch_that_can_never_be_stored_fails_and_the_next_is_stored(client, sdk, topic):
+    sdk.admin.topics.create(topic)
+    sdk.admin.policies.set({"max_message_size_bytes": 1_024}, topic=topic)
+    producer, results = client.create_producer(topic), []
+
+    for payload in (b"before", bytes(2_000), b"after"):
+        producer.send_async(payload, lambda result, _id: results.append(result))
+    until(lambda: len(results) == 3)
+
+    assert results == [pulsar.Result.Ok, pulsar.Result.ChecksumError, pulsar.Result.Ok]
+    assert data(received(client.subscribe(topic, "s", **EARLIEST), 2)) == [b"before", b"after"]
+
+
 def test_a_non_persistent_topic(client, topic):
     consumer = client.subscribe(f"non-{topic}", "s")
     client.create_producer(f"non-{topic}").send(b"x")
