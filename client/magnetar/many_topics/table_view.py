@@ -11,6 +11,7 @@ from typing import Any, Final, Generic
 from magnetar.concurrency.closable import Closable
 from magnetar.concurrency.waiters import Waiters
 from magnetar.entry.headers import key_text
+from magnetar.entry.layout import CHUNK_PROPERTY
 from magnetar.errors import AlreadyClosed, EndOfTopic, InvalidPayload, MagnetarError
 from magnetar.many_topics.multi_topic_reader import AnyReader
 from magnetar.message import Message
@@ -150,6 +151,9 @@ class TableView(Closable, Mapping[str, Value], Generic[Value]):
         if (key_bytes := message.key_bytes) is None:
             return
         key = key_text(key_bytes)[0]
+        if CHUNK_PROPERTY in message.properties:
+            _log.warning("%s: ignored a part of a chunked value of key %r", self.topic, key)
+            return
         value: Any = None
         if message.is_tombstone:
             if key not in self._values:

@@ -54,6 +54,8 @@ class ChunkedMessages:
         chunk = chunk_of(batch)
         if chunk is None or chunk.metadata.encryption_keys:
             return view
+        if chunk.number == 0:
+            self._begin(chunk.message_id, position)
         buffered = self._buffered.get(chunk.message_id) or _Buffered()
         payload, metadata = view.payload(0), chunk.metadata
         known_bytes = sum(map(len, buffered.payloads.values())) if chunk.is_last else 0
@@ -76,6 +78,16 @@ class ChunkedMessages:
         if len(self._others) > MAX_JOINED:
             del self._others[next(iter(self._others))]
         return EntryView(join_chunks(view, chunk, buffered.payloads), verify=False)
+
+    def _begin(self, message_id: bytes, position: Position) -> None:
+        """Forget an earlier message with this id, which a restarted producer may use again."""
+        earlier = self._buffered.get(message_id)
+        if earlier is None or position <= max(earlier.times_ms):
+            return
+        if earlier.last is None:
+            earlier.payloads.clear()  # its chunks are acknowledged with those of the new message
+        else:
+            self._drop(message_id)
 
     def handed_out(self, position: Position) -> None:
         """Drop the payloads of a message that the application has received."""

@@ -7,9 +7,10 @@ from random import Random
 
 import pytest
 
+from broker.protocols.pulsar.errors import Code
 from magnetar import ConsumerType, DeadLetterPolicy, InitialPosition
 from tests.broker.peers.sites import eventually
-from tests.broker.protocols.pulsar.raw import connected
+from tests.broker.protocols.pulsar.raw import Refused, connected
 from tests.broker.protocols.pulsar.test_connections import TOPIC, broker
 from tests.client.entry.pulsar_batches import framed, single
 
@@ -96,6 +97,75 @@ async def test_a_message_whose_start_is_gone_is_marked_and_a_puller_gets_the_chu
     assert message.properties["magnetar.chunk"] == "3/3 a"
     await until_no_backlog(sdk)
     assert (await puller.pull(1, wait_millis=WAIT_MS))[0].properties["magnetar.chunk"] == "2/3 a"
+
+
+def publish_chunks(client, *payloads: bytes, **fields) -> None:
+    """Publish the first chunks of the message "m". Unless `chunks` says more, these are all."""
+    fields = {"chunks": len(payloads), "chunked_message_id": b"m", **fields}
+    for number, payload in enumerate(payloads):
+        client.publish(payload, chunk_index=number, **fields)
+
+
+async def test_a_restarted_producer_may_use_the_id_of_an_unfinished_message_again(served):
+    node, sdk = served
+    consumer = await sdk.subscribe(TOPIC, "s")
+    async with connected(node.pulsar_address) as client:
+        await client.open_producer(TOPIC)
+        publish_chunks(client, b"un", b"fini", b"sh", chunks=4)
+        publish_chunks(client, b"who", b"le")
+
+        message = await consumer.receive(WAIT_MS)
+
+    assert (message.data, message.properties) == (b"whole", {})
+    await consumer.acknowledge(message)
+    await until_no_backlog(sdk)
+
+
+async def test_acknowledging_a_message_leaves_an_earlier_one_with_the_same_id(served):
+    node, sdk = served
+    async with connected(node.pulsar_address) as client:
+        await client.open_producer(TOPIC)
+        publish_chunks(client, b"fir", b"st")
+        publish_chunks(client, b"sec", b"ond")
+        for _ in range(4):
+            await client.expect("send_receipt")
+
+    async with sdk.subscribe(TOPIC, "s", initial_position=InitialPosition.Earliest) as consumer:
+        first, second = [await consumer.receive(WAIT_MS) for _ in range(2)]
+        await consumer.acknowledge(second)
+
+    assert (first.data, second.data) == (b"first", b"second")
+    assert (await sdk.admin.subscriptions.stats(TOPIC, "s")).backlog_messages == 2
+
+
+async def test_a_table_view_ignores_a_last_chunk_that_was_stored_twice(served):
+    node, sdk = served
+    async with connected(node.pulsar_address) as client:
+        await client.open_producer(TOPIC)
+        publish_chunks(client, b"who", b"le", partition_key=b"k")
+        for _ in range(2):
+            await client.expect("send_receipt")
+        view = await sdk.create_table_view(TOPIC)
+        client.publish(b"le", chunks=2, chunk_index=1, chunked_message_id=b"m", partition_key=b"k")
+        await client.expect("send_receipt")
+
+    await view.refresh()
+
+    assert dict(view) == {"k": b"whole"}
+
+
+async def test_a_client_is_not_told_to_give_up_one_chunk_of_a_message(served):
+    node, sdk = served
+    await sdk.admin.topics.create(TOPIC)
+    await sdk.admin.policies.set({"max_message_size_bytes": 1_024}, topic=TOPIC)
+    async with connected(node.pulsar_address, client_version="Pulsar-CPP-v4.0.0") as client:
+        await client.open_producer(TOPIC)
+        publish_chunks(client, bytes(2_000), b"end")
+
+        with pytest.raises(Refused) as refused:
+            await client.expect("send_receipt")
+
+    assert refused.value.code == Code.NOT_ALLOWED
 
 
 async def test_a_dead_letter_is_whole_too(served):
