@@ -124,6 +124,10 @@ class OrderedTurn:
             if fresh and sender.fresh_capacity() <= run.bit_count():
                 break
             if sender.deliverable(body, bit):
+                if owner is None and sender.may_be_chunk(body):
+                    if (routed := sender.chunk_consumer(body, consumer)) is None:
+                        break
+                    consumer = routed
                 history = (part.redelivered, part.reason, fresh)
                 order.send(state, consumer)
                 sender.waiting.take(entry, part, bit)

@@ -318,6 +318,10 @@ class Sender:
         """Return whether the entry must be sent by `serve`, which keeps chunks together."""
         return entry.count == 1 and self.mode.sharing and entry.is_extended
 
+    def chunk_consumer(self, entry: StoredEntry, picked: ConsumerSession) -> ConsumerSession | None:
+        """Return the consumer that has the earlier chunks, or None if the entry has to wait."""
+        return self._chunks.consumer_for(entry, picked, self.is_writable)
+
     def serve(self, pieces: deque[Piece]) -> bool:
         """Send the next consumer as many messages from `pieces[0]` as it can take.
 
@@ -337,7 +341,7 @@ class Sender:
         mask = self.deliverable(entry, piece.mask)
         rest, capacity = 0, self.throttle.affordable(entry, capacity)
         if mask and self.may_be_chunk(entry):
-            consumer = self._chunks.consumer_for(entry, consumer, self.is_writable)
+            consumer = self.chunk_consumer(entry, consumer)
             if consumer is None:
                 return False
         if mask.bit_count() > capacity and not consumer.whole_entries:

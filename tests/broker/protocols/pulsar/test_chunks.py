@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import zlib
 from random import Random
 
@@ -166,6 +167,34 @@ async def test_a_client_is_not_told_to_give_up_one_chunk_of_a_message(served):
             await client.expect("send_receipt")
 
     assert refused.value.code == Code.NOT_ALLOWED
+
+
+@pytest.mark.parametrize("kind", [ConsumerType.KeyShared, ConsumerType.Shared])
+async def test_a_failed_message_comes_again_whole_and_holds_its_key(served, kind):
+    node, sdk = served
+    options = {"consumer_type": kind, "hold_failed_keys": True}
+    consumers = [await sdk.subscribe(TOPIC, "s", **options) for _ in range(2)]
+
+    async def next_message():
+        waiting = {asyncio.ensure_future(one.receive(WAIT_MS)): one for one in consumers}
+        [done], [other] = await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
+        other.cancel()
+        return waiting[done], done.result()
+
+    async with connected(node.pulsar_address) as client:
+        await client.open_producer(TOPIC)
+        publish_chunks(client, b"w", b"ho", b"le", partition_key=b"k")
+        consumer, message = await next_message()
+        consumer.negative_acknowledge(message, delay=0.05)
+        consumer, again = await next_message()
+        assert (again.data, again.redelivery_count) == (b"whole", 1)
+        publish_chunks(client, b"ne", b"xt", partition_key=b"k", chunked_message_id=b"n")
+        for _ in range(5):
+            await client.expect("send_receipt")
+
+    assert (await sdk.admin.subscriptions.stats(TOPIC, "s")).unacknowledged_messages == 3
+    await consumer.acknowledge(again)
+    assert (await next_message())[1].data == b"next"
 
 
 async def test_a_dead_letter_is_whole_too(served):
