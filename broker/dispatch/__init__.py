@@ -13,6 +13,7 @@ may be sent now.
 - `sender`: sends messages to a consumer, up to its capacity.
 - `picker`: picks the consumer for the next message.
 - `chunk_router`: sends all chunks of a message to one consumer.
+- `chunk_tracker`: drops repeated chunks, and keeps those of unfinished messages.
 - `ring`: the round-robin order of consumers.
 - `failover`: chooses the active consumer of a failover subscription.
 - `in_flight`: tracks the messages in flight.

@@ -8,6 +8,7 @@ from typing import NamedTuple, Protocol
 
 from broker.api import Delivery
 from broker.dispatch.chunk_router import ChunkRouter
+from broker.dispatch.chunk_tracker import ChunkTracker
 from broker.dispatch.consumer_session import ConsumerSession
 from broker.dispatch.entry_cache import EntryCache
 from broker.dispatch.expiry import Expiry
@@ -135,6 +136,7 @@ class Sender:
         """The capacity, in messages, that the last call of `has_capacity` computed."""
         self.opened = OpenedEntry()
         self._chunks = ChunkRouter()
+        self.chunk_tracker = ChunkTracker()
         self.reading = False
         """Whether dispatch is waiting for the next entry to be read from storage."""
         self._consumer_bound = NO_BOUND
@@ -269,10 +271,21 @@ class Sender:
         if not mask:
             self.budget -= ENTRY_COST_BYTES
             return 0
+        self.chunk_tracker.read_until_ms = entry.append_time_ms
+        if entry.count == 1 and entry.is_extended and self._is_repeated_chunk(entry):
+            self.host.acknowledge_skipped(entry, mask)
+            self.budget -= EXPIRED_COST_BYTES
+            return 0
         live = self.host.expiry.live(entry, mask)
         if live != mask:
             self.budget -= EXPIRED_COST_BYTES
         return live
+
+    def _is_repeated_chunk(self, entry: StoredEntry) -> bool:
+        def is_acknowledged(ordinal: int) -> bool:
+            return bool(self.host.cursor.mask(ordinal, 1))
+
+        return self.chunk_tracker.is_repeat(entry, None if self.host.is_reader else is_acknowledged)
 
     def next_queue(self) -> deque[Piece] | None:
         """Return the queue whose first item is to be sent next.

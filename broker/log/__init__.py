@@ -12,6 +12,7 @@ Every message has an *ordinal*, which is its number within the topic, like Kafka
 - `epoch_gate`: stops a reader where a resized topic's next layout epoch begins.
 - `filtered_log`: applies a subscription's filter.
 - `cut_entry`: removes from an entry the messages that a consumer must not receive.
+- `chunk_positions`: finds where a chunked message begins and ends.
 - `holes`: finds where a range of lost entries ends.
 - `memory_log`: the in-memory log of a non-persistent topic.
 - `run_store`: the interface for storing delayed messages in ledgers sorted by due time.

@@ -133,12 +133,6 @@ class CompactedLog:
             if run == self._log.compacted_run:
                 return found[0] if found else None
 
-    async def last_message(self) -> MessagePosition | None:
-        """Return the position of the last message that this consumer gets, or None."""
-        if (entry := await self.last_entry()) is None:
-            return None
-        return MessagePosition(entry.ledger_id, entry.entry_id, entry.present.bit_length() - 1)
-
     async def locate(
         self,
         position: MessagePosition | None,

@@ -8,6 +8,7 @@ from functools import cached_property
 from typing import NamedTuple
 
 from broker.api import InitialPosition, MessagePosition
+from broker.log.chunk_positions import first_chunk
 from broker.log.compacted_blocks import CompactedBlocks
 from broker.log.holes import LOST, Hole, hole_at
 from broker.log.log_index import LogIndex
@@ -419,6 +420,8 @@ class TopicLog:
             return await self._locate_or_next(position)
         if position is not None and not self.was_trimmed(position.ledger_id):
             entry = await self.entry_of(position)
+            if inclusive:  # the id of a chunked message names its last chunk
+                entry = await first_chunk(entry, self)
             ordinal = entry.first_ordinal + position.start_index(entry.count, inclusive)
             return await self.before_ordinal(ordinal), ordinal
         if position is not None or (publish_time_ms <= 0 and initial is InitialPosition.EARLIEST):

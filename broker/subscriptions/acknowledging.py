@@ -49,6 +49,9 @@ class AcknowledgingHost(Protocol):
         self, record: StateRecord, on_done: Callable[[MagnetarError | None], None]
     ) -> None: ...
 
+    def chunks_needed_before(self, floor: int) -> list[int]:
+        """Return the ordinals that a cumulative acknowledgement below `floor` must leave out."""
+
     def position_moved(self) -> None:
         """Handle acknowledgements that have become durable."""
 
@@ -77,6 +80,8 @@ class Acknowledging:
         self._limits = limits
         self._clock = clock
         self.durable_floor = floor
+        self._through = 0
+        """The end of the last cumulative acknowledgement that had to leave out chunks."""
         self._delta = OrdinalBitmap()
         self._dirty = False
         self._waiting: list[OnDone] = []
@@ -191,7 +196,16 @@ class Acknowledging:
         self._outcomes.settle((position.ledger_id, position.entry_id), mask)
 
     def _acknowledge_through(self, first: int, count: int, position: MessagePosition) -> None:
-        self._advance(first + position.mask_of(count).bit_length())
+        floor, start = first + position.mask_of(count).bit_length(), self._host.cursor.floor
+        kept = [one for one in self._host.chunks_needed_before(floor) if one >= start]
+        if not kept:
+            self._advance(floor)
+            return
+        start, self._through = max(start, self._through), max(floor, self._through)
+        gaps = zip([start, *(one + 1 for one in kept)], [*kept, floor], strict=True)
+        self.acknowledge_ordinals(
+            (max(begin, start), end, -1) for begin, end in gaps if max(begin, start) < end
+        )
 
     def _advance(self, floor: int) -> None:
         cursor = self._host.cursor
@@ -339,6 +353,7 @@ class Acknowledging:
 
     def forget_delta(self) -> None:
         """Discard unwritten acknowledgements after a seek."""
+        self._through = 0
         self._delta = OrdinalBitmap()
 
     def complete(self, error: MagnetarError | None) -> None:

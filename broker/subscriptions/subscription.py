@@ -33,6 +33,7 @@ from broker.dispatch.mode import Mode
 from broker.dispatch.outcomes import Failure
 from broker.dispatch.subscription_stats import Block
 from broker.dispatch.waiting import Wait
+from broker.log.chunk_positions import last_complete
 from broker.log.compacted_log import CompactedLog, ReadableLog
 from broker.log.epoch_gate import EpochWait
 from broker.log.stored_entry import StoredEntry
@@ -718,6 +719,9 @@ class Subscription:
         """
         self._acknowledging.acknowledge_ordinals(ranges)
 
+    def chunks_needed_before(self, floor: int) -> list[int]:
+        return self.dispatcher.sender.chunk_tracker.needed_before(floor)
+
     def position_moved(self) -> None:
         """Notify the topic that acknowledgements have become durable."""
         self._host.acknowledged(self)
@@ -965,15 +969,19 @@ class Subscription:
         return self.epoch
 
     async def last_message(self) -> MessagePosition | None:
-        """Return the position of the topic's newest message, or None if it is empty."""
-        return await self._readable.last_message()
+        """Return the position of the topic's newest complete message, or None if it has none."""
+        if (entry := await self.last_entry()) is None:
+            return None
+        return MessagePosition(entry.ledger_id, entry.entry_id, entry.present.bit_length() - 1)
 
     async def last_entry(self) -> StoredEntry | None:
-        """Return the topic's newest entry, or None if it is empty."""
+        """Return the newest entry that ends a message, or None if the topic has none."""
+        entry = None
         if isinstance(self._readable, CompactedLog):
-            return await self._readable.last_entry()
-        last = await self._log.last_message()
-        return None if last is None else await self._log.entry_at(last.ledger_id, last.entry_id)
+            entry = await self._readable.last_entry()
+        elif (last := await self._log.last_message()) is not None:
+            entry = await self._log.entry_at(last.ledger_id, last.entry_id)
+        return await last_complete(entry, self._readable)
 
     async def acknowledged_through(self) -> Position:
         """Return the position before the first entry with an unacknowledged message."""

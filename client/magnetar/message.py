@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Generic
 
 from magnetar.entry import Attribute, EntryView
-from magnetar.errors import InvalidArgument
+from magnetar.errors import InvalidArgument, InvalidPayload
 from magnetar.message_id import MessageId, stored_id
 from magnetar.scheduled_id import ScheduledId
 from magnetar.schema import BytesSchema, Schema, Value, decoded
@@ -120,9 +120,15 @@ class Message(Generic[Value]):
         """The payload as decoded by the consumer's `schema`, or its bytes if there is none.
 
         Raises:
-            InvalidPayload: The payload does not match the schema. Its bytes are still in `data`.
+            InvalidPayload: The payload does not match the schema, is encrypted, or is only a part
+                of a chunked message. Its bytes are still in `data`.
         """
         if not hasattr(self, "_value"):
+            if self.entry.view.attributes(self.index) & Attribute.OPAQUE:
+                raise InvalidPayload(
+                    f"message {self.message_id} is encrypted, or is only a part of a chunked"
+                    " message; its bytes are in `data`"
+                )
             self._value = decoded(self.entry.schema, self.data)
         return self._value
 

@@ -64,6 +64,7 @@ SAMPLES: dict[str, list[Any]] = {
 ALREADY_DUE = {"deliver_at_ms": "only messages that are due are in the log"}
 RENUMBERED = {"sequence_ids": "the broker numbers its batch; the provenance has the producer's id"}
 NO_EXPIRY = {"expires_after_ms": "a dead letter must not expire before it is examined"}
+OTHER_SCHEMAS = {"schema_versions": "each topic numbers its own schemas"}
 NOT_STORED = {"transactions": "brokers refuse a batch that has the column"}
 
 
@@ -171,9 +172,9 @@ DROPPED: dict[Callable[[], Awaitable[Message]], dict[str, str]] = {
     delayed: ALREADY_DUE | RENUMBERED,
     delayed_in_a_run: ALREADY_DUE | RENUMBERED,
     rescheduled: ALREADY_DUE | RENUMBERED,
-    dead_lettered: ALREADY_DUE | RENUMBERED | NO_EXPIRY,
-    redriven: ALREADY_DUE | RENUMBERED | NO_EXPIRY,
-    replicated: ALREADY_DUE,
+    dead_lettered: ALREADY_DUE | RENUMBERED | NO_EXPIRY | OTHER_SCHEMAS,
+    redriven: ALREADY_DUE | RENUMBERED | NO_EXPIRY | OTHER_SCHEMAS,
+    replicated: ALREADY_DUE | OTHER_SCHEMAS,
 }
 """For each way of copying a message, the columns that it drops and why."""
 

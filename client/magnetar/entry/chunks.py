@@ -25,6 +25,8 @@ class Chunk(NamedTuple):
     number: int
     is_last: bool
     metadata: Metadata
+    checksum: int
+    """The producer's checksum of metadata and payload, or 0 in a broker's copy."""
 
 
 def chunk_of(batch: Buffer) -> Chunk | None:
@@ -34,10 +36,11 @@ def chunk_of(batch: Buffer) -> Chunk | None:
     try:
         header = parse_header(batch)
         if header.flags & Flag.FOREIGN:
-            metadata, _ = pulsar.split(foreign_part(batch, header)[1])
+            sent = foreign_part(batch, header)[1]
+            metadata, checksum = pulsar.split(sent)[0], pulsar.PREFIX.unpack_from(sent)[1]
         elif header.flags & Flag.ENVELOPES and header.count == 1:
             envelope = EntryView(batch, verify=False).envelope(0, WireProtocol.PULSAR)
-            metadata = pulsar.parse_metadata(envelope or b"")
+            metadata, checksum = pulsar.parse_metadata(envelope or b""), 0
         else:
             return None
     except InvalidFrame:
@@ -45,7 +48,7 @@ def chunk_of(batch: Buffer) -> Chunk | None:
     if metadata.chunks < 2 or not 0 <= metadata.chunk_index < metadata.chunks:
         return None
     is_last = metadata.chunk_index == metadata.chunks - 1
-    return Chunk(metadata.chunked_message_id, metadata.chunk_index, is_last, metadata)
+    return Chunk(metadata.chunked_message_id, metadata.chunk_index, is_last, metadata, checksum)
 
 
 def join_chunks(last: EntryView, chunk: Chunk, payloads: Mapping[int, bytes]) -> bytes:

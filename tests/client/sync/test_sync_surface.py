@@ -81,4 +81,4 @@ def test_nothing_is_named_that_does_not_differ() -> None:
 
 
 def test_everything_that_it_makes_can_be_imported() -> None:
-    assert {kind.__name__ for kind in PAIRS} | {"THREAD"} == set(sync.__all__)
+    assert {kind.__name__ for kind in PAIRS} | {"THREAD", "TableView"} == set(sync.__all__)

@@ -10,6 +10,8 @@ import pytest
 
 from broker.protocols.pulsar.errors import Code
 from magnetar import ConsumerType, DeadLetterPolicy, InitialPosition
+from magnetar.entry import pulsar
+from magnetar.errors import InvalidPayload
 from tests.broker.peers.sites import eventually
 from tests.broker.protocols.pulsar.raw import Refused, connected
 from tests.broker.protocols.pulsar.test_connections import TOPIC, broker
@@ -96,6 +98,8 @@ async def test_a_message_whose_start_is_gone_is_marked_and_a_puller_gets_the_chu
     await consumer.acknowledge(message)
 
     assert message.properties["magnetar.chunk"] == "3/3 a"
+    with pytest.raises(InvalidPayload):
+        message.value  # noqa: B018
     await until_no_backlog(sdk)
     assert (await puller.pull(1, wait_millis=WAIT_MS))[0].properties["magnetar.chunk"] == "2/3 a"
 
@@ -208,3 +212,66 @@ async def test_a_dead_letter_is_whole_too(served):
     dead = await sdk.subscribe("dead", "s", initial_position=InitialPosition.Earliest)
     assert (await dead.receive(WAIT_MS)).data == A
     await until_no_backlog(sdk)
+
+
+@pytest.mark.parametrize("durable", [False, True])
+@pytest.mark.parametrize("sends", [("a0 a1", "a1 a2"), ("a0 a1", "a0 a1 a2")])
+async def test_a_pulsar_consumer_gets_a_resent_chunk_once(served, sends, durable):
+    node, _ = served
+    for order in (*sends, "x"):
+        await send_chunks(node, order)
+
+    async with connected(node.pulsar_address) as client:
+        await client.subscribe(TOPIC, durable=durable)
+        found = [pulsar.split((await client.next("deliver"))[2])[0] for _ in range(4)]
+
+    assert [(one.chunk_index, one.chunks) for one in found] == [(0, 3), (1, 3), (2, 3), (0, 0)]
+
+
+async def test_a_resent_last_chunk_is_no_message(served):
+    node, sdk = served
+    consumer = await sdk.subscribe(TOPIC, "s")
+    await send_chunks(node, "a0 a1 a2")
+    await consumer.acknowledge(await consumer.receive(WAIT_MS))
+
+    await send_chunks(node, "a2 x")
+
+    assert (await consumer.receive(WAIT_MS)).data == b"x"
+
+
+async def test_a_cumulative_acknowledgement_leaves_the_chunks_of_a_later_message(served):
+    node, sdk = served
+    async with await sdk.subscribe(TOPIC, "s") as consumer:
+        await send_chunks(node, "x a0 x a1 x")
+        for _ in range(3):
+            await consumer.acknowledge_cumulative(await consumer.receive(WAIT_MS))
+    await sdk.admin.topics.unload(TOPIC)
+    await send_chunks(node, "a2")
+
+    consumer = await sdk.subscribe(TOPIC, "s")
+    message = await consumer.receive(WAIT_MS)
+    await consumer.acknowledge_cumulative(message)
+
+    assert message.data == A
+    await until_no_backlog(sdk)
+
+
+async def test_a_seek_to_a_chunked_message_goes_to_its_first_chunk(served):
+    node, sdk = served
+    consumer = await sdk.subscribe(TOPIC, "s")
+    await send_chunks(node, "a0 a1 a2")
+
+    await consumer.seek((await consumer.receive(WAIT_MS)).message_id)
+
+    assert (await consumer.receive(WAIT_MS)).data == A
+
+
+async def test_readers_reach_the_end_of_a_topic_that_ends_among_chunks(served):
+    node, sdk = served
+    await send_chunks(node, "a0 a1 a2 b0 b1")
+
+    reader = await sdk.create_reader(TOPIC)
+    await reader.read_next(WAIT_MS)
+
+    assert not await reader.has_message_available()
+    assert dict(await sdk.create_table_view(TOPIC)) == {"a": A}
