@@ -29,6 +29,7 @@ def chaos(folder, *options):
     )
 
 
+@pytest.mark.extended
 def test_a_short_round_kills_an_owner_and_two_bookies(tmp_path):
     done = chaos(tmp_path, "--form=loopback", "--scenario=1,3")
 

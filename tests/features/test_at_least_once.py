@@ -18,6 +18,7 @@ pytestmark = pytest.mark.timeout(240)
 MESSAGES, A_CONSUMER, KILL_ROUNDS = 6_000, 200, 2
 
 
+@pytest.mark.extended
 async def test_every_message_is_seen_although_everything_is_killed(
     cluster: FeatureCluster, topic: str, tmp_path: Path
 ) -> None:

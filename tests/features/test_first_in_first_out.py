@@ -39,6 +39,7 @@ async def _work(client: Client, topic: str, seen: dict[str, list[int]], most: in
     await consumer.close()
 
 
+@pytest.mark.extended
 async def test_order_within_a_group_of_messages(cluster: FeatureCluster, topic: str) -> None:
     seen: dict[str, list[int]] = defaultdict(list)
     async with client_of(cluster) as client:

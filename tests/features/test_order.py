@@ -94,6 +94,7 @@ async def _subscribed(client: Client, topic: str, kind: ConsumerType, members: i
     return log
 
 
+@pytest.mark.extended
 async def test_order_holds_while_brokers_are_killed(cluster: FeatureCluster, topic: str) -> None:
     async with client_of(cluster) as client:
         whole = await _subscribed(client, topic, ConsumerType.Exclusive, 1)

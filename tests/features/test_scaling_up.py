@@ -8,6 +8,8 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 
+import pytest
+
 from magnetar import Consumer, ConsumerType, InitialPosition
 from tests.features.cluster import FeatureCluster, client_of
 
@@ -45,6 +47,7 @@ class Workers:
             await consumer.acknowledge(message)
 
 
+@pytest.mark.extended
 async def test_three_more_workers_take_their_share_and_keep_the_order_of_keys(
     cluster: FeatureCluster, topic: str
 ) -> None:

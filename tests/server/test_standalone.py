@@ -15,6 +15,7 @@ LINES = 100_000
 KILL_AT = 30_000
 
 
+@pytest.mark.extended
 def test_every_acknowledged_line_once_and_in_order_through_kills(standalone: Standalone) -> None:
     """Killed while lines are published, and again afterwards, on the same data."""
     standalone.start()

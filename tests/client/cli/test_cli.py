@@ -68,6 +68,7 @@ def test_a_setting_nobody_knows_is_refused_with_the_known_ones(tmp_path: Path) -
     assert "subscription" in done.stderr
 
 
+@pytest.mark.extended
 def test_an_unreachable_server_is_one_clear_line_and_what_to_do() -> None:
     done = run("produce", "t", "-m", "x", "--url", "magnetar://127.0.0.1:1")
 

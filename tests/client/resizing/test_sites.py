@@ -46,6 +46,7 @@ async def until_drained(made) -> None:
 
 
 @pytest.mark.parametrize(("names", "topology"), [("ab", "mesh"), ("abc", "ring")])
+@pytest.mark.extended
 async def test_every_site_has_the_keys_in_order_and_ends_with_one_partition(names, topology):
     async with replicated(*names, partitions=1, replication_topology=topology) as made:
         traffic = await made[0].resizable.traffic()
@@ -161,6 +162,7 @@ async def test_a_peer_that_cannot_resize_still_gets_every_message(monkeypatch):
 
 
 @pytest.mark.parametrize("restored", [0, 1])
+@pytest.mark.extended
 async def test_a_restored_site_gets_the_messages_of_draining_partitions_back(restored):
     async with AsyncExitStack() as stack:
         east, west = made = Site("east", 1, Random(1)), Site("west", 1, Random(2))

@@ -212,6 +212,7 @@ def test_results_keep_their_order_when_one_is_refused(url, client, topic, monkey
     ]
 
 
+@pytest.mark.extended
 def test_results_keep_the_order_of_each_key_while_workers_come_and_go(url, client, topic):
     handled = defaultdict(int)
 

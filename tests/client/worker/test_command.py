@@ -119,6 +119,7 @@ def fill(client, topic, count):
         pytest.param(signal.SIGTERM, 1, 20, marks=[pytest.mark.slow, pytest.mark.timeout(600)]),
     ],
 )
+@pytest.mark.extended
 def test_a_stop_cuts_off_and_repeats_no_job(folder, client, topic, stop, processes, times):
     fill(client, topic, 20_000)
     for turn in range(1, times + 1):

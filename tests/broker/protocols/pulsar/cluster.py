@@ -29,18 +29,28 @@ class Cluster:
         self._loop = loop
         self._stack = stack
         self.nodes: list[BrokerNode] = []
+        self.token = self.trust = ""
+        """If set, clients use this token, and TLS with this authority."""
 
     def run(self, work):
         return asyncio.run_coroutine_threadsafe(work, self._loop).result(60)
 
     def pulsar_client(self, url: str = "", **options) -> pulsar.Client:
         url = url or f"pulsar://{self.nodes[0].pulsar_address}"
+        if self.trust:
+            url = url.replace("pulsar://", "pulsar+ssl://").replace("http://", "https://")
+            options["tls_trust_certs_file_path"] = self.trust
+            options.setdefault("authentication", pulsar.AuthenticationToken(self.token))
         client = pulsar.Client(url, logger=SILENT, **options)
         self._stack.callback(client.shutdown)
         return client
 
     def sdk_client(self, **options) -> magnetar.sync.Client:
         url = options.pop("url", f"magnetar://{self.nodes[0].address}")
+        if self.trust:
+            url = url.replace("magnetar://", "magnetar+tls://")
+            options["tls_trust_certs_file_path"] = self.trust
+            options["authentication"] = magnetar.AuthenticationToken(self.token)
         return self._stack.enter_context(magnetar.sync.Client(url, **options))
 
 

@@ -307,3 +307,18 @@ async def test_a_broker_without_the_port_is_named_by_lookups_and_the_doctor():
         with pytest.raises(Refused, match=f"{other.address}, does not serve Pulsar"):
             for number in range(50):
                 await client.request("lookup", "lookup_result", topic=f"t{number}")
+
+
+async def test_the_console_shows_the_compaction_of_a_topic():
+    async with broker() as (node, sdk), connected(node.pulsar_address) as client:
+        await client.open_producer(TOPIC)
+        client.publish(b"x", partition_key=b"k")
+        await client.expect("send_receipt")
+        await sdk.admin.topics.compact(TOPIC)
+
+        async def is_shown():
+            page = f"http://{node.admin_address}/console/topic?topic={TOPIC}"
+            async with aiohttp.request("GET", page) as response:
+                return "Compaction: <b>success</b>" in await response.text()
+
+        await eventually(is_shown)

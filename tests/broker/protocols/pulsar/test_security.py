@@ -9,10 +9,11 @@ import pulsar
 import pytest
 
 from broker.protocols.pulsar.errors import Code
+from magnetar import AuthenticationToken
 from magnetar.enums import TlsMode
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import KEY, ORDERS, SECRET, access, client, prepare
-from tests.broker.protocols.pulsar.cluster import EARLIEST, data, received, running_cluster
+from tests.broker.protocols.pulsar.cluster import running_cluster, until
 from tests.broker.protocols.pulsar.raw import connected
 from tests.broker.protocols.pulsar.test_connections import refusal
 from tests.certificates import Authority
@@ -25,18 +26,24 @@ def token(role: str, valid_s: float | None = None) -> dict:
     return {"auth_method": "token", "auth_data": KEY.sign(claims).encode()}
 
 
-def test_the_python_client_with_tls_and_a_token(tmp_path, monkeypatch):
+@pytest.mark.extended
+def test_the_python_client_renews_its_token_without_losing_its_producer(monkeypatch):
     monkeypatch.setenv("CLUSTER_KEY", SECRET)
-    authority = Authority(tmp_path)
-    with running_cluster(access=access(), tls=authority.issue("broker")) as cluster:
-        real = cluster.pulsar_client(
-            f"pulsar+ssl://{cluster.nodes[0].pulsar_address}",
-            authentication=pulsar.AuthenticationToken(KEY.sign({"sub": "root"})),
-            tls_trust_certs_file_path=authority.path,
-        )
-        for topic in "abcd":
-            real.create_producer(topic).send(b"x")
-            assert data(received(real.subscribe(topic, "s", **EARLIEST), 1)) == [b"x"]
+    issued = []
+
+    def new_token() -> str:
+        issued.append(time.time())
+        return KEY.sign({"sub": "root", "exp": time.time() + 4})
+
+    with running_cluster(access=access()) as cluster:
+        real = cluster.pulsar_client(authentication=pulsar.AuthenticationToken(new_token))
+        producer = real.create_producer("t", "p")
+        root = cluster.sdk_client(authentication=AuthenticationToken(KEY.sign({"sub": "root"})))
+        before = root.admin.topics.stats("t").producers[0].epoch
+        until(lambda: issued[-1] > issued[0] + 5)
+        producer.send(b"x")
+
+        assert root.admin.topics.stats("t").producers[0].epoch == before
 
 
 @pytest.mark.parametrize("mode", TlsMode)
