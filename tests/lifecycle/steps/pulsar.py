@@ -13,7 +13,7 @@ from magnetar.murmur3 import murmur3_32
 from magnetar.runtime.network import Address
 from tests.broker.protocols.pulsar.raw import RawClient, Refused, connected
 from tests.client.entry.pulsar_batches import batch, framed
-from tests.lifecycle.model import BY_PATTERN, Subscription, Topic, colour_of
+from tests.lifecycle.model import BY_PATTERN, Options, Subscription, Topic, colour_of
 from tests.lifecycle.sites import KEY
 from tests.lifecycle.steps.registry import open_subscriptions, open_topics, step
 from tests.lifecycle.verdict import MANUAL, Violation, attempts
@@ -71,27 +71,17 @@ async def publish_with_pulsar(world: World, topic: Topic) -> None:
     world.model.confirm(topic, numbers)
 
 
-def _plain_and_unattended(world: World) -> list[Subscription]:
-    """Return the subscriptions whose options a Pulsar consumer would leave as they are."""
-    return [
-        one
-        for one in open_subscriptions(world)
-        if one.name != BY_PATTERN
-        and one.options
-        and one.options.type in (ConsumerType.Shared, ConsumerType.KeyShared)
-        and not (one.options.filter.tags or one.options.filter.condition)
-        and not one.options.max_deliveries
-        and not world.workers_of(one)
-    ]
-
-
-@step(8, _plain_and_unattended)
+@step(2, lambda world: [one for one in open_subscriptions(world) if one.name != BY_PATTERN])
 async def consume_with_pulsar(world: World, subscription: Subscription) -> None:
-    """Receive from one partition, and acknowledge every second batch or single message."""
+    """Replace the workers, receive from one partition, and acknowledge every second batch."""
+    kind = world.random.choice((ConsumerType.Shared, ConsumerType.KeyShared))
+    await world.leave(world.workers_of(subscription))
+    await world.leave([await world.join(subscription.topic, subscription.name, Options(kind))])
+    await world.publish(subscription.topic, 10)
     name = await _partition(world, subscription.topic, str(world.random.random()))
     options = {
         "subscription": subscription.name,
-        "type": 1 if subscription.options.type is ConsumerType.Shared else 3,
+        "type": 1 if kind is ConsumerType.Shared else 3,
     }
     async with _at_owner(
         world, subscription.name, name, lambda one: one.subscribe(name, 20, **options)
