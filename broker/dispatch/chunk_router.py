@@ -6,9 +6,8 @@ from collections.abc import Callable
 from typing import Final
 
 from broker.dispatch.consumer_session import ConsumerSession
+from broker.log.chunk_positions import chunk_in
 from broker.log.stored_entry import StoredEntry
-from magnetar.entry import parse_prefix
-from magnetar.entry.chunks import chunk_of
 
 MAX_INCOMPLETE: Final = 10_000
 """The number of incomplete messages whose consumer is remembered. The oldest is forgotten."""
@@ -32,7 +31,7 @@ class ChunkRouter:
 
         A later chunk needs no permit, because the consumer could not use the earlier ones.
         """
-        chunk = chunk_of(parse_prefix(entry.body)[1])
+        chunk = chunk_in(entry)
         if chunk is None:
             return picked
         consumer = self._consumers.get(chunk.message_id, picked)

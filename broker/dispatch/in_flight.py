@@ -11,10 +11,9 @@ from collections.abc import Callable, Iterator, Sequence, ValuesView
 from heapq import heapify, heappop, heappush
 
 from broker.dispatch.consumer_session import ConsumerSession
+from broker.log.chunk_positions import chunk_in
 from broker.log.stored_entry import StoredEntry
 from broker.state.cursor import full_mask
-from magnetar.entry import parse_prefix
-from magnetar.entry.chunks import chunk_of
 
 Key = tuple[int, int]
 """Identifies a log entry as (ledger id, entry id)."""
@@ -116,9 +115,8 @@ class InFlightEntries:
             sent.parts.append(part)
             return
         sent = self.entries[key] = InFlightEntry(entry.first_ordinal, entry.count, keys, [part])
-        if keys is not None and entry.count == 1 and entry.is_extended:
-            chunk = chunk_of(parse_prefix(entry.body)[1])
-            sent.is_partial = chunk is not None and not chunk.is_last
+        if keys is not None and (chunk := chunk_in(entry)) is not None:
+            sent.is_partial = not chunk.is_last
         if key >= self._newest:
             self._newest = key
             return
