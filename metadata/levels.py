@@ -103,6 +103,8 @@ class SteadyLevel:
         self._clock = clock
         self._level = self._last = NO_BOUND
         self._held_s = 0.0
+        self._processes: tuple[HasLevel, ...] = ()
+        self._common = FIRST_LEVEL
 
     def hold(self, level: int, gone_s: float) -> None:
         """Limit the format version to `level`, as if a process that reads only that version had
@@ -124,7 +126,9 @@ class SteadyLevel:
         now_s = self._clock.monotonic_s()
         if self._last <= self._level:
             self._held_s = now_s  # no change since the last call
-        self._last = common_level(processes)
+        if (given := tuple(processes)) is not self._processes:  # this can run for each batch
+            self._processes, self._common = given, common_level(given)
+        self._last = self._common
         if self._last <= self._level or now_s - self._held_s >= GONE_S:
             self._level = self._last
         return self._level

@@ -466,7 +466,7 @@ class Publishing:
     def _unsupported_format(self, batch: Buffer, header: EntryHeader) -> str:
         if header.flags & Flag.TRANSACTIONS:
             return "it is part of a transaction, and transactions are not supported"
-        if formats_needed(batch) & ~entry_formats(self._level()):
+        if formats_needed(batch, header) & ~entry_formats(self._level()):
             return (
                 "a broker runs a release that cannot read its format; wait until ten minutes after"
                 " all brokers were upgraded"

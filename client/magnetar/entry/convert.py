@@ -7,7 +7,7 @@ from typing import Final
 
 from magnetar.entry.encode import Columns, encode_batch
 from magnetar.entry.foreign import foreign_part
-from magnetar.entry.header import Buffer, parse_header
+from magnetar.entry.header import Buffer, EntryHeader, parse_header
 from magnetar.entry.layout import COLUMNS, FORMAT_VERSION, Attribute, Codec, Flag, Formats
 from magnetar.entry.view import EntryView
 
@@ -19,11 +19,11 @@ _VERSION_AT: Final = 4
 _ENVELOPES: Final = next(column for column in COLUMNS if column.flag == Flag.ENVELOPES)
 
 
-def formats_needed(batch: Buffer) -> int:
+def formats_needed(batch: Buffer, header: EntryHeader | None = None) -> int:
     """Return the `Formats` bits that a reader of this valid batch must have."""
     if batch[_VERSION_AT] == FORMAT_VERSION:
         return 0
-    header = parse_header(batch)
+    header = header or parse_header(batch)
     if not header.flags & Flag.FOREIGN:
         return Formats.EXTENDED
     return Formats.EXTENDED | 1 << foreign_part(batch, header)[0]

@@ -191,6 +191,8 @@ def check(buffer: Buffer, header: EntryHeader | None = None) -> EntryHeader:
             raise InvalidFrame(
                 "invalid batch: the payload lengths do not add up to the size in the header"
             )
+    elif header.flags & Flag.FOREIGN and not header.columns_bytes:
+        pass  # it has no columns
     elif header.flags != Flag.CHECKSUMS or header.columns_bytes != header.count * 4:
         check_columns(view, header)
     return header
