@@ -5,6 +5,7 @@ from __future__ import annotations
 from array import array
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from io import BytesIO
 from typing import Any, cast
 
 from crc32c import crc32c
@@ -200,6 +201,7 @@ def _join(
     if flags > 0xFFFF:
         version, upper = EXTENDED_VERSION, (flags >> 16).to_bytes(2, "little")
     header = HEADER.pack(0, version, codec, flags & 0xFFFF, *numbers, *sizes, len(name))
-    parts[0] = header[CRC_BYTES:] + name + upper
-    body = b"".join(parts)
-    return crc32c(body).to_bytes(CRC_BYTES, "little") + body
+    parts[0] = header + name + upper
+    batch = BytesIO(b"".join(parts))  # as their only owner, it changes the bytes without a copy
+    batch.write(crc32c(batch.getbuffer()[CRC_BYTES:]).to_bytes(CRC_BYTES, "little"))
+    return batch.getvalue()

@@ -250,7 +250,7 @@ class TopicConsumer(ConsumerLink, Consumer):
         if self._cluster and self._is_foreign(message):
             return dropped()
         group = self._acknowledger.add(message)
-        if self._waker is not None and not self._grouper.holds:
+        if (waker := self._waker) is not None and not (waker.done() or self._grouper.holds):
             self._send_acknowledgements()
         if self._timeouts is not None:
             self._timeouts.settled(*_place(message))
