@@ -182,6 +182,8 @@ class BrokerNode:
             self._clock,
             self._random,
             self.settings.ledger,
+            # Unlike the SDK, Pulsar's clients identify a message by its position alone.
+            ids_follow_clock=self.settings.pulsar_port is not None,
         )
         for handler in self._handlers:
             await self._open(handler)

@@ -131,6 +131,8 @@ class LedgerStore:
         clock: Clock,
         random: random.Random,
         limits: LedgerLimits | None = None,
+        *,
+        ids_follow_clock: bool = False,
     ) -> None:
         self.limits = limits or LedgerLimits()
         self.clock = clock
@@ -141,7 +143,7 @@ class LedgerStore:
         self._health = BookieHealth(bookies, clock, self.limits)
         self._records = LedgerRecords(ledgers, clock, self.limits)
         self.range_reader = RangeReader(client, self._health)
-        self._fresh_ids = FreshIds(ledgers, client, clock)
+        self._fresh_ids = FreshIds(ledgers, client, clock, follows_clock=ids_follow_clock)
         self._restorations = Restorations(ledgers.store)
         self._unclaimed = UnclaimedLedgers(ledgers.store)
 

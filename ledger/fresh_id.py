@@ -4,6 +4,9 @@ A metadata store that was restored from a backup would hand out used ids again. 
 restore and advance the id counter, but that may take a second. A restore always interrupts the
 connection to the store. So the first id after each reconnect is used only if the bookies have no
 ledger with that id.
+
+If the bookies were restored too, no server can notice. A client could then acknowledge a new
+message by the id of an old one, so ids can also be made to follow the clock.
 """
 
 from __future__ import annotations
@@ -22,6 +25,10 @@ from metadata.restorations import Restorations
 from metadata.store import SessionState
 
 _MAX_ATTEMPTS: Final = 10
+IDS_PER_MS: Final = 1_000
+"""Far more than a cluster can create. Ids still fit into a JavaScript number."""
+FIRST_CLOCK_ID: Final = 10**15
+"""A counter of this size was set by the clock, and keeps following it."""
 
 
 class ReservedId(NamedTuple):
@@ -36,9 +43,21 @@ class ReservedId(NamedTuple):
 
 
 class FreshIds:
-    """Allocates ledger ids and verifies with the bookies that they are unused."""
+    """Allocates ledger ids and verifies with the bookies that they are unused.
 
-    def __init__(self, ledgers: LedgerRepository, client: BookieClient, clock: Clock) -> None:
+    With `follows_clock`, each connection to the store advances the id counter to the current time.
+    """
+
+    def __init__(
+        self,
+        ledgers: LedgerRepository,
+        client: BookieClient,
+        clock: Clock,
+        *,
+        follows_clock: bool = False,
+    ) -> None:
+        self._follows_clock = follows_clock
+        self._lowest = 0
         self._ledgers = ledgers
         self._restorations = Restorations(ledgers.store)
         self._client = client
@@ -63,7 +82,13 @@ class FreshIds:
                 end = LedgerId(ledger_id + 1)
                 await self._restorations.note(ledger_id, end, self._clock.wall_ms())
                 continue
+            # Not before the check above, which needs the counter of restored metadata.
+            if not self._verified and (self._follows_clock or ledger_id >= FIRST_CLOCK_ID):
+                self._lowest = self._clock.wall_ms() * IDS_PER_MS
             self._verified = True
+            if ledger_id < self._lowest:
+                await self._ledgers.skip_to(LedgerId(self._lowest))
+                continue
             restorations = await self._restorations.read_shared()
             if not restorations.may_lack(ledger_id):
                 return ledger_id

@@ -113,8 +113,9 @@ def _reserved_port() -> socket.socket:
 class Site:
     """Metadata, one bookie, and brokers that keep their addresses. Access control is enforced."""
 
-    def __init__(self, name: str, brokers: int, random: Random) -> None:
+    def __init__(self, name: str, brokers: int, random: Random, pulsar: bool = False) -> None:
         self.name = name
+        self.has_pulsar_port = pulsar
         self.data = Data()
         self._random = random
         self._ports = [_reserved_port() for _ in range(brokers)]
@@ -196,7 +197,7 @@ class Site:
             forwarding=ForwarderLimits(idle_timeout_s=1),
             gateway=GatewayLimits(producer_idle_s=0.1, timeout_s=max(30, TIMEOUT_S.get())),
             access=ACCESS,
-            pulsar_port=0,
+            pulsar_port=0 if self.has_pulsar_port else None,
         )
         node = BrokerNode(
             settings, session, TcpNetwork(), SystemClock(), self._new_random(), defaults=ONE_COPY

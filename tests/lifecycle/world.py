@@ -69,9 +69,10 @@ class World:
     def __init__(self, shape: Shape, random: Random) -> None:
         self.random = random
         """The random generator, which the runner replaces for each step."""
+        seeds = {name: random.getrandbits(64) for name in ("east", "west")[: shape.sites]}
+        pulsar = seeds["east"] % 2 == 0  # without the port, a restored site uses ledger ids again
         self.sites = [
-            Site(name, shape.brokers, Random(random.getrandbits(64)))
-            for name in ("east", "west")[: shape.sites]
+            Site(name, shape.brokers, Random(seed), pulsar) for name, seed in seeds.items()
         ]
         self.active = self.sites[0]
         self.replicating = False

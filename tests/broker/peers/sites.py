@@ -23,13 +23,13 @@ class Site:
 
 
 @asynccontextmanager
-async def sites(*names: str, joined: bool = True):
+async def sites(*names: str, joined: bool = True, **settings):
     async with AsyncExitStack() as stack:
         stack.enter_context(patch("broker.peers.sharing.INTERVAL_S", 0.02))
         found = []
         for name in names:
             host = await stack.enter_async_context(machine(name))
-            site = Site(name, host, await stack.enter_async_context(host.broker(name)))
+            site = Site(name, host, await stack.enter_async_context(host.broker(name, **settings)))
             await stack.enter_async_context(site.client)
             await site.admin.policies.set({"retention_minutes": -1})
             await site.admin.clusters.rename(name)

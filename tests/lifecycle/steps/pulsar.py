@@ -51,7 +51,16 @@ async def _partition(world: World, topic: Topic, key: str) -> str:
     return f"{full(topic)}-partition-{murmur3_32(key) % partitions}" if partitions else full(topic)
 
 
-@step(3, open_topics)
+def _topics(world: World) -> list[Topic]:
+    return open_topics(world) if world.active.has_pulsar_port else []
+
+
+def _subscriptions(world: World) -> list[Subscription]:
+    found = open_subscriptions(world) if world.active.has_pulsar_port else []
+    return [one for one in found if one.name != BY_PATTERN]
+
+
+@step(5, _topics)
 async def publish_with_pulsar(world: World, topic: Topic) -> None:
     """Publish one compressed batch for each partition."""
     numbers = world.new_messages(topic, world.random.randint(1, 8))
@@ -71,7 +80,7 @@ async def publish_with_pulsar(world: World, topic: Topic) -> None:
     world.model.confirm(topic, numbers)
 
 
-@step(2, lambda world: [one for one in open_subscriptions(world) if one.name != BY_PATTERN])
+@step(4, _subscriptions)
 async def consume_with_pulsar(world: World, subscription: Subscription) -> None:
     """Replace the workers, receive from one partition, and acknowledge every second batch."""
     kind = world.random.choice((ConsumerType.Shared, ConsumerType.KeyShared))
