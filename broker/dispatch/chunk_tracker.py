@@ -13,10 +13,8 @@ from typing import Final
 from broker.log.chunk_positions import chunk_in
 from broker.log.stored_entry import StoredEntry
 
-MAX_MESSAGES: Final = 1_000
-"""The number of chunked messages that are remembered. The oldest is forgotten."""
-MAX_CHUNKS: Final = 1_000
-"""The number of chunks that are remembered per message."""
+MAX_CHUNKS: Final = 4_000
+"""The number of chunks beyond which some are forgotten, but none that is unacknowledged."""
 ABANDONED_MS: Final = 3_600_000
 """How far the log must have continued after a chunk for its producer to count as dead."""
 
@@ -30,10 +28,11 @@ class _Message:
 
 
 class ChunkTracker:
-    __slots__ = ("_messages", "read_until_ms")
+    __slots__ = ("_chunks", "_limit", "_messages", "read_until_ms")
 
     def __init__(self) -> None:
         self._messages: dict[tuple[bytes, int], _Message] = {}
+        self._chunks, self._limit = 0, MAX_CHUNKS
         self.read_until_ms = 0
         """The append time of the entry that was read last."""
 
@@ -46,25 +45,38 @@ class ChunkTracker:
         chunk, ordinal = chunk_in(entry), entry.first_ordinal
         if chunk is None:
             return False
+        if self._chunks > self._limit:
+            self._forget(is_acknowledged)
         key = (chunk.message_id, chunk.metadata.publish_time_ms)
         message = self._messages.get(key)
         # A copy, which has no checksum here, begins its message again when it is redriven.
         if message is None or (not chunk.checksum and not chunk.number and message.last_ordinal):
             message = self._messages[key] = _Message()
-            if len(self._messages) > MAX_MESSAGES:
-                del self._messages[next(iter(self._messages))]
         earlier = message.ordinals.get((chunk.number, chunk.checksum), ordinal)
         if earlier < ordinal and chunk.checksum:
             if is_acknowledged is None:
                 return not chunk.is_last
             if message.last_ordinal is not None or not is_acknowledged(earlier):
                 return True
-        if len(message.ordinals) < MAX_CHUNKS:
-            message.ordinals[chunk.number, chunk.checksum] = ordinal
+        self._chunks += (chunk.number, chunk.checksum) not in message.ordinals
+        message.ordinals[chunk.number, chunk.checksum] = ordinal
         message.append_time_ms = entry.append_time_ms
         if chunk.is_last:
             message.last_ordinal = ordinal
         return False
+
+    def _forget(self, is_acknowledged: Callable[[int], bool] | None) -> None:
+        """Forget the oldest chunks that are acknowledged, those of complete messages first."""
+        self._chunks = sum(len(one.ordinals) for one in self._messages.values())
+        for key, one in sorted(self._messages.items(), key=lambda it: it[1].last_ordinal is None):
+            for name, ordinal in [*one.ordinals.items()]:
+                is_needed = is_acknowledged is not None and not is_acknowledged(ordinal)
+                if self._chunks > MAX_CHUNKS // 2 and not is_needed:
+                    del one.ordinals[name]
+                    self._chunks -= 1
+            if not one.ordinals:
+                del self._messages[key]
+        self._limit = max(MAX_CHUNKS, 2 * self._chunks)
 
     def needed_before(self, floor: int) -> list[int]:
         """Return the ordinals below `floor` of the chunks whose message ends at or after it."""

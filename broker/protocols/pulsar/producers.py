@@ -60,8 +60,14 @@ class Producers:
         self._all: dict[int, Producer] = {}
         self._waiting_bytes = 0
         self._pause: asyncio.Task[None] | None = None
+        self._chunk_errors: dict[int, str] = {}
 
     def open(self, request: pb.OpenProducer) -> None:
+        if (message := self._chunk_errors.pop(request.producer_id, None)) is not None:
+            self.link.send(
+                "error", request_id=request.request_id, code=Code.QUOTA_EXCEEDED, message=message
+            )
+            return
         if (before := self._all.get(request.producer_id)) is not None:
             before.discard()  # the client has given up waiting for it
         producer = self._all[request.producer_id] = Producer(self, request.producer_id)
@@ -87,6 +93,11 @@ class Producers:
         del self._all[producer.id]
         self.link.streams -= 1
         self.login.forget(producer)
+
+    def fail_pending(self, producer: Producer, message: str) -> None:
+        """Make the client fail all unconfirmed messages of a producer when it opens that again."""
+        if len(self._chunk_errors) < self.link.limits.max_streams:
+            self._chunk_errors[producer.id] = message
 
     def count_waiting(self, size_bytes: int) -> None:
         """Count batches that wait for congested topics, and stop reading if they are too many."""
@@ -309,11 +320,13 @@ class Producer:
         if isinstance(error, BacklogQuotaExceeded | TopicTerminated):
             return  # the client gets this error when it opens the producer again
         fields = error_fields(error)
-        # After giving up one chunk, the client would report the receipt of the last as a success.
-        must_give_up = fields["code"] == Code.NOT_ALLOWED and not self._has_chunks
-        if isinstance(error, ChecksumMismatch) or (must_give_up and self._link.is_cpp_client):
+        must_give_up = fields["code"] == Code.NOT_ALLOWED and self._link.is_cpp_client
+        if isinstance(error, ChecksumMismatch) or must_give_up:
             fields["code"] = Code.CHECKSUM
-        if not self._link.is_go_client:
+        if must_give_up and self._has_chunks:
+            # After giving up one chunk, it would report the receipt of the last as a success.
+            self._producers.fail_pending(self, fields["message"])
+        elif not self._link.is_go_client:
             self._link.send(
                 "send_error", producer_id=self.id, sequence_id=request.sequence_id, **fields
             )

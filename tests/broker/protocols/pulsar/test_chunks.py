@@ -8,12 +8,13 @@ from random import Random
 
 import pytest
 
-from broker.protocols.pulsar.errors import Code
+from broker.dispatch.chunk_tracker import MAX_CHUNKS
+from broker.protocols.pulsar.consumers import CUMULATIVE
 from magnetar import ConsumerType, DeadLetterPolicy, InitialPosition
 from magnetar.entry import pulsar
 from magnetar.errors import InvalidPayload
 from tests.broker.peers.sites import eventually
-from tests.broker.protocols.pulsar.raw import Refused, connected
+from tests.broker.protocols.pulsar.raw import connected
 from tests.broker.protocols.pulsar.test_connections import TOPIC, broker
 from tests.client.entry.pulsar_batches import framed, single
 
@@ -159,20 +160,6 @@ async def test_a_table_view_ignores_a_last_chunk_that_was_stored_twice(served):
     assert dict(view) == {"k": b"whole"}
 
 
-async def test_a_client_is_not_told_to_give_up_one_chunk_of_a_message(served):
-    node, sdk = served
-    await sdk.admin.topics.create(TOPIC)
-    await sdk.admin.policies.set({"max_message_size_bytes": 1_024}, topic=TOPIC)
-    async with connected(node.pulsar_address, client_version="Pulsar-CPP-v4.0.0") as client:
-        await client.open_producer(TOPIC)
-        publish_chunks(client, bytes(2_000), b"end")
-
-        with pytest.raises(Refused) as refused:
-            await client.expect("send_receipt")
-
-    assert refused.value.code == Code.NOT_ALLOWED
-
-
 @pytest.mark.parametrize("kind", [ConsumerType.KeyShared, ConsumerType.Shared])
 async def test_a_failed_message_comes_again_whole_and_holds_its_key(served, kind):
     node, sdk = served
@@ -254,6 +241,29 @@ async def test_a_cumulative_acknowledgement_leaves_the_chunks_of_a_later_message
 
     assert message.data == A
     await until_no_backlog(sdk)
+
+
+@pytest.mark.extended
+async def test_many_later_messages_do_not_make_a_subscription_forget_an_unfinished_one(served):
+    node, sdk = served
+    await send_chunks(node, "a0 a1")
+    async with connected(node.pulsar_address) as client:
+        await client.open_producer(TOPIC)
+        await client.subscribe(TOPIC, permits=1 << 20)
+        for _ in range(2):
+            await client.next("deliver")
+        for first in range(0, MAX_CHUNKS // 2 + 1, 100):
+            for number in range(first, first + 100):
+                publish_chunks(client, b"1", b"2", publish_time_ms=number)
+            delivered = [await client.next("deliver") for _ in range(200)]
+            client.unread.clear()
+            await client.acknowledge(delivered[-1][1].message_id, type=CUMULATIVE)
+        await client.request("close_consumer", stream_id=1)
+    await send_chunks(node, "a2")
+
+    consumer = await sdk.subscribe(TOPIC, "s")
+
+    assert (await consumer.receive(WAIT_MS)).data == A
 
 
 async def test_a_seek_to_a_chunked_message_goes_to_its_first_chunk(served):

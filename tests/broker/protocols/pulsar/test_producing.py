@@ -199,6 +199,18 @@ def test_a_batch_that_can_never_be_stored_fails_and_the_next_is_stored(client, s
     assert data(received(client.subscribe(topic, "s", **EARLIEST), 2)) == [b"before", b"after"]
 
 
+def test_a_message_whose_first_chunk_is_too_large_fails_as_a_whole(client, sdk, topic):
+    sdk.admin.topics.create(topic)
+    sdk.admin.policies.set({"max_message_size_bytes": 1 << 20}, topic=topic)
+    producer = client.create_producer(topic, chunking_enabled=True)
+
+    with pytest.raises(pulsar.ProducerBlockedQuotaExceededException):
+        producer.send(os.urandom(5 << 20))
+    producer.send(b"after")
+
+    assert sdk.admin.topics.stats(topic).messages == 1
+
+
 def test_a_non_persistent_topic(client, topic):
     consumer = client.subscribe(f"non-{topic}", "s")
     client.create_producer(f"non-{topic}").send(b"x")
