@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from broker.administration.requests import Administration
 from broker.broker import Broker
-from broker.gateway.gateway import Gateway
 from magnetar.runtime.network import Address
+
+if TYPE_CHECKING:  # it loads gRPC, which the simulator must not
+    from broker.gateway.gateway import Gateway
 
 
 @dataclass(frozen=True, slots=True)

@@ -1151,4 +1151,36 @@ CATALOG: tuple[Mutant, ...] = (
         ),
         workload="compaction",
     ),
+    _mutant(
+        "pulsar_low_id_is_a_duplicate",
+        "P1: a batch by key is dropped because a higher id is stored",
+        (
+            "broker/publishing/unordered_ids.py",
+            "if source.has(last, if_forgotten=is_repeating) else None",
+            "",
+        ),
+        workload="pulsar",
+    ),
+    _mutant(
+        "pulsar_first_chunk_takes_the_id",
+        "P1: later chunks count as duplicates of the first",
+        ("broker/publishing/unordered_ids.py", "if not is_complete:", "if False:"),
+        workload="pulsar",
+    ),
+    _mutant(
+        "pulsar_repeated_chunk_delivered",
+        "P2: a chunk that was stored twice makes the client discard its message",
+        (
+            "broker/dispatch/chunk_tracker.py",
+            "if earlier < ordinal and chunk.checksum:",
+            "if False:",
+        ),
+        workload="pulsar",
+    ),
+    _mutant(
+        "pulsar_cumulative_covers_chunks",
+        "P3: a cumulative acknowledgement removes the first chunks of a later message",
+        ("broker/subscriptions/acknowledging.py", "if not kept:", "if True:"),
+        workload="pulsar",
+    ),
 )

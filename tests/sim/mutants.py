@@ -40,6 +40,7 @@ COPIED = (
     "server",
     "client/magnetar",
 )
+BATCH_BUILDER = "tests/client/entry/pulsar_batches.py"
 
 
 @dataclass(frozen=True)
@@ -77,6 +78,8 @@ def copy_tree(target: Path) -> None:
         target / "tests" / "sim",
         ignore=shutil.ignore_patterns("__pycache__", "test_*.py"),
     )
+    (target / BATCH_BUILDER).parent.mkdir(parents=True)
+    shutil.copy(ROOT / BATCH_BUILDER, target / BATCH_BUILDER)
 
 
 def _run_seeds(root: Path, first: int, count: int, workload: str) -> tuple[int, str] | None:

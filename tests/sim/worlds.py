@@ -6,6 +6,7 @@ from tests.sim.cluster_world import ClusterWorld
 from tests.sim.compaction.world import CompactionWorld
 from tests.sim.config import draw
 from tests.sim.log_world import LogWorld
+from tests.sim.pulsar.world import PulsarWorld
 from tests.sim.resize.world import ResizeWorld
 from tests.sim.sites.world import SitesWorld
 from tests.sim.world import World
@@ -21,6 +22,8 @@ def build(
         return ResizeWorld(seed, keep_trace)
     if workload == "compaction" or (workload is None and seed % 30 == 28):
         return CompactionWorld(seed, keep_trace)
+    if workload == "pulsar" or (workload is None and seed % 30 == 13):
+        return PulsarWorld(seed, keep_trace)
     chosen = workload or ("log" if seed % 3 == 0 else "cluster")
     config = draw(seed, chosen)
     if chosen == "log":

@@ -1,0 +1,1 @@
+"""Pulsar's protocol: chunks, batches by key and cumulative acknowledgements, under faults."""

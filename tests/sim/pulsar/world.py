@@ -1,0 +1,73 @@
+"""The faults and the final check of the Pulsar workload."""
+
+from __future__ import annotations
+
+import random
+from dataclasses import dataclass, field, replace
+
+from tests.sim.cluster_world import ClusterWorld
+from tests.sim.config import PlannedFault, draw
+from tests.sim.loop import SimulationError
+from tests.sim.pulsar.broker import PulsarBroker
+from tests.sim.pulsar.clients import Consumer, Producer
+from tests.sim.resize.world import FAULT_KINDS
+from tests.sim.world import LIVENESS_LIMIT_S, Outcome
+
+FAULT_PHASE_S = 6.0
+TARGET = 150
+
+
+@dataclass
+class Reference:
+    confirmed: list[bytes] = field(default_factory=list)
+    received: set[bytes] = field(default_factory=set)
+
+    @property
+    def missing(self) -> list[bytes]:
+        return [one for one in self.confirmed if one not in self.received]
+
+
+class PulsarWorld(ClusterWorld):
+    def __init__(self, seed: int, keep_trace: bool = False) -> None:
+        chance = random.Random(f"{seed}/pulsar")
+        faults = [
+            PlannedFault(at_s, chance.choice(FAULT_KINDS), chance.uniform(0.1, 1.0))
+            for at_s in sorted(chance.uniform(0.3, FAULT_PHASE_S - 1) for _ in range(5))
+        ]
+        config = replace(
+            draw(seed, "cluster"),
+            workload="pulsar",
+            faults=faults,
+            fault_phase_s=FAULT_PHASE_S,
+            delayed_share=0.0,
+            hand_offs=False,
+            repair=None,
+            keep_log=True,
+        )
+        config.store.delay_max_s = min(config.store.delay_max_s, 0.005)
+        config.store.loss_chance = min(config.store.loss_chance, 0.05)
+        super().__init__(config, keep_trace)
+        self.reference = Reference()
+        self.broker_processes = [PulsarBroker(self, f"b{n}") for n in range(2)]
+        self.brokers = [*self.broker_processes]
+        self.producers = [Producer(self, f"p{n}") for n in range(2)]
+        self.clients = [*self.producers, Consumer(self, "c0")]
+
+    def run(self) -> Outcome:
+        return replace(super().run(), acknowledged=len(self.reference.confirmed))
+
+    def enough_published(self) -> bool:
+        return self.healed and len(self.reference.confirmed) >= TARGET
+
+    def settled(self) -> bool:
+        return not any(one.pending for one in self.producers)
+
+    async def drain(self) -> None:
+        try:
+            await self.within("delivery", LIVENESS_LIMIT_S, lambda: not self.reference.missing)
+        except SimulationError:
+            lost = self.reference.missing[:5]
+            self.violations.append(f"confirmed messages never arrived whole: {lost}")
+
+    async def check(self) -> None:
+        """Do nothing, because `drain` has checked that every message arrived."""
