@@ -101,6 +101,12 @@ BROKER_METRICS: Final = MetricTable(
                 "Failure reasons truncated to save memory, since their topics were loaded."
             ),
         },
+        "Compaction": {
+            "compacting_topics": "Topics whose compaction is running.",
+            "failed_compactions": "Topics whose last compaction failed. It is retried.",
+            "compacted_bytes": "Bytes of the loaded topics' compacted messages, counting one copy.",
+            "uncompacted_bytes": "Bytes that compacted topics have stored since their compaction.",
+        },
         "Delayed messages": {
             "scheduled_messages": "Delayed messages that are not due yet.",
             "schedule_scheduled_messages_total": "Delayed messages accepted.",
@@ -142,6 +148,7 @@ class BrokerMetrics(Collector):
         values: dict[str, Value] = {
             **_totals(broker),
             **_of_topics(topics),
+            **_of_compactions(topics),
             **_of_subscriptions(subscriptions),
             **dispatch_metrics(subscriptions),
             "backlog_messages": sum(one.backlog_messages for one in subscriptions)
@@ -198,6 +205,16 @@ def _of_topics(topics: list[Topic]) -> dict[str, Value]:
         "pull_leased_entries": sum(one.pulls.leased_entries for one in topics),
         "sources": sum(len(one.state.sources) for one in topics),
         "forgotten_sources": sum(one.state.sources.forgotten_total for one in topics),
+    }
+
+
+def _of_compactions(topics: list[Topic]) -> dict[str, Value]:
+    states = [state for one in topics if (state := one.compactor.stats()) is not None]
+    return {
+        "compacting_topics": sum(one.status == "RUNNING" for one in states),
+        "failed_compactions": sum(bool(one.last_error) for one in states),
+        "compacted_bytes": sum(one.storage_bytes for one in states),
+        "uncompacted_bytes": sum(one.uncompacted_bytes for one in states),
     }
 
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import random
+import re
+from urllib.request import urlopen
 
 import pytest
 from pulsar import CompressionType, MessageId
@@ -44,6 +46,22 @@ def read_all(reader) -> list:
     while reader.has_message_available():
         found.append(reader.read_next(WAIT_MS))
     return found
+
+
+@pytest.mark.parametrize("cluster", ["plain"], indirect=True)
+def test_metrics_show_the_sizes(cluster, sdk, compacted):
+    def total(name: str) -> float:
+        pages = (urlopen(f"http://{one.admin_address}/metrics").read() for one in cluster.nodes)
+        pattern = rf"^magnetar_broker_{name} (\S+)$"
+        return sum(float(re.search(pattern, one.decode(), re.MULTILINE)[1]) for one in pages)
+
+    before = total("uncompacted_bytes")
+    sdk.create_producer(compacted).send(b"later")
+    state = sdk.admin.topics.stats(compacted).compaction
+
+    assert total("uncompacted_bytes") - before == state.uncompacted_bytes > 0
+    assert total("compacted_bytes") >= state.storage_bytes > 0
+    assert total("compacting_topics") == total("failed_compactions") == 0
 
 
 def test_a_reader_gets_the_latest_values_with_their_ids(client, sdk, compacted):
