@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import ssl
 import time
 
@@ -9,14 +10,17 @@ import pulsar
 import pytest
 
 from broker.protocols.pulsar.errors import Code
+from broker.settings import OidcSettings
 from magnetar import AuthenticationToken
 from magnetar.enums import TlsMode
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import KEY, ORDERS, SECRET, access, client, prepare
-from tests.broker.protocols.pulsar.cluster import running_cluster, until
+from tests.broker.access.test_providers import users
+from tests.broker.protocols.pulsar.cluster import SILENT, running_cluster, until
 from tests.broker.protocols.pulsar.raw import connected
 from tests.broker.protocols.pulsar.test_connections import refusal
 from tests.certificates import Authority
+from tests.identity_provider import AUDIENCE, IdentityProvider
 
 __all__ = ["made"]
 
@@ -44,6 +48,59 @@ def test_the_python_client_renews_its_token_without_losing_its_producer(monkeypa
         producer.send(b"x")
 
         assert root.admin.topics.stats("t").producers[0].epoch == before
+
+
+async def publish(url: str, authentication, **options) -> None:
+    def work() -> None:
+        real = pulsar.Client(url, authentication, logger=SILENT, **options)
+        try:
+            real.create_producer("t").send(b"x")
+        finally:
+            real.shutdown()
+
+    await asyncio.to_thread(work)
+
+
+async def expect_refusal(node, method: str, secret: str) -> None:
+    """Use the raw client, because the Python client retries a refused login until its timeout."""
+    async with connected(node.pulsar_address, log_in=False) as raw:
+        login = raw.log_in(auth_method=method, auth_data=secret.encode())
+        assert await refusal(login) is Code.AUTHENTICATION
+
+
+async def test_the_python_client_logs_in_with_a_password(made, tmp_path):
+    users(tmp_path / "users", "set", "root", given="open: sesame\n")
+    settings = access(users_file=str(tmp_path / "users"))
+    async with made.broker("b1", access=settings, pulsar_port=0) as node:
+        url = f"pulsar://{node.pulsar_address}"
+
+        await publish(url, pulsar.AuthenticationBasic("root", "open: sesame"))
+        await expect_refusal(node, "basic", "root:guess")
+
+
+async def test_the_python_client_logs_in_with_a_certificate(made, tmp_path):
+    authority = Authority(tmp_path)
+    root, stranger = (
+        pulsar.AuthenticationTLS(one.certificate, one.key)
+        for one in map(authority.issue, ("root", "stranger"))
+    )
+    options = {"access": access(certificate_role="cn"), "tls": authority.issue("b", mutual=True)}
+    async with made.broker("b1", pulsar_port=0, **options) as node:
+        url = f"pulsar+ssl://{node.pulsar_address}"
+
+        await publish(url, root, tls_trust_certs_file_path=authority.path)
+        with pytest.raises(pulsar.AuthorizationError):
+            await publish(url, stranger, tls_trust_certs_file_path=authority.path)
+
+
+async def test_the_python_client_logs_in_with_oauth2(made):
+    async with IdentityProvider() as idp:
+        settings = access(oidc=OidcSettings((idp.url,), AUDIENCE), superusers=("app",))
+        async with made.broker("b1", access=settings, pulsar_port=0) as node:
+            url = f"pulsar://{node.pulsar_address}"
+
+            await publish(url, pulsar.AuthenticationOauth2(idp.parameters()))
+            await expect_refusal(node, "token", idp.token(aud="wiki"))
 
 
 @pytest.mark.parametrize("mode", TlsMode)

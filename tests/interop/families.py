@@ -1,0 +1,64 @@
+"""One writer and one reader for each family of clients. A new protocol adds its family here."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from magnetar import InitialPosition
+from tests.broker.protocols.pulsar.cluster import BATCHED, EARLIEST, WAIT_MS, Cluster, received
+
+
+class Record(NamedTuple):
+    payload: bytes
+    key: str
+    headers: dict[str, str]
+    event_time_ms: int
+
+    @property
+    def options(self) -> dict:
+        """The arguments of `send`, which have the same names in the SDK and in Pulsar's client."""
+        return {
+            "properties": self.headers,
+            "partition_key": self.key or None,
+            "event_timestamp": self.event_time_ms or None,
+        }
+
+
+class Sdk:
+    def __init__(self, cluster: Cluster) -> None:
+        self._client = cluster.sdk_client()
+
+    def write(self, topic: str, records: list[Record]) -> None:
+        with self._client.create_producer(topic) as producer:
+            for one in records:
+                producer.send_async(one.payload, None, **one.options)
+            producer.flush()
+
+    def read(self, topic: str, count: int) -> list[Record]:
+        with self._client.subscribe(topic, "s", initial_position=InitialPosition.Earliest) as one:
+            messages = [one.receive(WAIT_MS) for _ in range(count)]
+        return [
+            Record(one.data, one.partition_key or "", one.properties, one.event_timestamp or 0)
+            for one in messages
+        ]
+
+
+class Pulsar:
+    def __init__(self, cluster: Cluster) -> None:
+        self._client = cluster.pulsar_client()
+
+    def write(self, topic: str, records: list[Record]) -> None:
+        producer = self._client.create_producer(topic, batching_max_messages=7, **BATCHED)
+        for one in records:
+            producer.send_async(one.payload, None, **one.options)
+        producer.flush()
+        producer.close()
+
+    def read(self, topic: str, count: int) -> list[Record]:
+        return [
+            Record(one.data(), one.partition_key(), one.properties(), one.event_timestamp())
+            for one in received(self._client.subscribe(topic, "s", **EARLIEST), count)
+        ]
+
+
+FAMILIES = (Sdk, Pulsar)
