@@ -33,7 +33,8 @@ zookeeper: $(installed) ## Download the ZooKeeper that tests run into .cache
 .cache/axe.js: scripts/download_axe.py | $(installed)
 	@$(python) $< $@ || echo "the browser tests are skipped without axe-core" >&2
 
-test: bytecode zookeeper .cache/axe.js lint types ## Run what every change must pass: style, types, architecture, tests
+test: $(installed) ## Run what every change must pass: style, types, architecture, tests
+	@$(MAKE) --no-print-directory --jobs 2 types bytecode zookeeper .cache/axe.js lint
 	@$(python) -m pytest -n 4 --dist loadfile -m "not slow and not extended"
 
 test-extended: bytecode .cache/axe.js ## Run the further seeds and heavier loads that CI runs after `make test`

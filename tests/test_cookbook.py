@@ -61,6 +61,7 @@ def test_program_uses_a_client(program: str) -> None:
     assert re.search(r"^asyncio\.run\(|^with .*\bClient\(|^if __name__ ==", program, re.M)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("times", TIMES)
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_program_runs(program: str, times: int, url: str, tmp_path: Path) -> None:

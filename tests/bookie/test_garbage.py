@@ -232,6 +232,7 @@ async def test_a_crash_anywhere_in_a_compaction_loses_nothing(seed: int) -> None
         assert len(present) == len(it.storage.files.listed)
 
 
+@pytest.mark.extended
 async def test_the_next_round_deletes_the_files_that_an_interrupted_compaction_left() -> None:
     for turns in range(0, 400, 7):
         async with harness(SMALL_FILES) as it:
@@ -396,6 +397,7 @@ async def test_files_in_which_nothing_lives_are_not_read() -> None:
         assert (await it.read(0, ledger=1)).status is Status.NO_LEDGER
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("share", [0.05, 0.3, 0.5, 0.7, 0.9])
 async def test_files_stay_near_what_lives_in_them_however_it_is_spread(share: float) -> None:
     """However much of each file lives, never more than 1.3 times that, and a file."""
@@ -450,6 +452,7 @@ async def test_a_list_of_files_made_before_a_new_file_began_does_not_unlink_it()
         assert len(await it.bodies(0, 1000)) == entries + 10
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("seed", seeds(30))
 @pytest.mark.parametrize("by_index", [False, True])
 async def test_crashes_between_many_compactions_lose_neither_entries_nor_fences(

@@ -36,6 +36,7 @@ def test_every_example_is_run() -> None:
     assert {file.stem for file in EXAMPLES.glob("*.py")} == set(PRINTED)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("name", PRINTED)
 async def test_example_runs(cluster: FeatureCluster, name: str, tmp_path: Path) -> None:
     program = tmp_path / f"{name}.py"

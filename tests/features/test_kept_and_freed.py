@@ -114,6 +114,7 @@ async def _freed_on_bookies(
             await asyncio.sleep(0.2)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("level", "kept_ledgers"), [("topic", 0), ("topic", 3), ("namespace", 3)])
 async def test_space_falls_to_the_policy_plus_one_ledger(
     cluster: FeatureCluster, topic: str, level: str, kept_ledgers: int

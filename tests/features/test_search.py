@@ -71,6 +71,7 @@ def matches(data, properties, keys, key, contains, where) -> bool:
     )
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "seed", [0, 1, *(pytest.param(one, marks=pytest.mark.extended) for one in range(2, 40))]
 )

@@ -71,6 +71,7 @@ def test_libraries_are_quieter(
     ]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("environment", "options", "is_logged"),
     [

@@ -71,6 +71,7 @@ async def test_the_latest_values_keep_their_ids_and_outlive_the_log(cluster):
     assert not await stray_ledgers(cluster)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("partitions", [pytest.param(0, marks=pytest.mark.extended), 3])
 async def test_more_keys_than_fit_into_memory_equal_a_dictionary(cluster, partitions):
     await cluster.create(partitions)

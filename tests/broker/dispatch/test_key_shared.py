@@ -256,6 +256,7 @@ class Watcher:
             self.seen[key] = number
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("seed", range(6))
 async def test_the_promises_hold_whatever_happens(seed: int) -> None:
     """Twelve keys, up to five consumers that come, go, fail, dawdle and acknowledge."""

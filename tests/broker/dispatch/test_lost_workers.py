@@ -143,6 +143,7 @@ async def test_a_message_that_kills_its_worker_is_the_only_dead_letter(work: Wor
         assert await dead_payloads(broker.node) == [POISON]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("batching", [False, True])
 @pytest.mark.parametrize(
     "kind",

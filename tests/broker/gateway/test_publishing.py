@@ -65,6 +65,7 @@ async def test_concurrent_callers_share_a_producer_and_its_batches():
         assert len(two.near.node.broker.registry.get(TOPIC).publishing.producers) == 1
 
 
+@pytest.mark.extended
 @PARTITIONS
 @pytest.mark.parametrize("event", ["nothing", "unload", "grow"])
 async def test_a_retry_at_any_broker_stores_nothing_twice(partitions, event):

@@ -64,6 +64,7 @@ async def test_connections_and_concurrent_loads_do_not_grow_with_the_topics(tmp_
         assert max(most_loading) == 8
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("trouble", ["none", "dead", "older release", "hangs"])
 async def test_the_survivors_share_the_topics_of_an_owner_that_is_still_registered(
     tmp_path, monkeypatch, trouble

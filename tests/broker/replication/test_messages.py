@@ -61,6 +61,7 @@ async def test_a_copy_is_the_same_message_and_leaves_its_producers_name_free() -
         assert [one[0] for one in there] == [b"one", b"two"]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("topology", ["mesh", "ring"])
 async def test_three_clusters_get_each_message_once_and_in_order(topology: str) -> None:
     async with clusters("a", "b", "c", replication_topology=topology) as everyone:

@@ -458,6 +458,7 @@ ScheduleMachine.TestCase.settings = settings(max_examples=80, stateful_step_coun
 TestScheduleMachine = ScheduleMachine.TestCase
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("seed", seeds(40))
 def test_long_lives(seed: int) -> None:
     model = Model()

@@ -175,6 +175,7 @@ VALUES = st.one_of(
 )
 
 
+@pytest.mark.extended
 @settings(max_examples=600, deadline=None)
 @given(st.one_of(st.text(max_size=60), st.lists(WORDS, max_size=14).map(" ".join)), VALUES, VALUES)
 @example("a * a * a * a > 1", "1e308", None)

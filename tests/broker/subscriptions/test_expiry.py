@@ -334,6 +334,7 @@ async def test_thousands_of_expired_entries_make_no_deep_recursion() -> None:
         assert subscription.expiry.expired_messages == 3_000
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("kind", [SubscriptionKind.SHARED, SubscriptionKind.KEY_SHARED])
 async def test_others_get_their_turn_while_a_large_backlog_expires(kind: SubscriptionKind) -> None:
     async with world() as made:

@@ -40,6 +40,7 @@ def publish(url: str, topic: str, count: int) -> None:
 # Pipes in.
 
 
+@pytest.mark.extended
 def test_lines_are_taken_from_a_pipe(url: str) -> None:
     done = shell(url, "magnetar produce t && magnetar read t", b"hi\r\nthere\n")
 
@@ -75,6 +76,7 @@ def test_what_is_typed_in_another_encoding_goes_as_it_is(url: str) -> None:
 # Pipes out.
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("command", ["consume", "consume --type shared", "pull"])
 def test_only_what_was_read_is_acknowledged(url: str, command: str) -> None:
     publish(url, "t", 1_000)

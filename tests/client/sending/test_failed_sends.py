@@ -120,6 +120,7 @@ async def test_a_program_that_ends_without_closing_logs_its_failed_messages(
         await producer.close()
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("partitions", [0, 2])
 async def test_produce_ends_at_a_refusal_while_its_input_is_still_open(partitions):
     async with place() as here:

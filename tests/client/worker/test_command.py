@@ -140,6 +140,7 @@ def test_a_stop_cuts_off_and_repeats_no_job(folder, client, topic, stop, process
         assert read_all(client, f"{topic}-{name}-dead") == []
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("kill", [signal.SIGKILL, signal.SIGTERM])
 def test_a_killed_process_is_restarted_and_none_outlives_its_parent(folder, kill):
     with folder.worker("--processes", "2") as process:
@@ -207,6 +208,7 @@ def test_the_pages_are_served(folder, client, topic):
         ]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("target", "program", "options", "problem"),
     [
