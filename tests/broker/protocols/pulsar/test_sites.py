@@ -93,6 +93,7 @@ async def test_a_replicated_subscription_continues_at_the_other_site():
             client.publish(b"consumed")
             client.publish(b"left")
             await client.acknowledge((await client.receive())[0].message_id)
+            await eventually(lambda: west.admin.subscriptions.list("t"), ("s",))
             await eventually(backlog, (2, 1))
 
         async with connected(west.node.pulsar_address) as client:
