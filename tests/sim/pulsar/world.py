@@ -14,7 +14,6 @@ from tests.sim.resize.world import FAULT_KINDS
 from tests.sim.world import LIVENESS_LIMIT_S, Outcome
 
 FAULT_PHASE_S = 6.0
-TARGET = 150
 
 
 @dataclass
@@ -57,7 +56,7 @@ class PulsarWorld(ClusterWorld):
         return replace(super().run(), acknowledged=len(self.reference.confirmed))
 
     def enough_published(self) -> bool:
-        return self.healed and len(self.reference.confirmed) >= TARGET
+        return self.healed and len(self.reference.confirmed) >= self.config.publish_target
 
     def settled(self) -> bool:
         return not any(one.pending for one in self.producers)
