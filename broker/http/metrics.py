@@ -103,7 +103,7 @@ BROKER_METRICS: Final = MetricTable(
         },
         "Compaction": {
             "compacting_topics": "Topics whose compaction is running.",
-            "failed_compactions": "Topics whose last compaction failed. It is retried.",
+            "compaction_failing_topics": "Topics whose last compaction failed. It is retried.",
             "compacted_bytes": "Bytes of the loaded topics' compacted messages, counting one copy.",
             "uncompacted_bytes": "Bytes that compacted topics have stored since their compaction.",
         },
@@ -212,7 +212,7 @@ def _of_compactions(topics: list[Topic]) -> dict[str, Value]:
     states = [state for one in topics if (state := one.compactor.stats()) is not None]
     return {
         "compacting_topics": sum(one.status == "RUNNING" for one in states),
-        "failed_compactions": sum(bool(one.last_error) for one in states),
+        "compaction_failing_topics": sum(bool(one.last_error) for one in states),
         "compacted_bytes": sum(one.storage_bytes for one in states),
         "uncompacted_bytes": sum(one.uncompacted_bytes for one in states),
     }

@@ -61,7 +61,7 @@ def test_metrics_show_the_sizes(cluster, sdk, compacted):
 
     assert total("uncompacted_bytes") - before == state.uncompacted_bytes > 0
     assert total("compacted_bytes") >= state.storage_bytes > 0
-    assert total("compacting_topics") == total("failed_compactions") == 0
+    assert total("compacting_topics") == total("compaction_failing_topics") == 0
 
 
 def test_a_reader_gets_the_latest_values_with_their_ids(client, sdk, compacted):
