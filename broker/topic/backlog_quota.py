@@ -31,7 +31,8 @@ from tenants.policies import UNLIMITED, BacklogQuotaPolicy, TopicPolicies
 CHECK_PAUSE_FACTOR = 20
 """Limits the time spent computing the backlog size.
 
-The pause after a computation is at least the computation's duration multiplied by this factor.
+If a publish causes a computation that changes nothing, no publish causes another one for that
+computation's duration multiplied by this factor.
 """
 CHECK_DELAY_S = 0.05
 """The delay before the backlog quota is checked again after an acknowledgement or a policy
@@ -128,8 +129,16 @@ class BacklogQuota:
 
     def _check_if_due(self) -> None:
         limit_bytes = self._host.policies.backlog_quota_bytes
-        if limit_bytes != UNLIMITED and (self._estimate() > limit_bytes) != self._over_bytes:
-            self._check()
+        was_over = self._over_bytes
+        if limit_bytes == UNLIMITED or (self._estimate() > limit_bytes) == was_over:
+            return
+        started_s = self._clock.monotonic_s()
+        if started_s < self._next_check_s:
+            return
+        self._check()
+        if self._over_bytes == was_over:
+            now_s = self._clock.monotonic_s()
+            self._next_check_s = now_s + CHECK_PAUSE_FACTOR * (now_s - started_s)
 
     def _estimate(self) -> int:
         """Estimate the backlog in bytes.
@@ -167,7 +176,6 @@ class BacklogQuota:
 
     def _check_now(self) -> None:
         self._check_timer = None
-        self._next_check_s = 0.0
         self._check()
 
     def close(self) -> None:
@@ -179,9 +187,8 @@ class BacklogQuota:
                 task.cancel()
 
     def _check(self) -> None:
-        """Compute the backlog and apply the policy, unless the last check was too recent."""
-        started_s = self._clock.monotonic_s()
-        if started_s < self._next_check_s or self._closed:
+        """Compute the backlog and apply the policy."""
+        if self._closed:
             return
         floor = self._floor()
         self._size_bytes = self._log.index.bytes_from(floor) + self._log.pending_bytes
@@ -197,8 +204,6 @@ class BacklogQuota:
         limit_bytes = self._host.policies.backlog_quota_bytes
         self._over_bytes = limit_bytes != UNLIMITED and self._size_bytes > limit_bytes
         self._apply()
-        now_s = self._clock.monotonic_s()
-        self._next_check_s = now_s + CHECK_PAUSE_FACTOR * (now_s - started_s)
 
     def _floor(self) -> int:
         """Return the ordinal (message number) at which the backlog starts.
@@ -247,7 +252,6 @@ class BacklogQuota:
         policies = self._host.policies
         if policies.backlog_quota_bytes != UNLIMITED:
             await self._read_first_ordinals()
-        self._next_check_s = 0.0
         self._check()
         await self._check_age()
 
@@ -304,7 +308,6 @@ class BacklogQuota:
         if self._over_bytes:
             # A ledger with an unknown first ordinal counts in full, and would be evicted in full.
             await self._read_first_ordinals()
-            self._next_check_s = 0.0
             self._check()
         keep_from = 0
         if self._over_bytes and policies.backlog_quota_bytes != UNLIMITED:

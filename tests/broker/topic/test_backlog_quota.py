@@ -47,6 +47,26 @@ async def problem(node: Node) -> str | None:
     return (await node.topic()).quota.status().problem
 
 
+async def test_a_slow_check_does_not_let_the_next_publishes_pass_the_quota(monkeypatch) -> None:
+    monkeypatch.setattr("broker.topic.backlog_quota.CHECK_PAUSE_FACTOR", 20)
+    async with world() as made:
+        node = await made.broker(policies=SMALL)
+        await Subscriber.open(node)
+        publisher = await Publisher.open(node)
+        quota = (await node.topic()).quota
+        floor = quota._floor
+
+        def slow_floor() -> int:
+            node.clock.ahead_s += 1
+            return floor()
+
+        monkeypatch.setattr(quota, "_floor", slow_floor)
+        await quota.maintain()
+        await publisher.publish(PAYLOAD * 6)
+
+        assert publisher.session.congested
+
+
 async def test_producers_are_held_until_the_backlog_is_consumed() -> None:
     async with world() as made:
         node = await made.broker(policies=SMALL)
