@@ -26,7 +26,8 @@ FIGURES: Final = {
     "written_bytes": "Bytes written to files per message",
     "server_memory_mb": "Resident memory of the servers, in MB",
 }
-PANEL_WIDTH: Final = 300
+LABEL_WIDTH: Final = 156
+PANEL_WIDTH: Final = LABEL_WIDTH + 186
 BAR_HEIGHT: Final = 17
 
 
@@ -101,11 +102,11 @@ def chart(results: Results) -> str:
         longest = max((value for value in values if value), default=1)
         for row, (system, value) in enumerate(zip(systems, values, strict=True)):
             y, width = top + 8 + row * BAR_HEIGHT, round((value or 0) / longest * 125)
-            color = "#9aa3ad" if row else "#5b3cc4"
+            x, color = left + LABEL_WIDTH, "#9aa3ad" if row else "#5b3cc4"
             parts += [
                 f'<text x="{left}" y="{y + 11}">{system}</text>',
-                f'<rect x="{left + 104}" y="{y}" width="{width}" height="13" fill="{color}"/>',
-                f'<text x="{left + 108 + width}" y="{y + 11}">'
+                f'<rect x="{x}" y="{y}" width="{width}" height="13" fill="{color}"/>',
+                f'<text x="{x + 4 + width}" y="{y + 11}">'
                 f"{'–' if value is None else _number(value)}</text>",
             ]
     size = f'width="{3 * PANEL_WIDTH + 16}" height="{-(-len(workloads) // 3) * height + 28}"'
