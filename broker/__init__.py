@@ -6,10 +6,13 @@ one. It never lets a client read a ledger of another topic.
 
 Modules, in reading order:
 
-- `api`: the requests and responses, independent of any protocol.
+- `api`, `group_api`: the requests and responses, independent of any protocol.
 - `broker`: the methods that protocol handlers call.
+- `offset_requests`: those for clients that read by offset and form consumer groups.
 - `topic_locator`: finds the owner of a topic, and opens the topic.
 - `topic_loader`: claims and recovers a topic.
+- `leaders`: names the leader of a partition for Kafka's clients.
+- `offset_mirror`: copies the offsets of consumer groups to their partitions.
 - `context`: the dependencies that a broker is given.
 - `parts`: creates and connects the components.
 - `runner`: starts and stops the components.
@@ -39,6 +42,8 @@ Subpackages (each may import only the ones below it):
 - `forwarding`: publishes dead letters, and republishes them on request.
 - `publishing`: stores the batches of producers.
 - `pulling`: serves consumers that pull messages.
+- `fetching`: serves clients that read by offset.
+- `groups`: consumer groups and their committed offsets.
 - `schedule`: keeps delayed messages until they are due.
 - `compaction`: keeps the latest message of each key.
 - `subscriptions`: cursors, consumers and their options.

@@ -14,11 +14,13 @@ from magnetar.errors import (
     InvalidArgument,
     InvalidFrame,
     MagnetarError,
+    PartitionNotFound,
     Unauthorized,
 )
 from magnetar.identity import Credentials
 from magnetar.runtime.network import Address
 from magnetar.schema_info import SchemaInfo
+from magnetar.topic import TopicName
 from metadata.layouts import Layout
 
 REDRIVE_TIMEOUT_S = 30.0
@@ -28,6 +30,10 @@ WHOLE_ENTRY = -1
 
 class ChecksumMismatch(InvalidFrame):
     """A batch was damaged in transit. The producer should send it again."""
+
+
+class OffsetOutOfRange(InvalidArgument):
+    """An offset is before the start of its partition, or after the end."""
 
 
 class NotServing(ConnectionFailed):
@@ -284,6 +290,8 @@ class Receipt:
     Each item is (first sequence id, message count, ledger id, entry id). Entries with gaps in their
     sequence ids cannot be described this way, and are left out.
     """
+    first_ordinal: int = field(default=-1, compare=False)
+    """The ordinal of the batch's first message, or -1 for a duplicate or a delayed batch."""
 
 
 class Pace(NamedTuple):
@@ -348,6 +356,8 @@ class Access:
     """If false, the producer is refused while another producer has its name."""
     has_generated_name: bool = False
     """True if a protocol handler has generated the name, so it may have the reserved prefix."""
+    at_leader: bool = False
+    """If true, the topic must exist, and this broker must be its leader (see `broker.leaders`)."""
 
 
 SHARED_ACCESS = Access()
@@ -514,6 +524,24 @@ class CatalogTopic:
 
     name: str
     partitions: int = 0
+
+
+class TopicDescription(NamedTuple):
+    """An existing topic. A plain one has 0 `partitions`, and is addressed as partition 0."""
+
+    name: TopicName
+    partitions: int
+    created_ms: int
+
+    @property
+    def indexes(self) -> range:
+        return range(self.partitions or 1)
+
+    def partition(self, index: int) -> TopicName:
+        """Return the name of the log with this index. Raises PartitionNotFound."""
+        if index not in self.indexes:
+            raise PartitionNotFound(f"{self.name.full} has no partition {index}")
+        return self.name.with_partition(index) if self.partitions else self.name
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,8 +2,8 @@
 
     protocol handler ─▶ Broker ─ authorize ─▶ TopicLocator ─▶ Topic
 
-Every request of a client is a method of `Broker`, and `broker.api` defines the types that these
-methods take and return. Protocol handlers only translate. They make no decisions of their own.
+Every request of a client is a method of `Broker` or of its `by_offset`, and `broker.api` defines
+their types. Protocol handlers only translate. They make no decisions of their own.
 """
 
 from __future__ import annotations
@@ -37,6 +37,7 @@ from broker.catalog.topic_watches import namespace_of
 from broker.context import BrokerContext
 from broker.dispatch.consumer_session import ConsumerSession
 from broker.forwarding.forward_queue import is_forwarding
+from broker.offset_requests import OffsetRequests
 from broker.ownership.topic_scanner import Visit
 from broker.parts import BrokerParts
 from broker.peers.sharing import Sharing
@@ -101,6 +102,8 @@ class Broker:
         self.topic_scanner = parts.topic_scanner
         self.format_level = parts.site.level
         self.balancer = parts.balancer
+        self.offset_mirror = parts.offset_mirror
+        self.by_offset = OffsetRequests(parts, context.access)
         self.inventory = parts.inventory
         self.history = parts.history
         self.departures = parts.departures
@@ -219,7 +222,7 @@ class Broker:
         known = None
         if schema is not None and self.schemas.is_on:
             known = await self.schemas.check(name, schema, automatic=True)
-        opened = await self._locator.open(name)
+        opened = await (self.parts.leaders.open if access.at_leader else self._locator.open)(name)
         # Without access control, only its name identifies a broker's forwarding producer.
         forwards = is_forwarding(producer_name) and (principal.is_broker or not self.access.on)
         if opened.standby and not forwards:  # dead letters stay at their site

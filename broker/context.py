@@ -2,23 +2,32 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from random import Random
 
 from broker.access.control import AccessControl
 from broker.balance.peer import Connect, unreachable
 from broker.forwarding.port import Forwarder, NoForwarder
+from broker.group_api import MirroredOffset
 from broker.ownership.ownership import Probe
 from broker.peers.directory import PeerDirectory
 from broker.replication.link import Dialer, NoDialer
 from broker.settings import BrokerSettings
 from ledger.driver import LedgerStore
-from magnetar.errors import MagnetarError
+from magnetar.errors import ConnectionFailed, MagnetarError
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address
+from metadata.brokers import BrokerRegistration
 from metadata.store import MetadataStore
 from tenants.resolver import PolicyResolver
+
+SendOffsets = Callable[[BrokerRegistration, Sequence[MirroredOffset]], Awaitable[Sequence[int]]]
+"""Calls `OffsetMirror.receive` at another broker."""
+
+
+async def _cannot_send(broker: BrokerRegistration, _offsets: object) -> Sequence[int]:
+    raise ConnectionFailed(f"this broker cannot call {broker.broker_id}")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,6 +56,7 @@ class BrokerContext:
     """Publishes messages to other topics, such as dead letters to their dead-letter topic."""
     connect: Connect = unreachable
     """Connects to another broker of this cluster, for load balancing and hand-offs."""
+    send_offsets: SendOffsets = _cannot_send
     dialer: Dialer = field(default_factory=NoDialer)
     """Opens replication links to other clusters."""
     on_replaced: Callable[[MagnetarError], None] = lambda _error: None

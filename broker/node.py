@@ -31,6 +31,7 @@ from broker.peers.sharing import Sharing
 from broker.protocol_handler import HandlerContext, ProtocolHandler
 from broker.replication.sdk_dialer import SdkDialer
 from broker.rpc.administration.balance_calls import GrpcPeer
+from broker.rpc.administration.group_calls import send_offsets
 from broker.rpc.administration.peers import Peers
 from broker.rpc.peer_channels import plain_channel, tls_channels
 from broker.rpc.probe import GrpcProbe
@@ -47,7 +48,7 @@ from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address, Network, announced
 from magnetar.runtime.tls import Tls, TlsSettings
 from metadata.bookies import BookieDirectory, BookieRepository
-from metadata.brokers import GRPC, GRPC_TLS, HTTP, PULSAR, listener_key
+from metadata.brokers import GRPC, GRPC_TLS, HTTP, KAFKA, PULSAR, listener_key
 from metadata.cluster import ClusterKeys, read_cluster
 from metadata.ledgers import LedgerRepository
 from metadata.store import MetadataStore
@@ -131,6 +132,11 @@ class BrokerNode:
 
             address = Address(settings.listen.host, settings.pulsar_port)
             handlers.append(PulsarHandler(address, self._tls))
+        if settings.kafka_port is not None:
+            from broker.protocols.kafka.handler import KafkaHandler
+
+            address = Address(settings.listen.host, settings.kafka_port)
+            handlers.append(KafkaHandler(address, self._tls))
         return handlers
 
     @property
@@ -152,6 +158,11 @@ class BrokerNode:
     def pulsar_address(self) -> Address | None:
         """The advertised address for Pulsar's clients, or None if that port is not open."""
         return self._announced(PULSAR) if PULSAR in self._listening else None
+
+    @property
+    def kafka_address(self) -> Address | None:
+        """The advertised address for Kafka's clients, or None if that port is not open."""
+        return self._announced(KAFKA) if KAFKA in self._listening else None
 
     async def start(self) -> None:
         """Open the ports and join the cluster.
@@ -219,6 +230,7 @@ class BrokerNode:
             access=self._access,
             forwarder=self._forwarder,
             connect=partial(GrpcPeer, self._peers, self.settings.limits),
+            send_offsets=partial(send_offsets, self._peers),
             dialer=SdkDialer(self._peer_links),
             on_replaced=self._on_replaced,
         )

@@ -22,6 +22,8 @@ from broker.compaction.compactor import CompactionContext
 from broker.context import BrokerContext
 from broker.forwarding.byte_budget import ByteBudget
 from broker.forwarding.forward_queue import ForwardContext, ForwardCounters
+from broker.groups.coordinator import GroupContext
+from broker.leaders import Leaders
 from broker.log.tail_cache import TailCache
 from broker.maintenance import Maintenance, SessionGate
 from broker.meters import MeterRegistry
@@ -29,6 +31,7 @@ from broker.monitoring.departures import Departures
 from broker.monitoring.history import BrokerHistory
 from broker.monitoring.inventory import TopicInventory
 from broker.monitoring.ledger_census import LedgerCensus
+from broker.offset_mirror import OffsetMirror
 from broker.ownership.claims import Claims
 from broker.ownership.cut_off import CutOffWatch
 from broker.ownership.membership import Membership
@@ -135,6 +138,7 @@ class BrokerParts:
             forwarding=self.forwarding,
             schedule_memory=self.schedule_memory,
             compaction=CompactionContext(limits, clock, self._common_level),
+            groups=GroupContext(settings.groups, clock, context.random, self._committed),
             site=self.site,
             level=self._common_level,
         )
@@ -227,6 +231,14 @@ class BrokerParts:
         self.topic_lifecycle = TopicLifecycle(
             self.catalog, self.registry, self.deletion, self.locator.open_named
         )
+        self.leaders = Leaders(self.locator, self.catalog, self.directory, self._placement)
+        self.offset_mirror = OffsetMirror(
+            self.leaders,
+            self.registry,
+            context.send_offsets,
+            context.clock,
+            context.settings.broker_id,
+        )
         self.redrives = Redrives(self.locator, context.access, self.reauthorizer, context.clock)
         self.maintenance = Maintenance(
             context.store,
@@ -285,6 +297,9 @@ class BrokerParts:
 
     async def _load(self, name: str, decision: Decision) -> Topic:
         return await self._loader.load(name, decision)
+
+    def _committed(self) -> None:
+        self.offset_mirror.wake()
 
     def _topic_closed(self, topic: Topic) -> None:
         self.registry.remove(topic)

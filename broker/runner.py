@@ -61,6 +61,7 @@ class BrokerRunner:
         self.spawn(parts.replication_scanner.run(), "replication scanner")
         self.spawn(parts.topic_scanner.run(finish_partitioned), "topic scanner")
         self.spawn(parts.schedule_scanner.run(), "schedule scanner")
+        self.spawn(parts.offset_mirror.run(), "offset mirror")
         if sharing is not None:
             self.spawn(sharing.run(self._has_lowest_id), "sharing")
         if context.access.on:
@@ -132,6 +133,7 @@ class BrokerRunner:
         for cancel in self._cancels:
             cancel()
         self._parts.takeovers.stop()
+        self._parts.leaders.stop()
 
     def _running_tasks(self) -> list[asyncio.Task[None]]:
         parts = self._parts

@@ -195,6 +195,74 @@ class PulsarLimits:
 
 
 @dataclass(frozen=True, slots=True)
+class KafkaLimits:
+    """Limits for the connections of Kafka's clients."""
+
+    max_connections: int = setting(
+        10_000, 1, 1_000_000, "Maximum number of connections per broker.", section="Kafka clients"
+    )
+    max_request_bytes: int = setting(16 * MIB, MIB, 128 * MIB, "Maximum size of a request.")
+    max_requests: int = setting(
+        100, 1, 10_000, "Unanswered requests of a connection above which it is not read."
+    )
+    max_partitions: int = setting(
+        50_000,
+        1,
+        1_000_000,
+        "Maximum number of partitions that a connection produces to or fetches.",
+    )
+    max_fetch_bytes: int = setting(
+        16 * MIB, MIB, 128 * MIB, "Maximum size of the records in a fetch, beyond its first batch."
+    )
+    login_timeout_s: float = setting(
+        30.0, 0.1, 3_600, "How long a connection may stay open without having logged in."
+    )
+    idle_timeout_s: float = setting(
+        600.0, 0.1, 86_400, "How long a connection may send nothing, or leave a response unread."
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class GroupLimits:
+    """Limits for consumer groups. A namespace has up to 16 coordinators."""
+
+    max_groups: int = setting(
+        10_000, 1, 1_000_000, "Maximum number of groups per coordinator.", section="Consumer groups"
+    )
+    max_offsets: int = setting(
+        200_000, 1, 10_000_000, "Maximum number of committed offsets per coordinator."
+    )
+    max_members: int = setting(1_000, 1, 10_000, "Maximum number of members of a group.")
+    max_group_bytes: int = setting(
+        2 * MIB,
+        KIB,
+        3 * MIB,
+        "Maximum size of the metadata of a group's members, and of their assignments.",
+    )
+    min_session_timeout_ms: int = setting(
+        1_000, 100, 3_600_000, "Shortest session timeout that a member may ask for."
+    )
+    max_session_timeout_ms: int = setting(
+        1_800_000, 100, DAY_MS, "Longest session timeout that a member may ask for."
+    )
+    initial_rebalance_delay_s: float = setting(
+        0.5, 0, 600, "How long an empty group waits for another member after one has joined."
+    )
+    consumer_session_timeout_s: float = setting(
+        45.0, 0.1, 3_600, "The session timeout of members with `group.protocol=consumer`."
+    )
+    consumer_heartbeat_interval_s: float = setting(
+        2.0, 0.01, 600, "The heartbeat interval of those members."
+    )
+    retention_ms: int = setting(
+        7 * DAY_MS,
+        60_000,
+        3_660 * DAY_MS,
+        "How long a group without members keeps its offsets after its last use.",
+    )
+
+
+@dataclass(frozen=True, slots=True)
 class QueueLimits:
     """Limits for one subscription's queue of dead letters that are waiting to be published."""
 
@@ -906,3 +974,7 @@ class BrokerSettings:
     pulsar_listeners: Mapping[str, Address] = field(default_factory=dict, hash=False)
     """The address that lookups return to the Pulsar clients of each named listener."""
     pulsar: PulsarLimits = group(PulsarLimits, "pulsar")
+    kafka_port: int | None = None
+    """The port for Kafka's protocol, or None to leave it off."""
+    kafka: KafkaLimits = group(KafkaLimits, "kafka")
+    groups: GroupLimits = group(GroupLimits, "groups")

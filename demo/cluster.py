@@ -48,8 +48,10 @@ class ProcessCluster:
         bookie_options: Sequence[str] = (),
         broker_options: Sequence[str] = (),
         pulsar: bool = False,
+        kafka: bool = False,
     ) -> None:
         self._serves_pulsar = pulsar
+        self._serves_kafka = kafka
         self.directory = directory
         self.metadata_url = metadata_url
         self.children: dict[str, Child] = {}
@@ -61,6 +63,7 @@ class ProcessCluster:
         self.ports: dict[str, int] = {}
         self.admin_ports: dict[str, int] = {}
         self.pulsar_ports: dict[str, int] = {}
+        self.kafka_ports: dict[str, int] = {}
         self._bookies = [f"bookie-{number + 1}" for number in range(bookies)]
         self._brokers = [f"broker-{number + 1}" for number in range(brokers)]
 
@@ -85,6 +88,11 @@ class ProcessCluster:
     def pulsar_url(self) -> str:
         """The URL for Pulsar's clients, if the cluster was created with `pulsar=True`."""
         return "pulsar://" + ",".join(f"{LOOPBACK}:{port}" for port in self.pulsar_ports.values())
+
+    @property
+    def kafka_servers(self) -> str:
+        """The `bootstrap.servers` of Kafka's clients, if the cluster has `kafka=True`."""
+        return ",".join(f"{LOOPBACK}:{port}" for port in self.kafka_ports.values())
 
     async def owner_of(self, topic: str) -> str:
         """Return the name of the broker that serves the topic. Raises MagnetarError."""
@@ -142,6 +150,9 @@ class ProcessCluster:
         if kind == "broker" and self._serves_pulsar:
             self.pulsar_ports[name] = free_port()
             command += ["--pulsar-port", str(self.pulsar_ports[name])]
+        if kind == "broker" and self._serves_kafka:
+            self.kafka_ports[name] = free_port()
+            command += ["--kafka-port", str(self.kafka_ports[name])]
         self._launch(name, command)
 
     def _launch(self, name: str, command: Sequence[str]) -> None:

@@ -125,6 +125,8 @@ services:
       MAGNETAR_BROKER_HTTP_PORT: "8000"
       # Set it, to 6655 for example, to serve Pulsar's clients in this network at pulsar://broker:6655.
       MAGNETAR_BROKER_PULSAR_PORT:
+      # The same for Kafka's clients, with 9092 and broker:9092 for example.
+      MAGNETAR_BROKER_KAFKA_PORT:
       MAGNETAR_BROKER_ACCESS_CONTROL: enforce
       MAGNETAR_BROKER_SUPERUSER: admin
       MAGNETAR_BROKER_METRICS_ROLE: prometheus

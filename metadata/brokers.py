@@ -22,6 +22,7 @@ GRPC: Final = "grpc"
 GRPC_TLS: Final = "grpc+tls"
 HTTP: Final = "http"
 PULSAR: Final = "pulsar"
+KAFKA: Final = "kafka"
 
 
 def listener_key(protocol: str, listener: str) -> str:

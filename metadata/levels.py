@@ -61,7 +61,9 @@ COMPACTION: Final = 11
 """The format version that adds the compacted runs of topics."""
 SCHEMAS: Final = 11
 """The format version from which topics have schema histories."""
-LEVEL: Final = EXTENDED_ENTRIES
+KAFKA_DATA: Final = 12
+"""The format version from which topics store Kafka's batches, consumer groups and start offsets."""
+LEVEL: Final = KAFKA_DATA
 """The newest format version that this release can read."""
 
 NO_BOUND: Final = 1 << 30
@@ -88,7 +90,9 @@ def common_level(processes: Iterable[HasLevel]) -> int:
 
 def entry_formats(level: int) -> int:
     """Return the `Formats` bits of the batches that a cluster stores at this level."""
-    return Formats.ALL if level >= EXTENDED_ENTRIES else 0
+    if level >= KAFKA_DATA:
+        return Formats.ALL
+    return Formats.EXTENDED | Formats.PULSAR if level >= EXTENDED_ENTRIES else 0
 
 
 class SteadyLevel:

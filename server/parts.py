@@ -74,6 +74,7 @@ class Standalone:
     settings: Settings = field(default_factory=dict)
     security: Security = field(default_factory=Security)
     pulsar_port: int | None = None
+    kafka_port: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,6 +117,7 @@ class Broker:
     security: Security = field(default_factory=Security)
     pulsar_port: int | None = None
     pulsar_listeners: Mapping[str, Address] = field(default_factory=dict)
+    kafka_port: int | None = None
 
 
 def _folder(path: Path) -> Path:
@@ -233,6 +235,7 @@ async def _running_broker(
             access=settings.security.access,
             tls_port=settings.security.tls_port,
             pulsar_port=settings.pulsar_port,
+            kafka_port=settings.kafka_port,
             pulsar_listeners=settings.pulsar_listeners,
         ),
         settings.settings,
@@ -329,9 +332,12 @@ async def serve_broker(settings: Broker) -> AsyncIterator[str]:
 
 def _other_protocols(node: BrokerNode) -> str:
     """Return a line for each protocol of another system that the broker serves."""
-    address = node.pulsar_address
     scheme = "pulsar" if node.tls_address is None else "pulsar+ssl"
-    return "" if address is None else f"Pulsar's clients connect to {scheme}://{address}\n"
+    lines = {
+        f"Pulsar's clients connect to {scheme}://": node.pulsar_address,
+        "Kafka's clients connect to ": node.kafka_address,
+    }
+    return "".join(f"{text}{address}\n" for text, address in lines.items() if address is not None)
 
 
 @asynccontextmanager
@@ -370,6 +376,7 @@ async def serve_standalone(settings: Standalone) -> AsyncIterator[str]:
             settings=settings.settings,
             security=settings.security,
             pulsar_port=settings.pulsar_port,
+            kafka_port=settings.kafka_port,
         )
         node = await stack.enter_async_context(
             _running_broker(

@@ -352,6 +352,11 @@ class TenantAdministration:
 
         await change_in_order(self._store, attempt, f"namespace {tenant}/{name}")
 
+    async def check_topic_policies(self, changes: Mapping[str, object]) -> None:
+        """Raise an error if these changes of a topic's policies are invalid or not permitted."""
+        await self._permit(changes)
+        _changed({}, changes, Level.TOPIC)
+
     async def change_topic_policies(
         self, topic: TopicName, changes: Mapping[str, object], check: Check | None = None
     ) -> None:

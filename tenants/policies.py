@@ -470,6 +470,11 @@ class TopicPolicies:
         "Set during a planned failover: `active_cluster` does not accept producers yet.",
         narrowest=Level.NAMESPACE,
     )
+    kafka_configs: str = _setting(
+        "",
+        "The topic configs that Kafka's clients have set, as a JSON object. Change them with"
+        " Kafka's tools, which also set the matching policies.",
+    )
 
     kept_by_size: bool = False
     """Whether retention is limited by size only: `retention_bytes` is set, and `retention_minutes`

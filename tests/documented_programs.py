@@ -34,6 +34,8 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         "0",
         "--pulsar-port",
         "0",
+        "--kafka-port",
+        "0",
         "--data",
         str(tmp_path_factory.mktemp("standalone")),
     ]
@@ -45,6 +47,8 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
             if found := READY.search(line):
                 with pytest.MonkeyPatch.context() as patch:
                     patch.setenv("PULSAR_URL", re.findall(r"pulsar://\S+", "".join(lines))[0])
+                    servers = re.findall(r"Kafka's clients connect to (\S+)", "".join(lines))
+                    patch.setenv("KAFKA_SERVERS", servers[0])
                     yield f"magnetar://{found[1]}"
                 break
         else:

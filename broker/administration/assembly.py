@@ -119,6 +119,7 @@ def administration_of(
         cluster,
         Diagnosis(broker, routing, topics.topics, cluster),
         broker.schemas,
+        broker.offset_mirror,
         clock,
     )
     return AssembledAdministration(Administration(broker, api), resume_deletion)

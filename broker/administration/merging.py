@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Final
@@ -9,6 +10,7 @@ from typing import Final
 from magnetar.admin.topic_values import (
     Blocked,
     CompactionStats,
+    GroupStats,
     OriginStats,
     ReplicationStats,
     SubscriptionLag,
@@ -89,7 +91,15 @@ def sum_of_topics(topic: str, partitions: Sequence[TopicStats]) -> TopicStats:
         ),
         origins=_origins(partitions),
         standby=min(one.standby for one in partitions),
+        groups=_sum_of_groups(partitions),
     )
+
+
+def _sum_of_groups(partitions: Sequence[TopicStats]) -> tuple[GroupStats, ...]:
+    backlogs = Counter[str]()
+    for partition in partitions:
+        backlogs.update({one.name: one.backlog_messages for one in partition.groups})
+    return tuple(GroupStats(*one) for one in sorted(backlogs.items()))
 
 
 def _sum_of_peer(cluster: str, partitions: Sequence[TopicStats]) -> ReplicationStats:

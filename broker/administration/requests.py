@@ -25,6 +25,7 @@ from broker.administration.unclaimed import UnclaimedAdministration
 from broker.api import Principal
 from broker.balance.balancer import Balancer
 from broker.broker import Broker
+from broker.offset_mirror import OffsetMirror
 from broker.peers.sharing import Sharing
 from broker.schemas.registry import SchemaRegistry
 from magnetar.errors import NotOwner
@@ -65,6 +66,7 @@ class AdministrationApi:
     cluster: ClusterView
     diagnosis: Diagnosis
     schemas: SchemaRegistry
+    offset_mirror: OffsetMirror
     clock: Clock
 
     if not TYPE_CHECKING:  # mypy would accept any attribute name

@@ -15,6 +15,7 @@ from broker.topic.topic import Topic
 from magnetar.admin.topic_values import (
     Blocked,
     ConsumerStats,
+    GroupStats,
     Holder,
     LedgerSpace,
     LedgerStats,
@@ -37,6 +38,7 @@ async def topic_stats(topic: Topic, owner: str, now_s: float) -> TopicStats:
     await topic.backlogs.read_ages()
     log, record = topic.log.managed, topic.log.managed.record
     subscriptions = _subscriptions(topic, now_s)
+    fetched = Traffic() if topic.fetcher is None else topic.fetcher.traffic.read(now_s)
     return TopicStats(
         topic=topic.name,
         owner=owner,
@@ -44,7 +46,7 @@ async def topic_stats(topic: Topic, owner: str, now_s: float) -> TopicStats:
         created_ms=record.created_ms,
         terminated=record.terminated,
         incoming=topic.publishing.traffic.read(now_s),
-        outgoing=sum((one.outgoing for one in subscriptions), Traffic()),
+        outgoing=sum((one.outgoing for one in subscriptions), fetched),
         messages=await _stored_messages(topic),
         entries=log.entries,
         storage_bytes=log.size_bytes,
@@ -76,6 +78,7 @@ async def topic_stats(topic: Topic, owner: str, now_s: float) -> TopicStats:
         replication=topic.replication.peers(),
         origins=topic.replication.origins(),
         draining=_draining(topic),
+        groups=tuple(GroupStats(*one) for one in sorted(topic.group_backlogs().items())),
     )
 
 

@@ -137,6 +137,11 @@ def _refuse_if_used(topic: Topic) -> None:
             f"cannot delete {topic.name}: it has {len(names)} subscriptions, such as {shown};"
             " delete them, or delete the topic by force"
         )
+    if groups := sorted({*topic.state.groups.commits, *topic.log.offsets.groups}):
+        raise ResourceInUse(
+            f"cannot delete {topic.name}: it has the offsets of {len(groups)} consumer groups, such"
+            f" as {groups[0]!r}; delete them, or delete the topic by force"
+        )
     if (scheduled := topic.refusal_for_delayed_messages("delete by force")) is not None:
         raise scheduled
     for peer in topic.replication.peers():

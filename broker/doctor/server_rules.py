@@ -15,7 +15,7 @@ from magnetar.admin.inspection_values import Finding
 from magnetar.admin.values import Refusal
 from magnetar.ids import BookieId
 from metadata.bookies import BookieRegistration
-from metadata.brokers import PULSAR, BrokerRegistration
+from metadata.brokers import KAFKA, PULSAR, BrokerRegistration
 from metadata.replication_lag import PeerLag
 
 _FEWER_COPIES: Final = "its messages have one copy fewer"
@@ -59,16 +59,18 @@ def of_servers(servers: Servers) -> Iterator[Finding]:
 
 
 def _of_protocols(brokers: Sequence[BrokerRegistration]) -> Iterator[Finding]:
-    lacking = [one.broker_id for one in brokers if PULSAR not in one.more_addresses]
-    for name in lacking if len(lacking) < len(brokers) else ():
-        yield Finding(
-            WARNING,
-            Code.PROTOCOL_MISSING,
-            f"broker {name} has no port for Pulsar's clients, although other brokers have",
-            "those clients cannot use its topics",
-            "restart it with --pulsar-port, or move its topics away",
-            magnetar("admin brokers drain", name),
-        )
+    for protocol in (PULSAR, KAFKA):
+        lacking = [one.broker_id for one in brokers if protocol not in one.more_addresses]
+        for name in lacking if len(lacking) < len(brokers) else ():
+            yield Finding(
+                WARNING,
+                Code.PROTOCOL_MISSING,
+                f"broker {name} has no port for {protocol.title()}'s clients, although other"
+                " brokers have",
+                "those clients cannot use its topics",
+                f"restart it with --{protocol}-port, or move its topics away",
+                magnetar("admin brokers drain", name),
+            )
 
 
 def _of_connections(brokers: Sequence[BrokerRegistration], roster: Roster) -> Iterator[Finding]:

@@ -23,6 +23,7 @@ BY_SUBSCRIPTION: Final = "{namespace,topic,subscription}"
 BY_PEER: Final = "{namespace,topic,peer}"
 BY_SUBSCRIPTION_AND_PEER: Final = "{namespace,topic,subscription,peer}"
 
+_GROUP_BACKLOG: Final = "group_backlog_messages"
 _UNATTENDED: Final = "topic_backlog_without_consumers_messages"
 
 Source = TypeVar("Source")
@@ -83,6 +84,10 @@ _TOPIC: Final[Mapping[str, _Line[Series]]] = {
         "Messages not acknowledged yet by subscriptions that have no consumer, without dead letters"
         " that wait for a redrive.",
         lambda one: 0 if one.consumers or one.name == REDRIVE else one.backlog_messages,
+    ),
+    "topic_group_backlog_messages": _of_topics(
+        "Messages after the committed offsets of Kafka consumer groups, in the loaded topics.",
+        lambda one: sum(one.group_backlogs().values()),
     ),
     "topic_backlog_bytes": _of_topics(
         "Size of the backlog, as the backlog quota counts it.",
@@ -191,6 +196,10 @@ TOPIC_METRICS: Final = MetricTable(
         "By subscription": {
             name + BY_SUBSCRIPTION: one.text for name, one in _SUBSCRIPTION.items()
         },
+        "By consumer group": {
+            _GROUP_BACKLOG + "{namespace,topic,group}": "Messages after the committed offset of a"
+            " Kafka consumer group, in a loaded topic."
+        },
         "By peer": {
             **{name + BY_PEER: one.text for name, one in _PEER.items()},
             _DISCARDED + "{namespace,peer}": "Messages that this broker has dropped before the peer"
@@ -209,17 +218,22 @@ class TopicSnapshot:
     def __init__(self, topics: Iterable[Topic], max_subscriptions: int) -> None:
         self.series: dict[Labels, Series] = {}
         named: list[Subscription] = []
+        groups: list[tuple[int, Labels]] = []
         for topic in topics:
             meters = topic.meters
             labels = meters.namespace, meters.topic
             self.series.setdefault(labels, Series(meters, [])).topics.append(topic)
             if meters.topic:
                 named += topic.state.subscriptions.values()
+                groups += [(size, (*labels, name)) for name, size in topic.group_backlogs().items()]
         self.subscriptions: dict[Labels, Subscription] = {
             (one.meters.namespace, one.topic_name, _subscription_label(one.name)): one
             for one in heapq.nlargest(max_subscriptions, named, lambda one: one.backlog_messages)
         }
         self.values = _read(_TOPIC, self.series) | _read(_SUBSCRIPTION, self.subscriptions)
+        self.values[_GROUP_BACKLOG] = {
+            labels: size for size, labels in heapq.nlargest(max_subscriptions, groups)
+        }
         self._linked: list[Labels] = []
         self.values |= self._replication()
 

@@ -15,6 +15,7 @@ from broker.log.log_index import LogIndex
 from broker.log.memory_log import AnyLog
 from broker.log.stored_entry import StoredEntry, parse_stored
 from broker.log.tail_cache import TailCache
+from broker.state.offset_state import OffsetState
 from broker.state.replication_state import Copied
 from ledger.log_entry import LogEntry
 from ledger.managed_log import ManagedLog
@@ -81,6 +82,7 @@ class TopicLog:
         """The total size of the entries that this owner has appended, including unconfirmed
         ones."""
         self.index = LogIndex(log)
+        self.offsets = OffsetState()
         self.on_entry: Callable[[StoredEntry], None] | None = None
         """Called with each confirmed entry, before the append's own callback."""
         self._hole: Hole | None = None
@@ -155,6 +157,7 @@ class TopicLog:
         time_ms = origin_time_ms if 0 < origin_time_ms < now_ms else now_ms
         if time_ms > self.append_time_ms:
             self.append_time_ms = time_ms
+        self.offsets.appended(batch, self.append_time_ms)
         first = self.next_ordinal
         origin, number = copied or (None, -1)
         prefix = Prefix(self.epoch, self.append_time_ms, first, number, origin, mark)
@@ -327,7 +330,11 @@ class TopicLog:
 
     def forget_ledgers(self) -> None:
         """Remove trimmed ledgers from the index."""
-        self.index.forget(info.ledger_id for info in self.managed.record.ledgers)
+        ledgers = self.managed.record.ledgers
+        self.index.forget(info.ledger_id for info in ledgers)
+        if self.offsets.is_indexed and self.compacted_run is None:
+            first = self.index.first_ordinal_of(ledgers[0].ledger_id) if ledgers else None
+            self.offsets.forget_marks(first or 0)
 
     async def _locate_or_next(self, position: MessagePosition) -> tuple[Position, int]:
         wanted = (position.ledger_id, position.entry_id)

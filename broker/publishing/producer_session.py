@@ -16,6 +16,7 @@ from magnetar.entry import EntryHeader
 from magnetar.errors import AlreadyClosed, MagnetarError
 from magnetar.runtime.network import Buffer
 from metadata.layouts import Layout
+from tenants.policies import TopicPolicies
 
 _log = logging.getLogger(__name__)
 
@@ -44,6 +45,13 @@ class PublishHost(Protocol):
 
     def quota_refusal(self) -> MagnetarError | None: ...
 
+    @property
+    def policies(self) -> TopicPolicies: ...
+
+    def rate_debt_s(self) -> float: ...
+
+    async def first_ordinal_of(self, receipt: Receipt) -> int: ...
+
 
 class Arrived(NamedTuple):
     """A validated batch whose write has not started."""
@@ -68,6 +76,7 @@ class ProducerSession:
         "grant",
         "held",
         "host",
+        "is_strict",
         "keeps_partition",
         "last_sequence_id",
         "layout",
@@ -125,6 +134,11 @@ class ProducerSession:
         """
         self.stops_at_refusal = False
         """Whether a refused batch bars the session, because its client would send it again."""
+        self.is_strict = False
+        """Whether batches are always deduplicated, and are never queued for the publish rate.
+
+        `strict_ids` relies on both. The caller waits for `rate_debt_s` instead.
+        """
         self.host = self.protocol = ""
         self.schema_version: int | None = None
         """The number of the schema with which the producer was opened."""
@@ -195,6 +209,19 @@ class ProducerSession:
     def quota_refusal(self) -> MagnetarError | None:
         """Return the error with which the backlog quota would reject a batch now, or None."""
         return self._host.quota_refusal()
+
+    @property
+    def policies(self) -> TopicPolicies:
+        return self._host.policies
+
+    @property
+    def rate_debt_s(self) -> float:
+        """The time until the topic's publish rate has paid for the batches stored so far."""
+        return self._host.rate_debt_s()
+
+    async def first_ordinal_of(self, receipt: Receipt) -> int:
+        """Return where the original of a duplicate begins, or -1 if it was deleted."""
+        return await self._host.first_ordinal_of(receipt)
 
     async def ready(self) -> None:
         """Wait until the topic can take more batches.

@@ -311,6 +311,18 @@ class Publishing:
         in_log = session.source
         return self._state.schedule.sources.counterpart(in_log) if delayed else in_log
 
+    @property
+    def policies(self) -> TopicPolicies:
+        return self._host.policies
+
+    def rate_debt_s(self) -> float:
+        return self.throttle.debt_s()
+
+    async def first_ordinal_of(self, receipt: Receipt) -> int:
+        if receipt.entry_id < 0 or not self._log.has_ledger(receipt.ledger_id):
+            return -1
+        return (await self._log.entry_at(receipt.ledger_id, receipt.entry_id)).first_ordinal
+
     def quota_refusal(self) -> MagnetarError | None:
         return self._host.publish_gate.quota_refusal()
 
@@ -458,10 +470,13 @@ class Publishing:
             self._refuse(session, receipt, NotSupported(f"cannot store the batch: {problem}"))
             return
         arrived = Arrived(receipt, batch, header)
-        if self.throttle.on:
-            self.throttle.submit(session, arrived)
-        else:
+        if not self.throttle.on:
             self._admit(session, arrived)
+        elif session.is_strict:
+            self.throttle.charge(header.count, len(batch))
+            self._admit(session, arrived)
+        else:
+            self.throttle.submit(session, arrived)
 
     def _unsupported_format(self, batch: Buffer, header: EntryHeader) -> str:
         if header.flags & Flag.TRANSACTIONS:
@@ -526,7 +541,7 @@ class Publishing:
             return
         source = session.source
         try:
-            if self._host.policies.deduplication and settle_if_known(
+            if (self._host.policies.deduplication or session.is_strict) and settle_if_known(
                 session, receipt, source, batch, header
             ):
                 self._counters.duplicate_batches += 1
@@ -592,6 +607,7 @@ class Publishing:
             return
         source: Source = session.source
         self._state.sources.stored(source, in_flight, result.ledger_id, result.entry_id)
+        receipt.first_ordinal = result.first_ordinal
         session.settle(receipt, result.ledger_id, result.entry_id)
         for waiting in in_flight.waiting:
             waiting(result.position)

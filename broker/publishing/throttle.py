@@ -77,6 +77,13 @@ class PublishThrottle:
                 self._check_still_throttled(session)
                 session.on_pace()
 
+    def charge(self, messages: int, size_bytes: int) -> None:
+        """Take the tokens for a batch that is stored at once."""
+        self._rate.take(messages, size_bytes, self._clock.monotonic_s())
+
+    def debt_s(self) -> float:
+        return self._rate.wait_s(0, self._clock.monotonic_s()) if self.on else 0.0
+
     def leave(self, session: ProducerSession) -> None:
         """Drop a departed producer's queued batches, and refund their rate-limit tokens."""
         self._waited.discard(session)

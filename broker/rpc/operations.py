@@ -110,6 +110,7 @@ OPERATIONS: Final[Mapping[str, str]] = {
     "ExpectTopic": "brokers.move_topic",
     "HandOffTopic": "brokers.move_topic",
     "TakeOverTopic": "brokers.move_topic",
+    "MirrorOffsets": "topics.operate",
     "ListBookies": "cluster.get",
     "ListUnclaimed": "ledgers.list",
     "AdoptLedgers": "ledgers.adopt",

@@ -17,4 +17,7 @@ selects messages of one log entry.
 - `replication_state`: the progress of replication to and from other clusters.
 - `replication_records`: the records that store this progress.
 - `origin_map`: maps local ordinals to the message ids that all clusters share.
+- `offset_state`: the start offset, the positions of consumer groups, and an index of timestamps.
+- `group_store`: the consumer groups and offsets of a coordinator.
+- `offset_records`: the records that store these two.
 """

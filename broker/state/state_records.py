@@ -14,6 +14,7 @@ from dataclasses import dataclass, replace
 from enum import IntEnum
 
 from broker.api import SubscriptionKind
+from broker.state.offset_records import OFFSET_READERS, GroupRecord, PartitionRecord, write_offsets
 from broker.state.record_fields import FORMAT_VERSION, Reader, Writer
 from broker.state.replication_records import (
     REPLICATION_READERS,
@@ -335,6 +336,8 @@ StateRecord = (
     | TopicEpoch
     | LogLength
     | ReplicationRecord
+    | PartitionRecord
+    | GroupRecord
 )
 
 
@@ -363,6 +366,7 @@ class _Kind(IntEnum):
     SCHEDULE_SOURCES_WITH_DETAILS = 47
     # 48 to 58 are in `replication_records`.
     EPOCH_PASSED = 59
+    # 64 to 72 are in `offset_records`.
 
 
 def encode(record: StateRecord) -> bytes:
@@ -433,6 +437,8 @@ def encode(record: StateRecord) -> bytes:
             out.number(record.epoch)
             out.text(record.claimant)
             out.number(int(record.connected))
+        case _ if isinstance(record, PartitionRecord | GroupRecord):
+            out = write_offsets(record)
         case _:
             out = write_replication(record)
     return bytes(out.out)
@@ -697,6 +703,7 @@ _READERS: dict[int, Callable[[Reader], StateRecord]] = {
     _Kind.TOPIC_EPOCH: _read_topic_epoch,
     _Kind.LOG_LENGTH: lambda data: LogLength(*(data.number() for _ in range(5))),
     **REPLICATION_READERS,
+    **OFFSET_READERS,
 }
 
 

@@ -8,6 +8,7 @@ from typing import Protocol
 
 from broker.compaction.compactor import CompactionContext
 from broker.forwarding.forward_queue import ForwardContext
+from broker.groups.coordinator import GroupContext
 from broker.publishing.publishing import TopicCounters
 from broker.replication.replica import Site
 from broker.schedule.memory import ScheduleMemory
@@ -36,6 +37,7 @@ class TopicContext:
     forwarding: ForwardContext
     schedule_memory: ScheduleMemory
     compaction: CompactionContext
+    groups: GroupContext
     site: Site
     level: Callable[[], int]
     """Returns the newest version of the storage format that all brokers in the cluster can read."""

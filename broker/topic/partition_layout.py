@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Final, Protocol
 
 from broker.compaction.compactor import Compactor
+from broker.fetching.fetcher import Fetcher
 from broker.forwarding.forward_queue import is_forwarding
 from broker.log.topic_log import TopicLog
 from broker.publishing.publish_gate import PublishGate
@@ -34,6 +35,7 @@ class LayoutHost(Protocol):
     publish_gate: PublishGate
     replication: TopicReplication
     schedule: Schedule
+    fetcher: Fetcher | None
 
     @property
     def name(self) -> str: ...
@@ -165,6 +167,8 @@ class PartitionLayout:
                 if not consumer.whole_topic:
                     who = f"{consumer.name!r}{_at(consumer.host)}, a {kind},"
                     yield f"{who} chooses partitions itself"
+        if self._topic.fetcher is not None and self._topic.fetcher.is_in_use:
+            yield "a Kafka consumer chooses partitions itself"
 
     # --- draining
 

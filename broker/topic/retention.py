@@ -2,7 +2,7 @@
 
 A topic without subscriptions keeps messages as its retention policy allows. If it has no retention
 policy either, only its backlog quota limits its size. Compaction counts as a subscription that has
-consumed the compacted messages.
+consumed the compacted messages. A consumer group keeps messages only if there is no retention.
 
 Entries after the last durable checkpoint are never deleted, because recovery needs them to rebuild
 the deduplication state and the message numbering. Ledgers are first removed from the topic's record
@@ -27,7 +27,7 @@ from ledger.position import Position
 from magnetar.ids import EntryId
 from magnetar.runtime.clock import Clock
 from metadata.topics import LedgerInfo
-from tenants.policies import UNLIMITED, TopicPolicies
+from tenants.policies import UNLIMITED, BacklogQuotaPolicy, TopicPolicies
 
 SMALL_LEDGER_BYTES = 1 << 20
 SMALL_LEDGER_IDLE_FACTOR = 15
@@ -70,6 +70,8 @@ class Retention:
             await self._log.managed.roll()
         deletable = await self.deletable(consumed)
         gone = deletable[: self.count_unretained(deletable)]
+        if start := min(self._log.offsets.start, consumed):  # retention does not keep these
+            gone = max(gone, await self.deletable(start), key=len)
         if not gone:
             return
         keep_from = Position(gone[-1].ledger_id, EntryId(gone[-1].entries))
@@ -110,12 +112,25 @@ class Retention:
 
         Return None if no message may be deleted.
         """
-        consumed = self._consumed_here()
+        consumed, start = self._consumed_here(), self._log.offsets.start
+        if not any(one.durable for one in self._state.subscriptions.values()):
+            consumed = max(consumed or 0, start) or consumed
         if consumed is None:
             return None
+        consumed = min([consumed, *(max(one, start) for one in self.group_floors().values())])
         if (uncompacted := self._host.compactor.needed_from) is not None:
             consumed = min(consumed, uncompacted)
         return min([consumed, *self._host.replication.floors().values()])
+
+    def group_floors(self) -> dict[str, int]:
+        """Return the committed offsets of the consumer groups that keep messages (K6)."""
+        policies = self._host.policies
+        if (
+            policies.retention_ms
+            or policies.backlog_quota_policy is BacklogQuotaPolicy.EVICT_OLDEST
+        ):
+            return {}
+        return {name: one.offset for name, one in self._log.offsets.groups.items()}
 
     def _consumed_here(self) -> int | None:
         floors = [one.durable_floor for one in self._state.subscriptions.values() if one.durable]

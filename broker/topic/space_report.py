@@ -127,7 +127,7 @@ async def _messages(topic: Topic) -> list[LedgerSpace]:
         first = await log.first_ordinal_of(info.ledger_id)
         end = None if following is None else await log.first_ordinal_of(following.ledger_id)
         end = log.end_ordinal if end is None else end
-        holders = [*_subscriptions(topic, end), *_peers(topic, end)]
+        holders = [*_subscriptions(topic, end), *_groups(topic, end), *_peers(topic, end)]
         if (needed := topic.compactor.needed_from) is not None and needed < end:
             holders.append(Holder(Hold.UNCOMPACTED, Hold.UNCOMPACTED.value))
         if not info.closed_ms:
@@ -153,6 +153,16 @@ async def _messages(topic: Topic) -> list[LedgerSpace]:
             )
         )
     return found
+
+
+def _groups(topic: Topic, end: int) -> list[Holder]:
+    return [
+        Holder(
+            Hold.UNCONSUMED, f"consumer group {name!r} has committed offset {offset}", "", offset
+        )
+        for name, offset in sorted(topic.retention.group_floors().items())
+        if max(offset, topic.log.offsets.start) < end
+    ]
 
 
 def _subscriptions(topic: Topic, end: int) -> list[Holder]:

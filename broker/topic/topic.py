@@ -27,8 +27,10 @@ from broker.compaction.compactor import Compactor
 from broker.dispatch.consumer_session import ConsumerSession
 from broker.dispatch.subscription_stats import Block
 from broker.dispatch.throttle import topic_limit
+from broker.fetching.fetcher import Fetcher
 from broker.forwarding.dead_letters import TopicDeadLetters
 from broker.forwarding.topic_queues import TopicQueues
+from broker.groups.coordinator import Coordinator
 from broker.log.compacted_log import CompactedLog
 from broker.log.epoch_gate import EpochWait
 from broker.log.topic_log import TopicLog
@@ -147,6 +149,9 @@ class Topic:
         self.dead_letters = TopicDeadLetters(self, self.forward_queues)
         self.layout = PartitionLayout(self, limits, clock)
         self.pulls = PullSessions(self, clock, limits.pull)
+        self.fetcher: Fetcher | None = None
+        self.coordinator: Coordinator | None = None
+        self._group_context = context.groups
         self.memory: MemoryKeeper | None = None
         """Enforces the memory limits of a non-persistent topic. It is None for a persistent
         topic.
@@ -187,6 +192,8 @@ class Topic:
         self.schedule.start()
         self.quota.loaded()
         self.compactor.resume()
+        if self.state.groups.names or self.state.groups.unmirrored:
+            self.open_coordinator()
         self._expiry_timer.check_soon()
 
     @property
@@ -207,6 +214,8 @@ class Topic:
             or self.schedule.count
             or self.compactor.is_running
             or self.is_forwarding
+            or (self.fetcher is not None and self.fetcher.waiting)
+            or (self.coordinator is not None and self.coordinator.in_use)
         )
 
     @property
@@ -266,6 +275,7 @@ class Topic:
             self.publishing.traffic,
             *(one.dispatcher.traffic for one in self.subscriptions()),
             *self.replication.traffic_counters(),
+            *(() if self.fetcher is None else (self.fetcher.traffic,)),
         ]
 
     def sample_traffic(self, now_s: float) -> None:
@@ -317,6 +327,30 @@ class Topic:
         The checkpoint includes the producers' epochs.
         """
         await done(self.state.checkpoint)
+
+    # --- clients that read by offset
+
+    def open_fetcher(self) -> Fetcher:
+        self.refuse_if_closing()
+        if self.fetcher is None:
+            self.fetcher = Fetcher(self, self.state.write, self._clock)
+        return self.fetcher
+
+    def open_coordinator(self) -> Coordinator:
+        """Return the coordinator of the consumer groups that this hidden topic stores."""
+        self.refuse_if_closing()
+        if self.coordinator is None:
+            state = self.state
+            self.coordinator = Coordinator(self, state.groups, state.write, self._group_context)
+        return self.coordinator
+
+    def group_backlogs(self) -> dict[str, int]:
+        """Return the number of messages after each consumer group's committed offset."""
+        end, offsets = self.log.end_ordinal, self.log.offsets
+        return {
+            name: max(end - max(one.offset, offsets.start), 0)
+            for name, one in offsets.groups.items()
+        }
 
     # --- consumers
 
@@ -629,6 +663,8 @@ class Topic:
         self._notify_scheduled = False
         for subscription in self._served:
             subscription.dispatcher.schedule()
+        if self.fetcher is not None:
+            self.fetcher.wake()
 
     # --- ownership
 
@@ -714,6 +750,8 @@ class Topic:
         await self.retention.apply()
         await self.layout.maintain()
         await self.schedule.maintain()
+        if self.coordinator is not None and not self.closing:
+            self.coordinator.maintain()
         if self.state.compaction_is_due:
             await self.state.compact()
         if not self.needs_owner:
@@ -855,6 +893,10 @@ class Topic:
         if self.memory is not None:
             self.memory.ended()
         self.publishing.end(error)
+        if self.fetcher is not None:
+            self.fetcher.wake()
+        if self.coordinator is not None:
+            self.coordinator.close(error)
         for subscription in self.subscriptions():
             subscription.close()
             subscription.fail(error)

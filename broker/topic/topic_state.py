@@ -12,6 +12,8 @@ from broker.log.topic_log import TopicLog
 from broker.on_done import OnDone
 from broker.settings import BrokerLimits
 from broker.state.deduplication import Deduplication
+from broker.state.group_store import GroupStore
+from broker.state.offset_records import GroupRecord, PartitionRecord
 from broker.state.producer_access import ProducerAccess
 from broker.state.replication_state import ReplicationState
 from broker.state.schedule_positions import SchedulePositions
@@ -78,6 +80,7 @@ class TopicState:
         self.access = ProducerAccess(limits.waiting_producers_per_topic)
         self.schedule = SchedulePositions(limits)
         self.replication = ReplicationState()
+        self.groups = GroupStore()
         self.checkpoint_position = BEFORE_FIRST
         self._checkpoint_ordinal = 0
         self._since_entries = 0
@@ -119,6 +122,7 @@ class TopicState:
                         after.entry_id,
                         header.count,
                     )
+                self._log.offsets.appended(batch, prefix.append_time_ms)
                 end = prefix.first_ordinal + header.count
                 self._log.resume(end, prefix.append_time_ms, prefix.mark)
                 self._log.index.stored(
@@ -170,6 +174,7 @@ class TopicState:
                     LedgerId(record.ledger_id), EntryId(record.entry_id)
                 )
                 self._checkpoint_ordinal = record.next_ordinal
+                self._log.offsets.checkpoint_restored(record.append_time_ms)
                 self._log.resume(
                     record.next_ordinal, record.append_time_ms, self.schedule.restored_mark
                 )
@@ -188,6 +193,10 @@ class TopicState:
                 subscription = self.subscriptions.get(record.name)
                 if subscription is not None:  # it may have been deleted during the write
                     subscription.restore(record)
+            case _ if isinstance(record, PartitionRecord):
+                self._log.offsets.apply(record)
+            case _ if isinstance(record, GroupRecord):
+                self.groups.apply(record)
             case _:
                 self.replication.apply(record)
 
@@ -262,6 +271,8 @@ class TopicState:
         length = self._log_length()
         if length is not None:
             self.write(length, lambda _error: None)
+        if (mark := self._log.offsets.mark(ordinal)) is not None:
+            self.write(mark, lambda _error: None)
 
         def written(error: MagnetarError | None) -> None:
             if error is None:
@@ -306,6 +317,8 @@ class TopicState:
         records += [SourcesAdvanced(part) for part in in_parts(self.sources.snapshot())]
         records += self.replication.snapshot()
         records += self.schedule.snapshot(self._log.fired)
+        records += self._log.offsets.snapshot(self._log.end_ordinal)
+        records += self.groups.snapshot()
         if self.access.epoch:
             records.append(self.access.record)
         length = self._log_length()

@@ -77,6 +77,10 @@ class HashingScheme(Enum):
     """The 32-bit MurmurHash3 of the key in UTF-8, as in Pulsar."""
     JavaStringHash = "java_string"
     """Java's `String.hashCode`, which is Pulsar's older scheme."""
+    KafkaMurmur2 = "kafka_murmur2"
+    """MurmurHash2, as in Kafka's Java client, kafka-python, aiokafka, kafkajs and franz-go."""
+    KafkaCrc32 = "kafka_crc32"
+    """CRC32, the default of librdkafka, which confluent-kafka and kcat use."""
 
 
 def check_choice(name: str, given: object, kind: type[Enum]) -> None:

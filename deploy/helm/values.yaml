@@ -31,6 +31,8 @@ networkPolicy: true
 
 # The port for Pulsar's clients inside the cluster, such as 6655. Off while it is 0.
 pulsarPort: 0
+# The same for Kafka's clients, such as 9092.
+kafkaPort: 0
 
 # The listener `external`: broker N is reached at host:firstNodePort+N. Off while host is empty.
 externalAccess:

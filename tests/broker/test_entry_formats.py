@@ -32,7 +32,7 @@ async def published(publisher: Publisher, encoded: bytes):
     return publisher.receipts[-1]
 
 
-@pytest.mark.parametrize("formats", [0, Formats.EXTENDED, Formats.ALL])
+@pytest.mark.parametrize("formats", [0, Formats.EXTENDED, Formats.EXTENDED | Formats.PULSAR])
 async def test_a_consumer_gets_the_best_format_that_it_reads(formats):
     async with world() as made:
         node = await made.broker()

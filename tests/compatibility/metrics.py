@@ -15,6 +15,7 @@ from magnetar.runtime.network import Address
 from server.cluster_commands import initialize_metadata
 from server.security import Security
 from tests.broker.peers.sites import eventually
+from tests.broker.protocols.kafka.raw import connected
 from tests.broker.replication.clusters import clusters
 
 LOOPBACK = "127.0.0.1"
@@ -35,15 +36,16 @@ async def metrics(folder: Path) -> dict[str, list[str]]:
                 parts.Bookie(url, 6.0, folder / "bookie", addresses[2], addresses[3])
             )
         )
-        await enter(
-            parts.serve_broker(
-                parts.Broker(url, 6.0, addresses[4], addresses[5], settings={"metrics.topics": 1})
-            )
+        kafka = Address(LOOPBACK, free_port())
+        broker = parts.Broker(
+            url, 6.0, *addresses[4:], settings={"metrics.topics": 1}, kafka_port=kafka.port
         )
+        await enter(parts.serve_broker(broker))
         client = await enter(Client(f"magnetar://{addresses[4]}"))
         consumer = await client.subscribe("t", "s", initial_position=InitialPosition.Earliest)
         await (await client.create_producer("t")).send(b"one")
         await consumer.acknowledge(await consumer.receive(10_000))
+        await _commit_for_a_group(client, kafka)
         await _replicate(cluster, client, addresses[4])
         found: dict[str, list[str]] = {}
         async with aiohttp.ClientSession() as http:
@@ -53,6 +55,16 @@ async def metrics(folder: Path) -> dict[str, list[str]]:
                         for sample in family.samples:
                             found[sample.name] = sorted(sample.labels)
         return found
+
+
+async def _commit_for_a_group(client: Client, address: Address) -> None:
+    async with connected(address) as raw:
+
+        async def is_listed() -> bool:
+            await raw.commit("g", "t", 0)
+            return bool((await client.admin.topics.stats("t")).groups)
+
+        await eventually(is_listed)
 
 
 async def _replicate(stack: AsyncExitStack, client: Client, address: Address) -> None:

@@ -1,4 +1,4 @@
-"""The SDK of release 0.2.0, which git provides, reads what Pulsar's client has written."""
+"""The SDK of release 0.2.0, which git provides, reads what other systems' clients have written."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import confluent_kafka
 import pulsar
 import pytest
 
@@ -30,9 +31,34 @@ print(json.dumps([magnetar.__version__, *found]))
 """
 
 
-def test_consumers_and_readers_get_every_compression(tmp_path):
+def read_with_old_sdk(folder: Path, cluster, topic: str, count: int) -> list:
     archive = subprocess.check_output(["git", "-C", ROOT, "archive", "01a0faf", "client"])
-    subprocess.run(["tar", "-x", "-C", tmp_path], input=archive, check=True)
+    subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
+    url = f"magnetar://{cluster.nodes[0].address}"
+    output = subprocess.check_output(
+        [sys.executable, "-c", PROGRAM, url, topic, str(count)],
+        env={**os.environ, "PYTHONPATH": str(folder / "client")},
+        cwd=folder,
+    )
+    return json.loads(output)
+
+
+def test_consumers_and_readers_get_every_compression_of_kafka(tmp_path):
+    with running_cluster(kafka_port=0) as cluster:
+        sent, settings = [], {"bootstrap.servers": str(cluster.nodes[0].kafka_address)}
+        for compression in ("none", "gzip", "snappy", "lz4", "zstd"):
+            producer = confluent_kafka.Producer(settings | {"compression.type": compression})
+            for _ in range(3):
+                sent.append([f"{len(sent)}" * 100, f"k{len(sent)}", {"é": compression}])
+                producer.produce("t", *sent[-1][:2], headers=sent[-1][2])
+            assert not producer.flush(30)
+
+        found = read_with_old_sdk(tmp_path, cluster, "t-partition-0", len(sent))
+
+    assert found == ["0.2.0", sent, sent]
+
+
+def test_consumers_and_readers_get_every_compression_of_pulsar(tmp_path):
     with running_cluster() as cluster:
         client, topic, sent = cluster.pulsar_client(), new_topic(), []
         for compression in pulsar.CompressionType.__members__.values():
@@ -44,11 +70,6 @@ def test_consumers_and_readers_get_every_compression(tmp_path):
                     producer.send_async(text.encode(), None, properties, key)
                 producer.flush()
 
-        url = f"magnetar://{cluster.nodes[0].address}"
-        output = subprocess.check_output(
-            [sys.executable, "-c", PROGRAM, url, topic, str(len(sent))],
-            env={**os.environ, "PYTHONPATH": str(tmp_path / "client")},
-            cwd=tmp_path,
-        )
+        found = read_with_old_sdk(tmp_path, cluster, topic, len(sent))
 
-    assert json.loads(output) == ["0.2.0", sent, sent]
+    assert found == ["0.2.0", sent, sent]

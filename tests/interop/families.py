@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from typing import NamedTuple
+
+from confluent_kafka import Consumer, Producer, TopicPartition
 
 from magnetar import InitialPosition
 from tests.broker.protocols.pulsar.cluster import BATCHED, EARLIEST, WAIT_MS, Cluster, received
@@ -61,4 +64,31 @@ class Pulsar:
         ]
 
 
-FAMILIES = (Sdk, Pulsar)
+class Kafka:
+    """Each of its records has a timestamp, so it cannot keep a missing event time."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._settings = {"bootstrap.servers": str(cluster.nodes[0].kafka_address), "log_level": 0}
+
+    def write(self, topic: str, records: list[Record]) -> None:
+        producer, name = Producer(self._settings), topic.rpartition("/")[2]
+        for payload, key, headers, time_ms in records:
+            producer.produce(name, payload, key or None, headers=headers, timestamp=time_ms)
+        assert not producer.flush(WAIT_MS / 1000)
+
+    def read(self, topic: str, count: int) -> list[Record]:
+        with closing(Consumer(self._settings | {"group.id": "g"})) as consumer:
+            consumer.assign([TopicPartition(topic.rpartition("/")[2], 0, 0)])
+            messages = consumer.consume(count, WAIT_MS / 1000)
+        return [
+            Record(
+                one.value(),
+                (one.key() or b"").decode(),
+                {name: value.decode() for name, value in one.headers() or ()},
+                one.timestamp()[1],
+            )
+            for one in messages
+        ]
+
+
+FAMILIES = (Sdk, Pulsar, Kafka)

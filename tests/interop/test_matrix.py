@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.broker.protocols.pulsar.cluster import new_topic, running_cluster
-from tests.interop.families import FAMILIES, Record
+from tests.interop.families import FAMILIES, Kafka, Record
 
 RECORDS = [
     Record(b"", "", {}, 0),
@@ -17,15 +17,17 @@ RECORDS = [
 
 @pytest.fixture(scope="module")
 def clients():
-    with running_cluster() as cluster:
+    with running_cluster(kafka_port=0) as cluster:
         yield {family: family(cluster) for family in FAMILIES}
 
 
 @pytest.mark.parametrize("reader", FAMILIES)
 @pytest.mark.parametrize("writer", FAMILIES)
 def test_payloads_keys_headers_times_and_order_are_kept(clients, writer, reader):
-    topic = new_topic()
+    topic, records = new_topic(), RECORDS
+    if Kafka in (writer, reader):
+        records = [one._replace(event_time_ms=one.event_time_ms or 1) for one in RECORDS]
 
-    clients[writer].write(topic, RECORDS)
+    clients[writer].write(topic, records)
 
-    assert clients[reader].read(topic, len(RECORDS)) == RECORDS
+    assert clients[reader].read(topic, len(records)) == records

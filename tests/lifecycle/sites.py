@@ -136,6 +136,10 @@ class Site:
         return ",".join(str(Address(*port.getsockname())) for port in self._ports)
 
     @property
+    def kafka_addresses(self) -> list[Address]:
+        return [node.kafka_address for _, (node, _) in sorted(self._brokers.items())]
+
+    @property
     def pulsar_addresses(self) -> list[Address]:
         return [node.pulsar_address for _, (node, _) in sorted(self._brokers.items())]
 
@@ -197,6 +201,7 @@ class Site:
             forwarding=ForwarderLimits(idle_timeout_s=1),
             gateway=GatewayLimits(producer_idle_s=0.1, timeout_s=max(30, TIMEOUT_S.get())),
             access=ACCESS,
+            kafka_port=0,
             pulsar_port=0 if self.has_pulsar_port else None,
         )
         node = BrokerNode(

@@ -26,6 +26,11 @@ PROMISES: dict[str, dict[str, str]] = {
             "broker/dispatch/unacknowledged_bounds::a_consumer_holds_no_more_than_it_may"
         ),
     },
+    "cookbook/kafka_clients.md": {
+        "a coordinator's death loses no commit": (
+            "broker/protocols/kafka/groups::the_next_coordinator_has_the_commits_and_needs_no_rebalance"
+        ),
+    },
     "cookbook/administration.md": {
         "A member that never returns keeps its backlog": MEMBER_AWAY,
         "The result is certain": CERTAIN,

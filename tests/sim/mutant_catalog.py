@@ -1183,4 +1183,48 @@ CATALOG: tuple[Mutant, ...] = (
         ("broker/subscriptions/acknowledging.py", "if not kept:", "if True:"),
         workload="pulsar",
     ),
+    _mutant(
+        "kafka_gap_accepted",
+        "K1: a batch is stored ahead of one that was refused",
+        (
+            "broker/publishing/strict_ids.py",
+            "    behind = (following - first) % WRAP\n",
+            "    if first > following:\n"
+            "        return (at := epoch * EPOCH_UNIT + first), at + count - 1\n"
+            "    behind = (following - first) % WRAP\n",
+        ),
+        workload="kafka",
+    ),
+    _mutant(
+        "kafka_new_epoch_is_a_duplicate",
+        "K1: the first batch of a higher epoch is taken for an old one",
+        ("broker/publishing/strict_ids.py", "start = epoch * EPOCH_UNIT + first", "start = first"),
+        workload="kafka",
+    ),
+    _mutant(
+        "kafka_policy_stops_deduplication",
+        "K1: an idempotent producer is deduplicated only if the policy is on",
+        ("broker/publishing/publishing.py", "deduplication or session.is_strict", "deduplication"),
+        workload="kafka",
+    ),
+    _mutant(
+        "kafka_commit_confirmed_early",
+        "K5: a commit is confirmed before it is durable",
+        (
+            "broker/groups/coordinator.py",
+            "await done(partial(self._write, self._committed(name, commits)))",
+            "self._write(self._committed(name, commits))",
+        ),
+        workload="kafka",
+    ),
+    _mutant(
+        "kafka_removed_member_commits",
+        "K5: a member that the group has removed moves the offset back",
+        (
+            "broker/groups/group.py",
+            "if caller.generation < 0 and self._state is GroupState.EMPTY:",
+            "if True:",
+        ),
+        workload="kafka",
+    ),
 )

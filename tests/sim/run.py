@@ -93,7 +93,7 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--seed", type=int, help="the first seed; a random one by default")
     parser.add_argument("--jobs", type=int, default=2)
     parser.add_argument(
-        "--workload", choices=("log", "cluster", "sites", "resize", "compaction", "pulsar")
+        "--workload", choices=("log", "cluster", "sites", "resize", "compaction", "pulsar", "kafka")
     )
     parser.add_argument("--trace", action="store_true", help="print every event")
     parser.add_argument("--stop-at-first", action="store_true")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from tests.sim.cluster_world import ClusterWorld
 from tests.sim.compaction.world import CompactionWorld
 from tests.sim.config import draw
+from tests.sim.kafka.world import KafkaWorld
 from tests.sim.log_world import LogWorld
 from tests.sim.pulsar.world import PulsarWorld
 from tests.sim.resize.world import ResizeWorld
@@ -24,6 +25,8 @@ def build(
         return CompactionWorld(seed, keep_trace)
     if workload == "pulsar" or (workload is None and seed % 30 == 13):
         return PulsarWorld(seed, keep_trace)
+    if workload == "kafka" or (workload is None and seed % 30 == 17):
+        return KafkaWorld(seed, keep_trace)
     chosen = workload or ("log" if seed % 3 == 0 else "cluster")
     config = draw(seed, chosen)
     if chosen == "log":

@@ -17,6 +17,7 @@ from broker.protocols.pulsar.login import ConnectionLogin
 from broker.protocols.pulsar.lookups import Lookups
 from broker.protocols.pulsar.producers import Producers
 from broker.protocols.pulsar.schemas import Schemas
+from broker.protocols.tcp_port import OpenConnection
 from magnetar import __version__
 from magnetar.errors import ConnectionFailed, InvalidFrame, MagnetarError, NotSupported
 
@@ -33,7 +34,9 @@ _log = logging.getLogger(__name__)
 class Connection(asyncio.Protocol):
     """One client's connection. `connections` has all that are open at this broker."""
 
-    def __init__(self, context: HandlerContext, seeks: Seeks, connections: set[Connection]) -> None:
+    def __init__(
+        self, context: HandlerContext, seeks: Seeks, connections: set[OpenConnection]
+    ) -> None:
         self._context = context
         self._seeks = seeks
         self._connections = connections
@@ -49,7 +52,7 @@ class Connection(asyncio.Protocol):
         self._producers = Producers(link, login)
         self._consumers = Consumers(link, login, self._schemas, self._seeks)
         link.on_drained = self._consumers.resume
-        self._connections.add(self)
+        self._connections.add(link)
         if len(self._connections) > link.limits.max_connections:
             link.abort(
                 f"limit of connections reached ({link.limits.max_connections:,} per broker; setting"
@@ -59,7 +62,7 @@ class Connection(asyncio.Protocol):
             link.spawn(self._keep_alive())
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._connections.discard(self)
+        self._connections.discard(self.link)
         self.link.closed()
         self._producers.connection_lost()
         self._consumers.connection_lost()

@@ -35,7 +35,9 @@ class Link:
         self.is_go_client = False
         """Go's client hangs up at `end_of_topic`, and forgets a producer at most `send_error`s."""
         self.is_cpp_client = False
-        """The C++ client, which Python's wraps, gives a batch up only after a checksum error."""
+        """The C++ client, which Python's wraps, fails a batch only after a checksum error, and
+        its chunks only when their producer cannot open again.
+        """
         self.streams = 0
         """The number of producers and consumers, including those that are opening."""
         self.is_closed = False

@@ -26,6 +26,7 @@ from magnetar.entry import (
 from magnetar.entry.compression import compress
 from magnetar.entry.convert import ENVELOPE_PROPERTY, NULL_PROPERTY
 from magnetar.entry.foreign import foreign_part
+from magnetar.entry.headers import TAG_PROPERTY
 from magnetar.entry.layout import CHUNK_PROPERTY
 from magnetar.entry.pulsar_message_pb2 import MessageMetadata, Metadata
 
@@ -190,7 +191,7 @@ def _message_fields(view: EntryView, index: int) -> dict[str, Any]:
     if view.header.flags & Flag.HEADERS:
         pairs = {name: value or b"" for name, value in view.headers(index)} | pairs
     if (tag := view.tag(index)) is not None:
-        pairs[pulsar.TAG_PROPERTY.encode()] = tag.encode()
+        pairs[TAG_PROPERTY.encode()] = tag.encode()
     if pairs:
         fields["properties"] = [{"key": name, "value": value} for name, value in pairs.items()]
     if (key := view.partition_key(index)) is not None:

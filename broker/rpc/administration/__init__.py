@@ -5,6 +5,7 @@
   `schema_calls`, `unclaimed_calls`: the handlers by subject, which call `broker.administration`
 - `balance_calls`: the calls between brokers that move topics
 - `operation_calls`: the calls between brokers that change all partitions of a topic
+- `group_calls`: the call between brokers that copies committed offsets
 - `inspection_calls`: searches, traces and diagnoses, and the calls between brokers that they need
 - `peers`: forwards calls to other brokers
 """

@@ -20,6 +20,7 @@ from broker.broker import Broker
 from broker.rpc.administration.access_calls import AccessCalls
 from broker.rpc.administration.balance_calls import BalanceCalls
 from broker.rpc.administration.cluster_calls import ClusterCalls
+from broker.rpc.administration.group_calls import GroupCalls
 from broker.rpc.administration.inspection_calls import InspectionCalls
 from broker.rpc.administration.operation_calls import OperationCalls
 from broker.rpc.administration.permission_calls import PermissionCalls
@@ -46,18 +47,26 @@ CALL_GROUPS = (
     InspectionCalls,
     UnclaimedCalls,
     SchemaCalls,
+    GroupCalls,
 )
 """Each RPC is handled by the method of the same name in one of these classes."""
 
 SHOWN_CHARACTERS = 500
 """Requests are truncated to this length in the log."""
 UNAUDITED = frozenset(
-    {"ShareSettings", "PrepareOperation", "ApplyOperation", "GetReachedEpoch", "TakeOverTopic"}
+    {
+        "ShareSettings",
+        "PrepareOperation",
+        "ApplyOperation",
+        "GetReachedEpoch",
+        "TakeOverTopic",
+        "MirrorOffsets",
+    }
 )
 """The methods that change state but get no entry of their own in the audit log.
 
 ShareSettings logs its changes itself. PrepareOperation and ApplyOperation are steps of calls that
-are already audited. TakeOverTopic is a step of a lookup.
+are already audited. TakeOverTopic is a step of a lookup, and MirrorOffsets of a commit.
 """
 SECRET_FIELDS = frozenset({"magnetar.v1.PeerRequest.token"})
 """Not marked with `debug_redact`, which the `protoc` of Debian 12 and Ubuntu 24.04 refuses."""

@@ -368,6 +368,20 @@ class CompactionStats:
 
 
 @dataclass(frozen=True, slots=True)
+class GroupStats:
+    """The lag of a Kafka consumer group, as of its commits of about a second ago.
+
+    Attributes:
+        name: The group's name.
+        backlog_messages: The number of messages after its offsets, in the partitions for which it
+            has committed one.
+    """
+
+    name: str
+    backlog_messages: int = 0
+
+
+@dataclass(frozen=True, slots=True)
 class TopicStats:
     """The current statistics of a topic.
 
@@ -409,6 +423,7 @@ class TopicStats:
         draining: In a partition that a resize has removed, the reason why it is not deleted yet.
             Empty in any other topic.
         compaction: The state of compaction. None if the topic is not compacted.
+        groups: The Kafka consumer groups that have committed an offset.
     """
 
     topic: str
@@ -440,6 +455,7 @@ class TopicStats:
     standby: str = ""
     draining: str = ""
     compaction: CompactionStats | None = None
+    groups: tuple[GroupStats, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,7 +12,7 @@ Modules, in reading order:
 - `header`: parses the header and validates a batch
 - `view`: reads the messages of a batch
 - `headers`: ordered binary headers and binary keys
-- `foreign`, `pulsar`: read the batches of other protocols
+- `foreign`, `pulsar`, `kafka`: read the batches of other protocols
 - `chunks`: reads the parts of a message that a Pulsar producer has split
 - `convert`: encodes a batch again for a reader of an older format
 - `compression`: compresses and decompresses payloads

@@ -13,6 +13,11 @@ ZSTD_LEVEL = 3
 LZ4_MAX_RATIO = 256
 """The most output bytes that LZ4 can produce from one input byte."""
 
+XERIAL_MAGIC = b"\x82SNAPPY\0"
+XERIAL_HEADER_BYTES = 16
+MAX_XERIAL_BLOCKS = 1 << 16
+READ_BYTES = 1 << 20
+
 Decompress = Callable[[memoryview, int], bytes]
 """Decompresses the bytes, allocating little more than the given size. Raises InvalidFrame."""
 
@@ -114,5 +119,73 @@ def snappy_block(stored: memoryview, uncompressed_bytes: int) -> bytes:
                 " uncompressed sizes"
             )
         return bytes(cramjam.snappy.decompress_raw(stored))
+    except cramjam.DecompressionError as error:
+        raise InvalidFrame(f"cannot decompress the payload section: {error}") from error
+
+
+# --- data whose size is not known before it is decompressed
+
+
+def _whole(content: bytes, is_complete: bool) -> bytes:
+    if not is_complete or len(content) > MAX_UNCOMPRESSED_BYTES:
+        raise _incomplete()
+    return content
+
+
+def _incomplete() -> InvalidFrame:
+    return InvalidFrame(
+        "cannot decompress the payload section: it is cut off, or has more than"
+        f" {MAX_UNCOMPRESSED_BYTES:,} bytes"
+    )
+
+
+def gzip_stream(stored: memoryview) -> bytes:
+    stream = zlib.decompressobj(16 + zlib.MAX_WBITS)
+    try:
+        content = stream.decompress(stored, MAX_UNCOMPRESSED_BYTES + 1)
+    except zlib.error as error:
+        raise InvalidFrame(f"cannot decompress the payload section: {error}") from error
+    return _whole(content, stream.eof and not stream.unused_data)
+
+
+def lz4_frame(stored: memoryview) -> bytes:
+    stream = _library("lz4.frame").LZ4FrameDecompressor()
+    max_bytes = min((len(stored) + 1) * LZ4_MAX_RATIO, MAX_UNCOMPRESSED_BYTES + 1)
+    try:
+        content = stream.decompress(stored, max_bytes)
+    except RuntimeError as error:
+        raise InvalidFrame(f"cannot decompress the payload section: {error}") from error
+    return _whole(content, stream.eof and not stream.unused_data)
+
+
+def zstd_stream(stored: memoryview) -> bytes:
+    zstandard, parts = _library("zstandard"), list[bytes]()
+    decompressor = zstandard.ZstdDecompressor(max_window_size=2 * MAX_UNCOMPRESSED_BYTES)
+    try:
+        reader = decompressor.stream_reader(stored, read_across_frames=True)
+        for _ in range(MAX_UNCOMPRESSED_BYTES // READ_BYTES + 1):
+            parts.append(reader.read(READ_BYTES))
+            if not parts[-1]:
+                return b"".join(parts)
+    except zstandard.ZstdError as error:
+        raise InvalidFrame(f"cannot decompress the payload section: {error}") from error
+    raise _incomplete()
+
+
+def snappy_stream(stored: memoryview) -> bytes:
+    """Decompress one raw block, or the blocks that Java's library xerial has framed."""
+    blocks = [stored]
+    if stored[: len(XERIAL_MAGIC)] == XERIAL_MAGIC:
+        blocks, at = [], XERIAL_HEADER_BYTES
+        while at < len(stored) and len(blocks) < MAX_XERIAL_BLOCKS:
+            start, at = at + 4, at + 4 + int.from_bytes(stored[at : at + 4], "big")
+            blocks.append(stored[start:at])
+        if at != len(stored):
+            raise _incomplete()
+    cramjam = _library("cramjam")
+    try:
+        if sum(map(cramjam.snappy.decompress_raw_len, blocks)) > MAX_UNCOMPRESSED_BYTES:
+            raise _incomplete()
+        return b"".join(map(cramjam.snappy.decompress_raw, blocks))
     except cramjam.DecompressionError as error:
         raise InvalidFrame(f"cannot decompress the payload section: {error}") from error

@@ -8,20 +8,27 @@ from typing import Final
 from magnetar.entry.encode import Columns, encode_batch
 from magnetar.entry.foreign import foreign_part
 from magnetar.entry.header import Buffer, EntryHeader, parse_header
-from magnetar.entry.layout import COLUMNS, FORMAT_VERSION, Attribute, Codec, Flag, Formats
+from magnetar.entry.layout import (
+    COLUMNS,
+    FORMAT_VERSION,
+    VERSION_AT,
+    Attribute,
+    Codec,
+    Flag,
+    Formats,
+)
 from magnetar.entry.view import EntryView
 
 NULL_PROPERTY: Final = "magnetar.null_value"
 """In version 1, the property that marks a message without a value."""
 ENVELOPE_PROPERTY: Final = "magnetar.envelope"
 """In version 1, the property with the envelope of an opaque payload, in base64."""
-_VERSION_AT: Final = 4
 _ENVELOPES: Final = next(column for column in COLUMNS if column.flag == Flag.ENVELOPES)
 
 
 def formats_needed(batch: Buffer, header: EntryHeader | None = None) -> int:
     """Return the `Formats` bits that a reader of this valid batch must have."""
-    if batch[_VERSION_AT] == FORMAT_VERSION:
+    if batch[VERSION_AT] == FORMAT_VERSION:
         return 0
     header = header or parse_header(batch)
     if not header.flags & Flag.FOREIGN:

@@ -13,6 +13,7 @@ from crc32c import crc32c
 from magnetar.entry.compression import compress
 from magnetar.entry.layout import (
     BYTES,
+    COLUMNS,
     CRC_BYTES,
     EXTENDED_VERSION,
     FORMAT_VERSION,
@@ -61,6 +62,14 @@ class Columns:
     headers: Sequence[bytes | None] | None = None
     """Each message's headers, from `encode_headers`."""
     envelopes: Sequence[bytes | None] | None = None
+
+    def without_defaults(self) -> Columns:
+        """Remove the columns that have only their default value, and return this object."""
+        for column in COLUMNS:
+            values = getattr(self, column.name)
+            if values is not None and values.count(column.default) == len(values):
+                setattr(self, column.name, None)
+        return self
 
 
 def _text_column(texts: Texts) -> bytes:

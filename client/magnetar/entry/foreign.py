@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from magnetar.entry import kafka
 from magnetar.entry.header import Buffer, EntryHeader
-from magnetar.entry.layout import WireProtocol
+from magnetar.entry.layout import Flag, WireProtocol
 from magnetar.errors import InvalidFrame
 
 
@@ -13,9 +14,22 @@ def foreign_part(buffer: Buffer, header: EntryHeader) -> tuple[int, memoryview]:
     return section[0], section[1:]
 
 
+def kafka_part(buffer: Buffer, header: EntryHeader) -> memoryview | None:
+    """Return the bytes that a Kafka producer sent, or None for any other batch.
+
+    The `publish_time_ms` of such a batch is the highest timestamp of its records.
+    """
+    if not header.flags & Flag.FOREIGN:
+        return None
+    protocol, batch = foreign_part(buffer, header)
+    return batch if protocol == WireProtocol.KAFKA else None
+
+
 def columns_of_foreign(buffer: Buffer, header: EntryHeader) -> bytes:
     """Return an uncompressed batch with the messages of a foreign one. Raises InvalidFrame."""
     protocol, batch = foreign_part(buffer, header)
+    if protocol == WireProtocol.KAFKA:
+        return kafka.to_columns(batch, header)
     if protocol != WireProtocol.PULSAR:
         raise InvalidFrame(f"unsupported batch of protocol {protocol}; upgrade the reader")
     from magnetar.entry import pulsar  # most programs never load its protobuf definitions

@@ -4,9 +4,13 @@ from __future__ import annotations
 
 from base64 import b64encode
 from collections.abc import Iterable
+from typing import Final
 
 from magnetar.entry.layout import NO_TEXT
 from magnetar.errors import InvalidFrame
+
+TAG_PROPERTY: Final = "magnetar.tag"
+"""The header or property that has a message's tag in the protocols without tags."""
 
 Header = tuple[bytes, bytes | None]
 """A name and a value. Names may repeat."""

@@ -39,6 +39,7 @@ FORMAT_VERSION: Final = 1
 EXTENDED_VERSION: Final = 2
 HEADER: Final = struct.Struct("<IBBHqqIqIIIH")
 CRC_BYTES: Final = 4
+VERSION_AT: Final = 4
 NO_TEXT: Final = 0xFFFFFFFF
 
 MAX_MESSAGES_A_BATCH: Final = 1 << 20
@@ -76,7 +77,8 @@ class Formats:
 
     EXTENDED: Final = 1
     PULSAR: Final = 1 << WireProtocol.PULSAR
-    ALL: Final = EXTENDED | PULSAR
+    KAFKA: Final = 1 << WireProtocol.KAFKA
+    ALL: Final = EXTENDED | PULSAR | KAFKA
 
 
 class Attribute:

@@ -17,6 +17,7 @@ from typing import NamedTuple
 from crc32c import crc32c
 
 from magnetar.entry.header import Buffer
+from magnetar.entry.layout import VERSION_AT
 from magnetar.errors import InvalidArgument, InvalidFrame
 
 _FIXED = struct.Struct("<IBBHQqq")
@@ -24,7 +25,6 @@ _WATERMARK = struct.Struct("<q")
 _ORIGIN = struct.Struct("<QqB")
 _MARK = struct.Struct("<qq")
 _SIZE_AT = 6
-_BATCH_VERSION_AT = 4
 _BATCH_FLAGS_AT = 6
 _VERSION = 1
 _HAS_WATERMARK = 1
@@ -133,7 +133,7 @@ def batch_flags(body: Buffer) -> int:
 
 def batch_version(body: Buffer) -> int:
     """Return the version of the batch in a stored entry, as `batch_flags` returns its flags."""
-    return body[(body[_SIZE_AT] | body[_SIZE_AT + 1] << 8) + _BATCH_VERSION_AT]
+    return body[(body[_SIZE_AT] | body[_SIZE_AT + 1] << 8) + VERSION_AT]
 
 
 def _parse_optional(view: memoryview, flags: int, prefix: Prefix) -> Prefix:

@@ -25,10 +25,9 @@ from magnetar.entry.compression import (
     zstd_frame,
 )
 from magnetar.entry.encode import Columns, encode_batch
-from magnetar.entry.headers import encode_headers, key_text, properties_of
+from magnetar.entry.headers import TAG_PROPERTY, encode_headers, key_text, properties_of
 from magnetar.entry.layout import (
     CHUNK_PROPERTY,
-    COLUMNS,
     NO_SCHEMA_VERSION,
     Attribute,
     Codec,
@@ -43,7 +42,6 @@ CHECKED_FROM: Final = 6
 """The offset of the first byte that the checksum covers."""
 MAX_NUMBER: Final = (1 << 62) - 1
 """A mask that makes an unsigned sequence id or time fit into a column."""
-TAG_PROPERTY: Final = "magnetar.tag"
 LOCAL_CLUSTER: Final = b"__local__"
 
 _DECOMPRESS: Final[dict[int, Decompress]] = {
@@ -208,8 +206,4 @@ def _columns(batch: Metadata, messages: Sequence[AnyMetadata]) -> Columns:
         headers=headers,
     )
     columns.schema_versions = [schema_version_of(batch)] * len(messages)
-    for column in COLUMNS:
-        values = getattr(columns, column.name)
-        if values is not None and values.count(column.default) == len(values):
-            setattr(columns, column.name, None)
-    return columns
+    return columns.without_defaults()

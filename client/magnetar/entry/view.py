@@ -137,6 +137,13 @@ class EntryView:
         """Return a message's event time, or 0 if it has none."""
         return self._number_or_zero(Flag.EVENT_TIMES, index)
 
+    def timestamp_ms(self, index: int) -> int:
+        """Return a message's event time, or else its publish time."""
+        if time_ms := self.event_time_ms(index):
+            return time_ms
+        is_copy = self.header.flags & Flag.PROVENANCE
+        return self.origin(index).publish_time_ms if is_copy else self.header.publish_time_ms
+
     def deliver_at_ms(self, index: int) -> int:
         """Return a message's delivery time, or 0 if it is not delayed."""
         return self._number_or_zero(Flag.DELIVER_AT, index)

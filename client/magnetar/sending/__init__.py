@@ -13,6 +13,7 @@
 - `partition_producer`: the producer of one of those partitions.
 - `rerouting`: moves unstored messages to the partitions of a new layout, without I/O.
 - `routing`: chooses a message's partition.
+- `kafka_hashes`: the key hashes of Kafka's clients.
 - `partitioned_tickets`: the result of a `send_many` that used several partitions.
 - `intercepted_producer`: producers that call interceptors.
 - `producer_cache`: keeps producers open for reuse by requests, replies and functions.

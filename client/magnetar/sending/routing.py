@@ -14,6 +14,7 @@ from magnetar.enums import HashingScheme
 from magnetar.errors import InvalidArgument
 from magnetar.murmur3 import java_string_hash, murmur3_32
 from magnetar.outgoing_message import OutgoingMessage
+from magnetar.sending.kafka_hashes import crc32, murmur2
 from magnetar.sending.ticket import Ticket
 
 RUN_MESSAGES: Final = 128
@@ -34,6 +35,10 @@ def hash_of(scheme: HashingScheme) -> Hash:
             return murmur3_32
         case HashingScheme.JavaStringHash:
             return java_string_hash
+        case HashingScheme.KafkaMurmur2:
+            return murmur2
+        case HashingScheme.KafkaCrc32:
+            return crc32
 
 
 def route(router: MessageRouter, message: OutgoingMessage, partitions: int) -> int:

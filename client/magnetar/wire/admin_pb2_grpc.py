@@ -424,6 +424,11 @@ class AdminStub:
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.TakeOverTopicRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
                 _registered_method=True)
+        self.MirrorOffsets = channel.unary_unary(
+                '/magnetar.v1.Admin/MirrorOffsets',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.MirrorOffsetsRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.MirrorOffsetsReply.FromString,
+                _registered_method=True)
         self.ListBookies = channel.unary_unary(
                 '/magnetar.v1.Admin/ListBookies',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.ListBookiesRequest.SerializeToString,
@@ -957,6 +962,13 @@ class AdminServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def MirrorOffsets(self, request, context):
+        """Between brokers. A coordinator copies committed offsets to the leader of their partitions.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ListBookies(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -1374,6 +1386,11 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.TakeOverTopic,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.TakeOverTopicRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.SerializeToString,
+            ),
+            'MirrorOffsets': grpc.unary_unary_rpc_method_handler(
+                    servicer.MirrorOffsets,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.MirrorOffsetsRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.MirrorOffsetsReply.SerializeToString,
             ),
             'ListBookies': grpc.unary_unary_rpc_method_handler(
                     servicer.ListBookies,
@@ -3502,6 +3519,33 @@ class Admin:
             '/magnetar.v1.Admin/TakeOverTopic',
             magnetar_dot_wire_dot_admin__pb2.TakeOverTopicRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def MirrorOffsets(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/MirrorOffsets',
+            magnetar_dot_wire_dot_admin__pb2.MirrorOffsetsRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.MirrorOffsetsReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -156,6 +156,8 @@ class AdminStub:
     """Between brokers. The leader asks a topic's owner to move it."""
     TakeOverTopic: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TakeOverTopicRequest, _admin_pb2.DoneReply]
     """Between brokers. The broker starts to take a topic over, if it cannot reach the owner either."""
+    MirrorOffsets: _grpc.UnaryUnaryMultiCallable[_admin_pb2.MirrorOffsetsRequest, _admin_pb2.MirrorOffsetsReply]
+    """Between brokers. A coordinator copies committed offsets to the leader of their partitions."""
     ListBookies: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListBookiesRequest, _admin_pb2.ListBookiesReply]
     ListUnclaimed: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListUnclaimedRequest, _admin_pb2.ListUnclaimedReply]
     """Lists the ledgers that bookies store but that metadata restored from a backup does not list."""
@@ -286,6 +288,8 @@ class AdminAsyncStub(AdminStub):
     """Between brokers. The leader asks a topic's owner to move it."""
     TakeOverTopic: _aio.UnaryUnaryMultiCallable[_admin_pb2.TakeOverTopicRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
     """Between brokers. The broker starts to take a topic over, if it cannot reach the owner either."""
+    MirrorOffsets: _aio.UnaryUnaryMultiCallable[_admin_pb2.MirrorOffsetsRequest, _admin_pb2.MirrorOffsetsReply]  # type: ignore[assignment]
+    """Between brokers. A coordinator copies committed offsets to the leader of their partitions."""
     ListBookies: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListBookiesRequest, _admin_pb2.ListBookiesReply]  # type: ignore[assignment]
     ListUnclaimed: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListUnclaimedRequest, _admin_pb2.ListUnclaimedReply]  # type: ignore[assignment]
     """Lists the ledgers that bookies store but that metadata restored from a backup does not list."""
@@ -881,6 +885,14 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.DoneReply, _abc.Awaitable[_admin_pb2.DoneReply]]:
         """Between brokers. The broker starts to take a topic over, if it cannot reach the owner either."""
+
+    @_abc_1.abstractmethod
+    def MirrorOffsets(
+        self,
+        request: _admin_pb2.MirrorOffsetsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.MirrorOffsetsReply, _abc.Awaitable[_admin_pb2.MirrorOffsetsReply]]:
+        """Between brokers. A coordinator copies committed offsets to the leader of their partitions."""
 
     @_abc_1.abstractmethod
     def ListBookies(

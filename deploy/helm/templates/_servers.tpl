@@ -151,6 +151,9 @@ args:
   {{- if and (eq .role "broker") .Values.pulsarPort }}
   - --pulsar-port={{ .Values.pulsarPort }}
   {{- end }}
+  {{- if and (eq .role "broker") .Values.kafkaPort }}
+  - --kafka-port={{ .Values.kafkaPort }}
+  {{- end }}
   - --advertised=$(POD).{{ include "magnetar.domain" . }}
   - --access-control=enforce
   - {{ printf "--superuser=%s" (include "magnetar.superuser" .) | quote }}

@@ -7,6 +7,8 @@ from pathlib import Path
 import pytest
 
 from broker.api import SubscriptionKind
+from broker.group_api import AssignedMember, Commit, MemberInfo, SubscribedTopic, Wanted
+from broker.state import offset_records as offsets
 from broker.state.cursor import FULL_CHUNK
 from broker.state.origin_map import OriginLedger, Run
 from broker.state.replication_records import (
@@ -129,6 +131,34 @@ RECORDS: dict[str, StateRecord] = {
     ),
     "log_length": LogLength(7, 300, 1 << 33, 5, 1 << 40),
     "topic_epoch": TopicEpoch(300, "führung", True),
+    "start_moved": offsets.StartMoved(1 << 40),
+    "time_marked": offsets.TimeMarked(300, 1_700_000_000_000),
+    "group_positioned": offsets.GroupPositioned("größe", -1, 7),
+    "group_stored": offsets.GroupStored(
+        "g",
+        "consumer",
+        "range",
+        3,
+        "m",
+        7,
+        (MemberInfo("m", "i", "c", "/h", 1, 2, {"range": b"\xff"}, b"a"),),
+    ),
+    "group_deleted": offsets.GroupDeleted("g"),
+    "offsets_committed": offsets.OffsetsCommitted(
+        "g", (Commit("t-partition-1", 5, 1 << 40, "é", 7),)
+    ),
+    "offsets_mirrored": offsets.OffsetsMirrored(8),
+    "member_stored": offsets.MemberStored(
+        "g",
+        AssignedMember(
+            *("m", "i", "c", "/h", 9, -2, 4),
+            Wanted(("t",), "p.*", "range"),
+            {b"id": SubscribedTopic("t", 3)},
+            frozenset({(b"id", 0), (b"id", 2)}),
+            frozenset({(b"id", 1)}),
+        ),
+    ),
+    "member_removed": offsets.MemberRemoved("g", "m"),
 }
 
 

@@ -114,7 +114,10 @@ def test_a_converted_batch_needs_only_the_readers_formats(formats):
     converted = convert(stored, formats)
     view = EntryView(converted)
 
-    assert (formats_needed(stored), formats_needed(converted)) == (Formats.ALL, formats)
+    assert (formats_needed(stored), formats_needed(converted)) == (
+        Formats.EXTENDED | Formats.PULSAR,
+        formats,
+    )
     assert view.payloads() == [value for value, _ in MESSAGES]
     assert view.keys() == ["k", "/w==", "/g=="]
     assert view.properties(1) == ({} if formats else {"magnetar.null_value": "true"})

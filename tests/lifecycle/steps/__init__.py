@@ -7,6 +7,7 @@ from tests.lifecycle.steps import (  # noqa: F401
     credentials,
     gateway,
     inspecting,
+    kafka,
     operating,
     publishing,
     pulsar,

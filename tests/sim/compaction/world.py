@@ -18,6 +18,29 @@ from tests.sim.world import LIVENESS_LIMIT_S, Outcome
 FAULT_PHASE_S = 6.0
 
 
+def config_with_faults(
+    seed: int, workload: str, chance: random.Random, faults: int, keep_log: bool
+):
+    """Return the configuration of a cluster that has this many faults in a short time."""
+    planned = [
+        PlannedFault(at_s, chance.choice(FAULT_KINDS), chance.uniform(0.1, 1.0))
+        for at_s in sorted(chance.uniform(0.3, FAULT_PHASE_S - 1) for _ in range(faults))
+    ]
+    config = replace(
+        draw(seed, "cluster"),
+        workload=workload,
+        faults=planned,
+        fault_phase_s=FAULT_PHASE_S,
+        delayed_share=0.0,
+        hand_offs=False,
+        repair=None,
+        keep_log=keep_log,
+    )
+    config.store.delay_max_s = min(config.store.delay_max_s, 0.005)
+    config.store.loss_chance = min(config.store.loss_chance, 0.05)
+    return config
+
+
 class CompactingBroker(BrokerProcess):
     def _accept(self, link):
         connection = Connection(self, link)
@@ -27,23 +50,8 @@ class CompactingBroker(BrokerProcess):
 class CompactionWorld(ClusterWorld):
     def __init__(self, seed: int, keep_trace: bool = False) -> None:
         chance = random.Random(f"{seed}/compaction")
-        faults = [
-            PlannedFault(at_s, chance.choice(FAULT_KINDS), chance.uniform(0.1, 1.0))
-            for at_s in sorted(chance.uniform(0.3, FAULT_PHASE_S - 1) for _ in range(7))
-        ]
-        config = replace(
-            draw(seed, "cluster"),
-            workload="compaction",
-            faults=faults,
-            fault_phase_s=FAULT_PHASE_S,
-            delayed_share=0.0,
-            hand_offs=False,
-            repair=None,
-            keep_log=False,
-            max_ledger_entries=chance.choice((3, 15)),
-        )
-        config.store.delay_max_s = min(config.store.delay_max_s, 0.005)
-        config.store.loss_chance = min(config.store.loss_chance, 0.05)
+        config = config_with_faults(seed, "compaction", chance, 7, keep_log=False)
+        config.max_ledger_entries = chance.choice((3, 15))
         super().__init__(config, keep_trace)
         self.watch, self.reference = Unwatched(), Reference()
         self.has_published = False

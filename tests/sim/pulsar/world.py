@@ -6,14 +6,11 @@ import random
 from dataclasses import dataclass, field, replace
 
 from tests.sim.cluster_world import ClusterWorld
-from tests.sim.config import PlannedFault, draw
+from tests.sim.compaction.world import config_with_faults
 from tests.sim.loop import SimulationError
 from tests.sim.pulsar.broker import PulsarBroker
 from tests.sim.pulsar.clients import Consumer, Producer
-from tests.sim.resize.world import FAULT_KINDS
 from tests.sim.world import LIVENESS_LIMIT_S, Outcome
-
-FAULT_PHASE_S = 6.0
 
 
 @dataclass
@@ -29,23 +26,7 @@ class Reference:
 class PulsarWorld(ClusterWorld):
     def __init__(self, seed: int, keep_trace: bool = False) -> None:
         chance = random.Random(f"{seed}/pulsar")
-        faults = [
-            PlannedFault(at_s, chance.choice(FAULT_KINDS), chance.uniform(0.1, 1.0))
-            for at_s in sorted(chance.uniform(0.3, FAULT_PHASE_S - 1) for _ in range(5))
-        ]
-        config = replace(
-            draw(seed, "cluster"),
-            workload="pulsar",
-            faults=faults,
-            fault_phase_s=FAULT_PHASE_S,
-            delayed_share=0.0,
-            hand_offs=False,
-            repair=None,
-            keep_log=True,
-        )
-        config.store.delay_max_s = min(config.store.delay_max_s, 0.005)
-        config.store.loss_chance = min(config.store.loss_chance, 0.05)
-        super().__init__(config, keep_trace)
+        super().__init__(config_with_faults(seed, "pulsar", chance, 5, keep_log=True), keep_trace)
         self.reference = Reference()
         self.broker_processes = [PulsarBroker(self, f"b{n}") for n in range(2)]
         self.brokers = [*self.broker_processes]

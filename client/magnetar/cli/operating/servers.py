@@ -90,6 +90,15 @@ PulsarPort = Annotated[
         help="Serve Pulsar's clients on this port; 0 picks a free port. Default: off.",
     ),
 ]
+KafkaPort = Annotated[
+    int | None,
+    typer.Option(
+        "--kafka-port",
+        min=0,
+        max=65535,
+        help="Serve Kafka's clients on this port; 0 picks a free port. Default: off.",
+    ),
+]
 PulsarListeners = Annotated[
     list[str] | None,
     typer.Option(
@@ -217,6 +226,7 @@ def standalone(
     port: Port = 6650,
     http_port: Annotated[int, _http_port("STANDALONE")] = 8080,
     pulsar_port: PulsarPort = None,
+    kafka_port: KafkaPort = None,
     advertised: Advertised = "",
     accept_loss: AcceptLoss = False,
     config: ConfigFile = None,
@@ -241,6 +251,7 @@ def standalone(
         _set_values(context, "standalone", changes),
         _security(context),
         pulsar_port,
+        kafka_port,
     )
     run(lambda: serve_standalone(settings))
 
@@ -332,6 +343,7 @@ def broker(
     listener: Listeners = None,
     pulsar_port: PulsarPort = None,
     pulsar_listener: PulsarListeners = None,
+    kafka_port: KafkaPort = None,
     session_timeout_s: SessionTimeout = 6.0,
     config: ConfigFile = None,
     changes: Changes = None,
@@ -363,6 +375,7 @@ def broker(
         security=_security(context),
         pulsar_port=pulsar_port,
         pulsar_listeners=named_listeners(pulsar_listener or (), "--pulsar-listener"),
+        kafka_port=kafka_port,
     )
     run(lambda: serve_broker(settings))
 

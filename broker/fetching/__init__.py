@@ -1,0 +1,4 @@
+"""Serves clients that read by offset and have no subscription, as Kafka's consumers do.
+
+- `fetcher`: reads one topic, finds offsets by time, and moves the start offset.
+"""

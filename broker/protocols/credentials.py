@@ -1,0 +1,50 @@
+"""The identity of a connection, which its client can renew."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from broker.access.rules import Resource
+from broker.api import Login, Principal
+from broker.broker import Broker
+from magnetar.errors import Unauthorized
+from magnetar.runtime.network import Address
+
+
+class ConnectionCredentials:
+    """All producers and consumers of a connection use its latest credentials."""
+
+    def __init__(self, broker: Broker, protocol: str, address: Address, certificate: bytes) -> None:
+        self._broker = broker
+        self._protocol = protocol
+        self._certificate = certificate
+        self._logins: dict[object, Login] = {}
+        host, port = address.host, address.port
+        self._peer = f"ipv6:[{host}]:{port}" if ":" in host else f"ipv4:{host}:{port}"
+        self.principal = Principal(self._peer, problem="the client has not logged in")
+
+    async def identify(self, header: str) -> Principal:
+        """Return the caller with this `authorization` header, even if it is invalid."""
+        found = await self._broker.access.principal(self._peer, header, self._certificate)
+        return replace(found, protocol=self._protocol)
+
+    async def log_in(self, header: str, *, again: bool = False) -> None:
+        """Set the credentials. Raises Unauthorized or ConnectionFailed.
+
+        If they replace earlier ones, they must give the same roles.
+        """
+        found = await self.identify(header)
+        await self._broker.permit(found, "cluster.get", Resource())
+        if again and not found.has_roles_of(self.principal):
+            raise Unauthorized("the new credentials have other roles; connect again")
+        self.principal = found
+        for login in self._logins.values():
+            login.principal = found
+
+    def principal_for(self, stream: object) -> Principal:
+        """Return the principal for a producer or consumer. Call `forget` when that has ended."""
+        login = self._logins[stream] = Login(self.principal)
+        return replace(self.principal, login=login)
+
+    def forget(self, stream: object) -> None:
+        self._logins.pop(stream, None)

@@ -1,0 +1,24 @@
+"""Kafka's protocol. A connection works in one namespace, and names topics and groups within it.
+
+The codec, without I/O:
+
+- `codec`: encodes and decodes messages by their type annotations.
+- `messages`: the requests and responses.
+- `apis`: the supported APIs and versions, and the frames of their requests and responses.
+- `inbound`: checks a producer's batch, and turns it into the batch of an entry.
+- `outbound`: turns a fetched entry into a batch for a consumer.
+- `configs`: converts between topic configs and policies.
+- `errors`: chooses Kafka's code for an error.
+
+The sessions:
+
+- `handler`: opens the port.
+- `connection`: reads a client's requests, and responds in their order.
+- `client`: what the sessions of a connection share: its namespace and credentials.
+- `login`: SASL.
+- `cluster`: describes brokers, topics and leaders.
+- `produce`, `fetch`: write and read records.
+- `topics`: creates, changes and deletes topics.
+- `groups`, `consumers`: the members of classic groups, and of those that the coordinator assigns.
+- `commits`: the offsets of groups.
+"""

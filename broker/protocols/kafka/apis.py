@@ -1,0 +1,121 @@
+"""The supported APIs, and the frames of their requests and responses.
+
+    request:   i32 size of the rest, i16 key, i16 version, i32 correlation id, client id, message
+    response:  i32 size of the rest, i32 correlation id, message
+
+In a flexible version, tagged fields precede the message, except in the response to ApiVersions.
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import Any, Final, NamedTuple
+
+from broker.protocols.kafka.codec import Parts, Reader, decode, encode
+from broker.protocols.kafka.messages import cluster, commits, consumers, groups, records, topics
+from magnetar.errors import InvalidFrame
+
+SIZE: Final = struct.Struct(">i")
+REQUEST_HEADER: Final = struct.Struct(">hhih")
+NEVER: Final = 0x7FFF
+
+
+class Api(NamedTuple):
+    key: int
+    min_version: int
+    max_version: int
+    flexible_from: int
+    request: type[Any]
+    response: type[Any]
+
+
+API_VERSIONS: Final = Api(18, 0, 4, 3, cluster.ApiVersionsRequest, cluster.ApiVersionsResponse)
+APIS: Final = {
+    one.key: one
+    for one in (
+        # librdkafka compresses only if Produce and FindCoordinator begin at version 0.
+        Api(0, 0, 9, 9, records.ProduceRequest, records.ProduceResponse),
+        Api(1, 4, 12, 12, records.FetchRequest, records.FetchResponse),
+        Api(2, 1, 6, 6, records.ListOffsetsRequest, records.ListOffsetsResponse),
+        Api(3, 0, 12, 9, cluster.MetadataRequest, cluster.MetadataResponse),
+        Api(8, 2, 9, 8, commits.OffsetCommitRequest, commits.OffsetCommitResponse),
+        Api(9, 1, 9, 6, commits.OffsetFetchRequest, commits.OffsetFetchResponse),
+        Api(10, 0, 4, 3, cluster.FindCoordinatorRequest, cluster.FindCoordinatorResponse),
+        Api(11, 0, 9, 6, groups.JoinGroupRequest, groups.JoinGroupResponse),
+        Api(12, 0, 4, 4, groups.HeartbeatRequest, groups.HeartbeatResponse),
+        Api(13, 0, 5, 4, groups.LeaveGroupRequest, groups.LeaveGroupResponse),
+        Api(14, 0, 5, 4, groups.SyncGroupRequest, groups.SyncGroupResponse),
+        Api(15, 0, 5, 5, groups.DescribeGroupsRequest, groups.DescribeGroupsResponse),
+        Api(16, 0, 5, 3, groups.ListGroupsRequest, groups.ListGroupsResponse),
+        Api(17, 0, 1, NEVER, cluster.SaslHandshakeRequest, cluster.SaslHandshakeResponse),
+        API_VERSIONS,
+        Api(19, 2, 7, 5, topics.CreateTopicsRequest, topics.CreateTopicsResponse),
+        Api(20, 1, 6, 4, topics.DeleteTopicsRequest, topics.DeleteTopicsResponse),
+        Api(21, 0, 2, 2, records.DeleteRecordsRequest, records.DeleteRecordsResponse),
+        Api(22, 0, 4, 2, records.InitProducerIdRequest, records.InitProducerIdResponse),
+        Api(32, 1, 4, 4, topics.DescribeConfigsRequest, topics.DescribeConfigsResponse),
+        Api(33, 0, 2, 2, topics.AlterConfigsRequest, topics.AlterConfigsResponse),
+        Api(36, 0, 2, 2, cluster.SaslAuthenticateRequest, cluster.SaslAuthenticateResponse),
+        Api(37, 0, 3, 2, topics.CreatePartitionsRequest, topics.CreatePartitionsResponse),
+        Api(42, 0, 2, 2, groups.DeleteGroupsRequest, groups.DeleteGroupsResponse),
+        Api(44, 0, 1, 1, topics.IncrementalAlterConfigsRequest, topics.AlterConfigsResponse),
+        Api(47, 0, 0, NEVER, commits.OffsetDeleteRequest, commits.OffsetDeleteResponse),
+        Api(
+            68,
+            0,
+            1,
+            0,
+            consumers.ConsumerGroupHeartbeatRequest,
+            consumers.ConsumerGroupHeartbeatResponse,
+        ),
+        Api(
+            69,
+            0,
+            0,
+            0,
+            consumers.ConsumerGroupDescribeRequest,
+            consumers.ConsumerGroupDescribeResponse,
+        ),
+    )
+}
+
+
+class Header(NamedTuple):
+    api: Api
+    version: int
+    correlation_id: int
+    client_id: str = ""
+
+    @property
+    def is_flexible(self) -> bool:
+        return self.version >= self.api.flexible_from
+
+
+def parse_request(frame: bytes) -> tuple[Header, Any]:
+    """Decode a frame without its size. Raises InvalidFrame.
+
+    For a newer version of ApiVersions, the message is None, and the header has version 0.
+    """
+    reader = Reader(frame)
+    try:
+        key, version, correlation_id, id_bytes = reader.unpack(REQUEST_HEADER)
+        if key == API_VERSIONS.key and version > API_VERSIONS.max_version:
+            return Header(API_VERSIONS, 0, correlation_id), None
+        api = APIS.get(key)
+        if api is None or not api.min_version <= version <= api.max_version:
+            raise InvalidFrame(f"unsupported request with API key {key} and version {version}")
+        client_id = frame[reader.skip(max(id_bytes, 0))].decode(errors="ignore")
+        header = Header(api, version, correlation_id, client_id)
+        if header.is_flexible:
+            reader.skip_tags()
+    except (IndexError, struct.error):
+        raise InvalidFrame("invalid request: its header is cut off") from None
+    return header, decode(api.request, version, header.is_flexible, reader)
+
+
+def response_frame(header: Header, response: object) -> bytes:
+    has_tags = header.is_flexible and header.api is not API_VERSIONS
+    parts: Parts = [b"", SIZE.pack(header.correlation_id), b"\0" * has_tags]
+    encode(response, header.version, header.is_flexible, parts)
+    parts[0] = SIZE.pack(sum(map(len, parts)))
+    return b"".join(parts)

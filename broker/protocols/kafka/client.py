@@ -1,0 +1,148 @@
+"""What the sessions of one connection share: its namespace, its credentials and its tasks."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, suppress
+from hashlib import blake2b
+from typing import Any, Final, TypeVar
+
+from broker.access.audit import audited
+from broker.access.rules import Resource
+from broker.administration.requests import AdministrationApi, AuditEntry
+from broker.api import Principal, TopicDescription
+from broker.groups.coordinator import TOPIC_PREFIX, Coordinator
+from broker.protocol_handler import HandlerContext
+from broker.protocols.credentials import ConnectionCredentials
+from broker.protocols.kafka.apis import API_VERSIONS, Header
+from broker.protocols.kafka.errors import FAILURES
+from magnetar.abridge import quoted
+from magnetar.concurrency.together import all_done
+from magnetar.errors import InvalidTopicName, TopicNotFound
+from magnetar.runtime.network import Address
+from magnetar.topic import DEFAULT_NAMESPACE, DEFAULT_TENANT, TopicName
+from metadata.brokers import KAFKA
+
+MAX_NAME_CHARACTERS: Final = 240
+"""This leaves room for the suffix of a partition."""
+MAX_CONCURRENT: Final = 64
+DESCRIBE_TIMEOUT_S: Final = 20.0
+LOAD_TIMEOUT_S: Final = 5.0
+"""How long a request waits for its partitions. Their loads continue, and the client retries."""
+
+_NAME: Final = re.compile(rf"[-.\w]{{1,{MAX_NAME_CHARACTERS}}}", re.ASCII)
+
+Key = TypeVar("Key")
+Result = TypeVar("Result")
+
+
+def is_visible(name: TopicName) -> bool:
+    """Return whether Kafka's clients can use a topic under its name."""
+    local = name.local
+    is_reserved = local in (".", "..") or local.startswith(TOPIC_PREFIX) or name.partition >= 0
+    return bool(_NAME.fullmatch(local)) and not is_reserved
+
+
+class Client:
+    def __init__(self, context: HandlerContext, address: Address, certificate: bytes) -> None:
+        self.context = context
+        self.broker = context.broker
+        self.requests = context.broker.by_offset
+        self.limits = context.broker.settings.kafka
+        self.address = address
+        self.credentials = ConnectionCredentials(context.broker, KAFKA, address, certificate)
+        self.namespace = Resource(DEFAULT_TENANT, DEFAULT_NAMESPACE)
+        self.header = Header(API_VERSIONS, 0, 0)
+        """The header of the request that is being handled."""
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    @property
+    def principal(self) -> Principal:
+        return self.credentials.principal
+
+    def name_of(self, local: str) -> TopicName:
+        """Return the name of a topic in this connection's namespace. Raises InvalidTopicName."""
+        name = TopicName(True, self.namespace.tenant, self.namespace.namespace, local)
+        if not is_visible(name):
+            raise InvalidTopicName(
+                f"invalid topic name {quoted(local)}; use 1 to {MAX_NAME_CHARACTERS} letters,"
+                f" digits and any of -_. that neither end in -partition-N nor begin with"
+                f" {TOPIC_PREFIX}"
+            )
+        return name
+
+    def topic_of(self, partition: str) -> str:
+        """Return the name of the topic of a partition in this connection's namespace."""
+        return TopicName(
+            True, self.namespace.tenant, self.namespace.namespace, partition
+        ).base.local
+
+    async def coordinator(self, group: str) -> Coordinator:
+        return await self.requests.coordinator(self.principal, self.namespace, group)
+
+    def audited(self, action: str) -> AbstractContextManager[None]:
+        return audited(self.principal, f"{action} of {self.namespace}", "")
+
+    async def describe(self, local: str) -> TopicDescription:
+        return await self.requests.describe(self.principal, self.name_of(local))
+
+    async def existing(self, names: Iterable[str]) -> dict[str, TopicDescription]:
+        """Describe those of the topics that exist. Raises if that is unknown for one of them."""
+        found = await concurrently([*names], self.describe, DESCRIBE_TIMEOUT_S)
+        for one in found.values():
+            if isinstance(one, Exception) and not isinstance(one, TopicNotFound | InvalidTopicName):
+                raise one
+        return {name: one for name, one in found.items() if isinstance(one, TopicDescription)}
+
+    async def describe_all(self) -> list[TopicDescription]:
+        """Describe the topics that the client may see."""
+        names = await self.requests.list_topics(self.principal, self.namespace)
+        return [*(await self.existing(one.local for one in names)).values()]
+
+    def topic_id(self, topic: TopicDescription) -> bytes:
+        """Return an id that differs for each creation of a topic."""
+        identity = f"{self.context.cluster_id}\n{topic.name.full}\n{topic.created_ms}"
+        return blake2b(identity.encode(), digest_size=16).digest()
+
+    def administration(
+        self, operation: str, name: TopicName, audit: str = ""
+    ) -> AbstractAsyncContextManager[AdministrationApi]:
+        entry = AuditEntry(audit) if audit else None
+        return self.context.administration.request(
+            self.principal, operation, Resource.of(name), audit=entry
+        )
+
+    def spawn(self, work: Coroutine[Any, Any, None]) -> None:
+        """Start a task that is cancelled when the connection ends."""
+        task = asyncio.get_running_loop().create_task(work, name=f"Kafka client {self.address}")
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    def closed(self) -> None:
+        for task in self._tasks:
+            task.cancel()
+
+
+async def concurrently(
+    keys: Collection[Key],
+    work: Callable[[Key], Awaitable[Result]],
+    timeout_s: float = LOAD_TIMEOUT_S,
+) -> dict[Key, Result | Exception]:
+    """Return the result or the error of the work for each key. A late one has TimeoutError."""
+    results: dict[Key, Result | Exception] = dict.fromkeys(keys, TimeoutError())
+    remaining = iter([*results])
+
+    async def run() -> None:
+        for key in remaining:
+            try:
+                results[key] = await work(key)
+            except FAILURES as error:
+                results[key] = error
+
+    if results:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                await all_done(run() for _ in range(min(len(results), MAX_CONCURRENT)))
+    return results

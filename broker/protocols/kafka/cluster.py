@@ -1,0 +1,138 @@
+"""Describes brokers, topics and their leaders, and finds coordinators. It loads no topic."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from functools import partial
+from hashlib import blake2b
+from typing import Final
+
+from broker.api import TopicDescription
+from broker.protocols.kafka import errors
+from broker.protocols.kafka.client import DESCRIBE_TIMEOUT_S, Client, concurrently
+from broker.protocols.kafka.errors import FAILURES, Code, Refusal, code_of, described
+from broker.protocols.kafka.messages.cluster import (
+    FindCoordinatorRequest,
+    FindCoordinatorResponse,
+    FoundCoordinator,
+    MetadataRequest,
+    MetadataResponse,
+    Node,
+    PartitionMetadata,
+    TopicMetadata,
+)
+from broker.protocols.kafka.topics import create_on_first_use
+from magnetar.errors import ConnectionFailed, ResourceExists, TopicNotFound
+from metadata.brokers import KAFKA, BrokerRegistration
+
+NODE_IDS: Final = 1_000_000
+GROUP_KEY: Final = 0
+NO_TRANSACTIONS: Final = "transactions are not supported; remove transactional.id"
+
+
+def nodes_of(brokers: Iterable[BrokerRegistration]) -> dict[str, Node]:
+    """Return the brokers that have a Kafka port, by id. A node id is a hash of the broker's id."""
+    nodes: dict[str, Node] = {}
+    taken: set[int] = set()
+    for one in brokers:
+        if (address := one.more_addresses.get(KAFKA)) is not None:
+            digest = blake2b(one.broker_id.encode(), digest_size=8).digest()
+            node_id = int.from_bytes(digest, "big") % NODE_IDS
+            while node_id in taken:
+                node_id += 1
+            taken.add(node_id)
+            nodes[one.broker_id] = Node(node_id, address.host, address.port)
+    return nodes
+
+
+class Cluster:
+    def __init__(self, client: Client) -> None:
+        self._client = client
+
+    async def metadata(self, request: MetadataRequest) -> MetadataResponse:
+        """Raises an error, which closes the connection, if it cannot list the topics."""
+        client, wanted = self._client, request.topics
+        client.requests.check_serving()
+        if wanted is None or (not wanted and client.header.version == 0):
+            found, results = await client.describe_all(), list[TopicMetadata]()
+        else:
+            names = [one.name for one in wanted if one.name]
+            found, results = await self._by_name(names, request.may_create)
+            if ids := dict.fromkeys(one.topic_id for one in wanted if not one.name):
+                known = {client.topic_id(one): one for one in await client.describe_all()}
+                found += [known[one] for one in ids if one in known]
+                results += [
+                    TopicMetadata(Code.UNKNOWN_TOPIC_ID, "", x) for x in ids if x not in known
+                ]
+        partitions = [(topic, index) for topic in found for index in topic.indexes]
+        leaders = await concurrently(
+            partitions, lambda key: client.requests.leader_of(*key), DESCRIBE_TIMEOUT_S
+        )
+        brokers = client.broker.directory.all()
+        nodes = nodes_of(brokers)
+        for topic in found:
+            described_partitions = [
+                _partition(index, leaders[topic, index], nodes) for index in topic.indexes
+            ]
+            topic_id = client.topic_id(topic)
+            results.append(
+                TopicMetadata(0, topic.name.local, topic_id, False, described_partitions)
+            )
+        staying = (one.broker_id for one in sorted(brokers, key=lambda one: one.draining))
+        controller = next((nodes[one].node_id for one in staying if one in nodes), -1)
+        return MetadataResponse(
+            0, [*nodes.values()], client.context.cluster_id, controller, results
+        )
+
+    async def _by_name(
+        self, names: list[str], may_create: bool
+    ) -> tuple[list[TopicDescription], list[TopicMetadata]]:
+        results = await concurrently(names, partial(self._describe, may_create), DESCRIBE_TIMEOUT_S)
+        return [one for one in results.values() if isinstance(one, TopicDescription)], [
+            TopicMetadata(code_of(error, errors.METADATA), name)
+            for name, error in results.items()
+            if isinstance(error, Exception)
+        ]
+
+    async def _describe(self, may_create: bool, name: str) -> TopicDescription:
+        try:
+            return await self._client.describe(name)
+        except TopicNotFound:
+            if not may_create:
+                raise
+        with suppress(ResourceExists):
+            await create_on_first_use(self._client, self._client.name_of(name))
+        return await self._client.describe(name)
+
+    async def find_coordinator(self, request: FindCoordinatorRequest) -> FindCoordinatorResponse:
+        keys = request.keys if self._client.header.version >= 4 else [request.key]
+        found = [await self._coordinator(key, request.key_type) for key in keys]
+        one = found[0] if found else FoundCoordinator()
+        return FindCoordinatorResponse(
+            0, one.error, one.message, one.node_id, one.host, one.port, found
+        )
+
+    async def _coordinator(self, key: str, key_type: int) -> FoundCoordinator:
+        client = self._client
+        try:
+            if key_type != GROUP_KEY:  # with another code, librdkafka would retry forever
+                raise Refusal(Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, NO_TRANSACTIONS)
+            leader = await client.requests.find_coordinator(client.principal, client.namespace, key)
+            node = nodes_of(client.broker.directory.all()).get(leader.broker_id if leader else "")
+            if node is None:
+                raise ConnectionFailed("the group's coordinator has no --kafka-port")
+        except FAILURES as error:
+            code, message = described(error, errors.FINDING)
+            return FoundCoordinator(key, error=code, message=message)
+        return FoundCoordinator(key, node.node_id, node.host, node.port)
+
+
+def _partition(
+    index: int, leader: BrokerRegistration | Exception | None, nodes: dict[str, Node]
+) -> PartitionMetadata:
+    """Describe a partition. It has no leader epoch, because a confirmed entry is never removed."""
+    if not isinstance(leader, BrokerRegistration) or leader.broker_id not in nodes:
+        return PartitionMetadata(Code.LEADER_NOT_AVAILABLE, index)
+    node_id = nodes[leader.broker_id].node_id
+    return PartitionMetadata(Code.NONE, index, node_id, -1, (node_id,), (node_id,))

@@ -1,0 +1,284 @@
+"""Encodes and decodes a message by the type annotations of its dataclass. Numbers are big-endian.
+
+Fields follow each other in their order. `Versions` marks one that only some versions have; in the
+others it keeps its default. In a *flexible* version, lengths are varints, and each structure ends
+with tagged fields, which are skipped.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, fields, is_dataclass
+from functools import cache
+from itertools import groupby
+from operator import attrgetter
+from types import NoneType, UnionType
+from typing import Annotated, Any, Final, NamedTuple, TypeVar, get_args, get_origin, get_type_hints
+
+from magnetar.errors import InvalidFrame
+
+MAX_ITEMS: Final = 200_000
+"""The maximum number of array items and tagged fields in one message."""
+MAX_TEXT_BYTES: Final = 0x7FFF
+NO_UUID: Final = bytes(16)
+NOT_PROVIDED: Final = -(1 << 31)
+"""The value of a set of authorized operations that the broker does not report."""
+
+_INT8: Final = struct.Struct(">b")
+_INT16: Final = struct.Struct(">h")
+_INT32: Final = struct.Struct(">i")
+
+Message = TypeVar("Message")
+
+
+@dataclass(frozen=True)
+class Fixed:
+    """The `struct` format of a field with a fixed size."""
+
+    format: str
+
+
+@dataclass(frozen=True)
+class Versions:
+    first: int = 0
+    last: int = 0x7FFF
+
+
+Bool = Annotated[bool, Fixed("?")]
+Int8 = Annotated[int, Fixed("b")]
+Int16 = Annotated[int, Fixed("h")]
+Int32 = Annotated[int, Fixed("i")]
+Int64 = Annotated[int, Fixed("q")]
+Uuid = Annotated[bytes, Fixed("16s")]
+Records = bytes | memoryview | None
+"""Bytes that are decoded without a copy."""
+
+
+class Reader:
+    """A position in a frame. Reading beyond its end raises IndexError or `struct.error`."""
+
+    __slots__ = ("at", "data", "items_left")
+
+    def __init__(self, data: bytes, at: int = 0) -> None:
+        self.data = data
+        self.at = at
+        self.items_left = MAX_ITEMS
+
+    def unpack(self, layout: struct.Struct) -> tuple[Any, ...]:
+        self.at += layout.size
+        return layout.unpack_from(self.data, self.at - layout.size)
+
+    def varint(self) -> int:
+        value = 0
+        for shift in (0, 7, 14, 21, 28):
+            byte = self.data[self.at]
+            self.at += 1
+            value |= (byte & 0x7F) << shift
+            if byte < 0x80:
+                return value
+        raise InvalidFrame("invalid message: a varint has more than five bytes")
+
+    def skip(self, size_bytes: int) -> slice:
+        if size_bytes > len(self.data) - self.at:
+            raise IndexError
+        self.at += size_bytes
+        return slice(self.at - size_bytes, self.at)
+
+    def items(self, count: int) -> range:
+        self.items_left -= count
+        if self.items_left < 0 or count > len(self.data) - self.at:
+            raise InvalidFrame(
+                f"invalid message: an array claims {count:,} items; the limit is {MAX_ITEMS:,} per"
+                " message"
+            )
+        return range(count)
+
+    def skip_tags(self) -> None:
+        if count := self.varint():
+            for _ in self.items(count):
+                self.varint()
+                self.skip(self.varint())
+
+
+Parts = list[bytes | memoryview]
+
+
+class _Codec(NamedTuple):
+    read: Callable[[Reader], Any]
+    write: Callable[[Any, Parts], None]
+
+
+def decode(kind: type[Message], version: int, flexible: bool, reader: Reader) -> Message:
+    """Read a message. Raises InvalidFrame."""
+    try:
+        message: Message = _codec(kind, version, flexible).read(reader)
+    except (IndexError, struct.error, UnicodeDecodeError) as error:
+        raise InvalidFrame(f"invalid {kind.__name__}: it is cut off, or not UTF-8") from error
+    return message
+
+
+def encode(message: object, version: int, flexible: bool, parts: Parts) -> None:
+    """Append the bytes of a message to `parts`."""
+    _codec(type(message), version, flexible).write(message, parts)
+
+
+def varint(value: int) -> bytes:
+    encoded = bytearray()
+    while value > 0x7F:
+        encoded.append(value & 0x7F | 0x80)
+        value >>= 7
+    encoded.append(value)
+    return bytes(encoded)
+
+
+def _new_codec(kind: Any, version: int, flexible: bool) -> _Codec:
+    if layout := _fixed(kind):
+        one = struct.Struct(f">{layout}")
+        return _Codec(lambda data: data.unpack(one)[0], lambda x, out: out.append(one.pack(x)))
+    if is_dataclass(kind):
+        return _structure(kind, version, flexible)
+    options = (
+        get_args(kind) if isinstance(kind, UnionType) or NoneType in get_args(kind) else (kind,)
+    )
+    kind, is_nullable = options[0], NoneType in options
+    if is_dataclass(kind):
+        return _optional(_codec(kind, version, flexible))
+    if get_origin(kind) is Sequence:
+        return _array(_codec(get_args(kind)[0], version, flexible), flexible, is_nullable)
+    return _text(flexible, is_nullable) if kind is str else _bytes(flexible, memoryview in options)
+
+
+_codec: Callable[[Any, int, bool], _Codec] = cache(_new_codec)
+
+
+def _fixed(kind: Any) -> str:
+    return next((one.format for one in _marks(kind) if isinstance(one, Fixed)), "")
+
+
+def _marks(kind: Any) -> tuple[object, ...]:
+    return get_args(kind)[1:] if get_origin(kind) is Annotated else ()
+
+
+def _length(
+    flexible: bool, layout: struct.Struct
+) -> tuple[Callable[[Reader], int], Callable[[int], bytes]]:
+    """Return the functions that read and encode a length, which is -1 for null."""
+    if flexible:
+        return lambda data: data.varint() - 1, lambda length: varint(length + 1)
+    return lambda data: data.unpack(layout)[0], layout.pack
+
+
+def _text(flexible: bool, is_nullable: bool) -> _Codec:
+    read_length, length = _length(flexible, _INT16)
+
+    def read(data: Reader) -> str | None:
+        if (size := read_length(data)) > MAX_TEXT_BYTES:
+            raise InvalidFrame(f"invalid message: a text has more than {MAX_TEXT_BYTES:,} bytes")
+        if size < 0:
+            return None if is_nullable else ""
+        return data.data[data.skip(size)].decode()
+
+    def write(text: str | None, out: Parts) -> None:
+        out.append(length(-1) if text is None else length(len(raw := text.encode())) + raw)
+
+    return _Codec(read, write)
+
+
+def _bytes(flexible: bool, is_records: bool) -> _Codec:
+    read_length, length = _length(flexible, _INT32)
+
+    def read(data: Reader) -> Records:
+        span = data.skip(max(read_length(data), 0))
+        return memoryview(data.data)[span] if is_records else data.data[span]
+
+    def write(value: Records, out: Parts) -> None:
+        out += (length(-1),) if value is None else (length(len(value)), value)
+
+    return _Codec(read, write)
+
+
+def _array(item: _Codec, flexible: bool, is_nullable: bool) -> _Codec:
+    (read_length, length), (read_item, write_item) = _length(flexible, _INT32), item
+
+    def read(data: Reader) -> Sequence[Any] | None:
+        if (count := read_length(data)) < 0:
+            return None if is_nullable else ()
+        return [read_item(data) for _ in data.items(count)]
+
+    def write(values: Sequence[Any] | None, out: Parts) -> None:
+        out.append(length(-1 if values is None else len(values)))
+        for value in values or ():
+            write_item(value, out)
+
+    return _Codec(read, write)
+
+
+def _optional(present: _Codec) -> _Codec:
+    def write(message: Any, out: Parts) -> None:
+        out.append(b"\xff" if message is None else b"\1")
+        if message is not None:
+            present.write(message, out)
+
+    return _Codec(lambda data: None if data.unpack(_INT8)[0] < 0 else present.read(data), write)
+
+
+def _structure(kind: Any, version: int, flexible: bool) -> _Codec:
+    steps = [*_steps(kind, version, flexible)]
+    readers, writers = [one.read for one in steps], [one.write for one in steps]
+
+    def read(data: Reader) -> Any:
+        values: list[Any] = []
+        for step in readers:
+            values += step(data)
+        if flexible:
+            data.skip_tags()
+        return kind(*values)
+
+    def write(message: Any, out: Parts) -> None:
+        for step in writers:
+            step(message, out)
+        if flexible:
+            out.append(b"\0")
+
+    return _Codec(read, write)
+
+
+def _steps(kind: Any, version: int, flexible: bool) -> Iterator[_Codec]:
+    """Yield the steps of a structure. Each reads a tuple of values, and writes from the message."""
+    hints = get_type_hints(kind, include_extras=True)
+
+    def is_present(name: str) -> bool:
+        ranges = (one for one in _marks(hints[name]) if isinstance(one, Versions))
+        return all(one.first <= version <= one.last for one in ranges)
+
+    for (present, fixed), run in groupby(
+        fields(kind), lambda one: (is_present(one.name), bool(_fixed(hints[one.name])))
+    ):
+        defaults = {one.name: one.default for one in run}
+        if not present:
+            yield _absent(tuple(defaults.values()))
+        elif fixed:
+            yield _fixed_run([*defaults], "".join(_fixed(hints[name]) for name in defaults))
+        else:
+            for name in defaults:
+                plain = get_args(hints[name])[0] if _marks(hints[name]) else hints[name]
+                yield _field(name, _codec(plain, version, flexible))
+
+
+def _absent(defaults: tuple[Any, ...]) -> _Codec:
+    return _Codec(lambda _data: defaults, lambda _message, _out: None)
+
+
+def _fixed_run(names: Sequence[str], formats: str) -> _Codec:
+    layout, get = struct.Struct(f">{formats}"), attrgetter(*names)
+
+    def write(message: Any, out: Parts) -> None:
+        out.append(layout.pack(*get(message)) if len(names) > 1 else layout.pack(get(message)))
+
+    return _Codec(lambda data: data.unpack(layout), write)
+
+
+def _field(name: str, codec: _Codec) -> _Codec:
+    (read, write), get = codec, attrgetter(name)
+    return _Codec(lambda data: (read(data),), lambda message, out: write(get(message), out))

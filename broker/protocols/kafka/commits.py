@@ -1,0 +1,167 @@
+"""Commits, reads and deletes the offsets of consumer groups."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from broker.api import TopicDescription
+from broker.group_api import (
+    CONSUMER,
+    NO_OFFSET,
+    AssignedDescription,
+    Caller,
+    Commit,
+    GroupDescription,
+    GroupError,
+    Problem,
+)
+from broker.groups.coordinator import MAX_METADATA_BYTES
+from broker.protocols.kafka.client import Client
+from broker.protocols.kafka.codec import Reader, decode
+from broker.protocols.kafka.errors import FAILURES, GROUPS, Code, code_of
+from broker.protocols.kafka.messages import commits as wire
+from broker.protocols.kafka.messages.groups import Subscription
+from magnetar.errors import InvalidFrame
+
+Topics = dict[str, TopicDescription]
+
+
+class Commits:
+    def __init__(self, client: Client) -> None:
+        self._client = client
+
+    async def commit(self, request: wire.OffsetCommitRequest) -> wire.OffsetCommitResponse:
+        caller = Caller(request.member_id, request.instance_id or "", request.generation)
+        results = [
+            wire.TopicResult(
+                topic.name, [wire.PartitionResult(one.index) for one in topic.partitions]
+            )
+            for topic in request.topics
+        ]
+        try:
+            coordinator = await self._client.coordinator(request.group)
+            topics = await self._client.existing(one.name for one in request.topics)
+            commits = await self._commits(request, results, topics)
+            await coordinator.commit(request.group, caller, commits)
+        except FAILURES as error:
+            code = code_of(error, GROUPS)
+            for result in (one for topic in results for one in topic.partitions):
+                is_full = code is Code.GROUP_MAX_SIZE_REACHED
+                result.error = Code.INVALID_COMMIT_OFFSET_SIZE if is_full else code
+        return wire.OffsetCommitResponse(topics=results)
+
+    async def fetch(self, request: wire.OffsetFetchRequest) -> wire.OffsetFetchResponse:
+        if self._client.header.version >= 8:
+            wanted = {one.group: one.topics for one in request.groups}
+            groups = [await self._offsets(*one) for one in wanted.items()]
+            return wire.OffsetFetchResponse(groups=groups)
+        found = await self._offsets(request.group, request.topics)
+        return wire.OffsetFetchResponse(topics=found.topics, error=found.error)
+
+    async def _offsets(
+        self, group: str, wanted: Sequence[wire.WantedOffsets] | None
+    ) -> wire.GroupOffsets:
+        try:
+            commits = await (await self._client.coordinator(group)).offsets(group)
+            names = (
+                map(self._client.topic_of, commits) if wanted is None else (x.name for x in wanted)
+            )
+            topics = await self._client.existing(names)
+        except FAILURES as error:
+            code = code_of(error, GROUPS)  # version 1 has only the partitions' codes
+            failed = [
+                wire.TopicOffsets(
+                    one.name, [wire.PartitionOffset(x, error=code) for x in one.indexes]
+                )
+                for one in wanted or ()
+            ]
+            return wire.GroupOffsets(group, failed, code)
+        results = []
+        everything = [wire.WantedOffsets(name, one.indexes) for name, one in topics.items()]
+        for one in everything if wanted is None else _without_repeats(wanted):
+            offsets = [
+                await self._offset(topics.get(one.name), index, commits) for index in one.indexes
+            ]
+            if wanted is None:
+                offsets = [found for found in offsets if found.offset != NO_OFFSET]
+            if offsets:
+                results.append(wire.TopicOffsets(one.name, offsets))
+        return wire.GroupOffsets(group, results)
+
+    async def _commits(
+        self, request: wire.OffsetCommitRequest, results: Sequence[wire.TopicResult], topics: Topics
+    ) -> list[Commit]:
+        """Return the valid commits, and put the errors of the others into `results`."""
+        commits = []
+        for wanted, found in zip(request.topics, results, strict=True):
+            topic = topics.get(wanted.name)
+            for one, result in zip(wanted.partitions, found.partitions, strict=True):
+                if topic is None or one.index not in topic.indexes:
+                    result.error = Code.UNKNOWN_TOPIC_OR_PARTITION
+                elif len((metadata := one.metadata or "").encode()) > MAX_METADATA_BYTES:
+                    result.error = Code.OFFSET_METADATA_TOO_LARGE
+                else:
+                    partition, offset = topic.partition(one.index).local, max(one.offset, NO_OFFSET)
+                    created_ms = (await self._client.requests.creation_times(topic, one.index))[0]
+                    commits.append(Commit(partition, created_ms, offset, metadata))
+        return commits
+
+    async def _offset(
+        self, topic: TopicDescription | None, index: int, commits: dict[str, Commit]
+    ) -> wire.PartitionOffset:
+        if topic is not None and index in topic.indexes:
+            commit = commits.get(topic.partition(index).local)
+            if (
+                commit is not None
+                and commit.topic_created_ms
+                in await self._client.requests.creation_times(topic, index)
+            ):
+                return wire.PartitionOffset(index, commit.offset, metadata=commit.metadata)
+        return wire.PartitionOffset(index)
+
+    async def delete(self, request: wire.OffsetDeleteRequest) -> wire.OffsetDeleteResponse:
+        results, partitions = list[wire.TopicResult](), list[str]()
+        try:
+            coordinator = await self._client.coordinator(request.group)
+            topics = await self._client.existing(one.name for one in request.topics)
+            subscribed = _subscribed(coordinator.describe(request.group))
+            for wanted in request.topics:
+                topic, found = topics.get(wanted.name), [*map(wire.PartitionResult, wanted.indexes)]
+                results.append(wire.TopicResult(wanted.name, found))
+                for one in found:
+                    if topic is None or one.index not in topic.indexes:
+                        one.error = Code.UNKNOWN_TOPIC_OR_PARTITION
+                    elif wanted.name in subscribed:
+                        one.error = Code.GROUP_SUBSCRIBED_TO_TOPIC
+                    else:
+                        partitions.append(topic.partition(one.index).local)
+            with self._client.audited(f"delete offsets of consumer group {request.group!r:.300}"):
+                await coordinator.delete_offsets(request.group, partitions)
+        except FAILURES as error:
+            return wire.OffsetDeleteResponse(code_of(error, GROUPS))
+        return wire.OffsetDeleteResponse(topics=results)
+
+
+def _without_repeats(wanted: Sequence[wire.WantedOffsets]) -> list[wire.WantedOffsets]:
+    """Merge repeated partitions, because each can add kilobytes to the response."""
+    indexes: dict[str, dict[int, None]] = {}
+    for one in wanted:
+        indexes.setdefault(one.name, {}).update(dict.fromkeys(one.indexes))
+    return [wire.WantedOffsets(name, [*found]) for name, found in indexes.items()]
+
+
+def _subscribed(group: GroupDescription | AssignedDescription) -> set[str]:
+    """Return the topics of a group's members. Raises GroupError if they are unknown."""
+    if isinstance(group, AssignedDescription):
+        return {topic.name for one, _ in group.members for topic in one.topics.values()}
+    if group.members and group.protocol_type != CONSUMER:
+        raise GroupError(Problem.NOT_EMPTY)
+    try:
+        return {
+            topic
+            for member in group.members
+            for metadata in member.protocols.values()
+            for topic in decode(Subscription, 0, False, Reader(metadata)).topics
+        }
+    except InvalidFrame:
+        raise GroupError(Problem.NOT_EMPTY) from None

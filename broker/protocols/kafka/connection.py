@@ -1,0 +1,271 @@
+"""Reads the requests of one client, handles them one after another, and responds in their order."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Awaitable, Callable
+from typing import Any, Final, cast
+
+from broker.protocol_handler import HandlerContext
+from broker.protocols.kafka.apis import APIS, SIZE, Header, parse_request, response_frame
+from broker.protocols.kafka.client import Client
+from broker.protocols.kafka.cluster import Cluster
+from broker.protocols.kafka.commits import Commits
+from broker.protocols.kafka.consumers import Consumers
+from broker.protocols.kafka.errors import FAILURES, Code
+from broker.protocols.kafka.fetch import Fetches
+from broker.protocols.kafka.groups import Groups
+from broker.protocols.kafka.login import Login
+from broker.protocols.kafka.messages import cluster, commits, consumers, groups, records, topics
+from broker.protocols.kafka.produce import Producers
+from broker.protocols.kafka.topics import Topics
+from broker.protocols.tcp_port import OpenConnection
+from magnetar.errors import AlreadyClosed, ConnectionFailed, InvalidFrame, Unauthorized
+from magnetar.runtime.clock import yield_to_loop
+from magnetar.runtime.log_throttle import LogThrottle
+from magnetar.runtime.network import Address
+
+MAX_LOGIN_FRAME_BYTES: Final = 64 << 10
+READ_AHEAD_BYTES: Final = 1 << 20
+REQUESTS_PER_TURN: Final = 16
+
+Handle = Callable[[Any], Awaitable[object]]
+"""Returns a response, a future of one, or None if the request has none."""
+
+_API_RANGES: Final = [cluster.ApiRange(*one[:3]) for one in APIS.values()]
+_BEFORE_LOGIN: Final = (
+    cluster.ApiVersionsRequest,
+    cluster.SaslHandshakeRequest,
+    cluster.SaslAuthenticateRequest,
+)
+_log = logging.getLogger(__name__)
+_closings = LogThrottle()
+
+
+class Connection(asyncio.Protocol):
+    """One client's connection. `connections` has all that are open at this broker."""
+
+    def __init__(self, context: HandlerContext, connections: set[OpenConnection]) -> None:
+        self._context = context
+        self._connections = connections
+        self._limits = context.broker.settings.kafka
+        self._received = bytearray()
+        self._wanted_bytes = 0
+        self._responses: deque[tuple[Header, Any]] = deque()
+        self._changed = asyncio.Event()
+        self._is_lost = self._is_read_paused = self._is_write_paused = self._must_finish = False
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast("asyncio.Transport", transport)
+        address = Address(*(transport.get_extra_info("peername") or ("", 0))[:2])
+        tls = transport.get_extra_info("ssl_object")
+        self._client = Client(self._context, address, (tls and tls.getpeercert(True)) or b"")
+        self._login = Login(self._client)
+        self._producers = Producers(self._client)
+        self._handlers = _handlers(self._client, self._login, self._producers)
+        self._connections.add(self)
+        self._task = asyncio.get_running_loop().create_task(
+            self._serve(), name=f"Kafka client {address}"
+        )
+        self._task.add_done_callback(self._ended)
+
+    def data_received(self, data: bytes) -> None:
+        self._received += data
+        if len(self._received) >= self._wanted_bytes:
+            self._changed.set()
+            ahead_bytes = READ_AHEAD_BYTES if self._login.is_done else MAX_LOGIN_FRAME_BYTES
+            if len(self._received) > ahead_bytes and not self._is_read_paused:
+                self._is_read_paused = True
+                self._transport.pause_reading()
+
+    def pause_writing(self) -> None:
+        self._is_write_paused = True
+
+    def resume_writing(self) -> None:
+        self._is_write_paused = False
+        self._changed.set()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._is_lost = True
+        self._changed.set()
+        if self._task.done():
+            self._connections.discard(self)
+        elif not self._must_finish:
+            self._task.cancel()
+
+    @property
+    def streams(self) -> int:
+        return len(self._producers.open)
+
+    def close(self) -> None:
+        self._task.cancel()
+
+    def abort(self) -> None:
+        self._task.cancel()
+        self._transport.abort()
+
+    def _ended(self, _task: asyncio.Task[None]) -> None:
+        self._respond()
+        self._producers.close()
+        self._client.closed()
+        if self._is_lost:
+            self._connections.discard(self)
+        elif self._is_write_paused:
+            self._transport.abort()
+        else:
+            self._transport.close()
+
+    # --- requests
+
+    async def _serve(self) -> None:
+        limits = self._limits
+        try:
+            if len(self._connections) > limits.max_connections:
+                raise ConnectionFailed(
+                    f"limit of connections reached ({limits.max_connections:,} per broker; setting"
+                    " kafka.max_connections)"
+                )
+            self._must_finish = True
+            async with asyncio.timeout(limits.login_timeout_s):
+                await self._login.start()
+                while not self._login.is_done:
+                    await self._handle_next()
+            while True:
+                for _ in range(REQUESTS_PER_TURN):
+                    await self._handle_next()
+                await yield_to_loop()
+        except AlreadyClosed:
+            pass
+        except FAILURES as error:
+            if _closings.should_log((address := self._client.address).host):
+                reason = str(error) or "a timeout of the settings kafka.* has passed"
+                _log.info("closing the connection of Kafka client %s: %s", address, reason)
+            if isinstance(error, TimeoutError):
+                self._transport.abort()
+        except Exception:
+            _log.exception("a request of Kafka client %s failed", self._client.address)
+
+    async def _handle_next(self) -> None:
+        frame = await self._next_frame()
+        if self._login.expects_bare_token:
+            result = await self._login.authenticate(cluster.SaslAuthenticateRequest(frame))
+            if result.error:
+                raise Unauthorized(str(result.message))
+            self._transport.write(SIZE.pack(0))
+            return
+        header, request = parse_request(frame)
+        # A producer without acks closes as soon as it has sent its batches.
+        self._must_finish = isinstance(request, records.ProduceRequest) and not request.acks
+        if self._is_lost and not self._must_finish:
+            raise AlreadyClosed("the client has disconnected")
+        self._client.header = header
+        if request is None:
+            response: object = cluster.ApiVersionsResponse(Code.UNSUPPORTED_VERSION, _API_RANGES)
+        else:
+            if not isinstance(request, _BEFORE_LOGIN):
+                await self._login.check()
+            response = await self._handlers[type(request)](request)
+        self._must_finish = True
+        if response is not None:
+            self._responses.append((header, response))
+            if isinstance(response, asyncio.Future) and not response.done():
+                response.add_done_callback(self._respond)
+            else:
+                self._respond()
+        if self._login.has_failed:
+            raise Unauthorized(getattr(response, "message", "") or "unsupported SASL mechanism")
+
+    async def _next_frame(self) -> bytes:
+        await self._until(self._may_continue)
+        await self._receive(SIZE.size)
+        (size,) = SIZE.unpack_from(self._received)
+        limit = self._limits.max_request_bytes if self._login.is_done else MAX_LOGIN_FRAME_BYTES
+        if not 0 <= size <= limit:
+            raise InvalidFrame(
+                f"invalid request of {size:,} bytes: the limit is {limit:,} (setting"
+                " kafka.max_request_bytes, after the login)"
+            )
+        await self._receive(end := SIZE.size + size)
+        with memoryview(self._received) as view:
+            frame = bytes(view[SIZE.size : end])
+        del self._received[:end]
+        return frame
+
+    def _may_continue(self) -> bool:
+        has_room = len(self._responses) < self._limits.max_requests and not self._is_write_paused
+        return has_room or self._is_lost
+
+    async def _receive(self, size_bytes: int) -> None:
+        if len(self._received) < size_bytes:
+            self._wanted_bytes = size_bytes
+            if self._is_read_paused and not self._transport.is_closing():
+                self._is_read_paused = False
+                self._transport.resume_reading()
+            await self._until(lambda: len(self._received) >= size_bytes)
+
+    async def _until(self, condition: Callable[[], bool]) -> None:
+        if condition():
+            return
+        async with asyncio.timeout(self._limits.idle_timeout_s):
+            while not condition():
+                if self._is_lost:
+                    raise AlreadyClosed("the client has disconnected")
+                self._changed.clear()
+                await self._changed.wait()
+
+    def _respond(self, _future: object = None) -> None:
+        """Send the responses that are complete and have none waiting before them."""
+        responses, frames = self._responses, []
+        if len(responses) >= self._limits.max_requests:
+            self._changed.set()
+        while responses:
+            header, response = responses[0]
+            if isinstance(response, asyncio.Future):
+                if not response.done():
+                    break
+                response = response.result()
+            responses.popleft()
+            frames.append(response_frame(header, response))
+        if frames and not self._transport.is_closing():
+            self._transport.write(b"".join(frames))
+
+
+async def _api_versions(_request: cluster.ApiVersionsRequest) -> cluster.ApiVersionsResponse:
+    return cluster.ApiVersionsResponse(apis=_API_RANGES)
+
+
+def _handlers(client: Client, login: Login, producers: Producers) -> dict[type, Handle]:
+    brokers, fetches, administration = Cluster(client), Fetches(client), Topics(client)
+    members, assigned, offsets = Groups(client), Consumers(client), Commits(client)
+    return {
+        cluster.ApiVersionsRequest: _api_versions,
+        cluster.SaslHandshakeRequest: login.handshake,
+        cluster.SaslAuthenticateRequest: login.authenticate,
+        cluster.MetadataRequest: brokers.metadata,
+        cluster.FindCoordinatorRequest: brokers.find_coordinator,
+        records.InitProducerIdRequest: producers.init_producer_id,
+        records.ProduceRequest: producers.produce,
+        records.FetchRequest: fetches.fetch,
+        records.ListOffsetsRequest: fetches.list_offsets,
+        records.DeleteRecordsRequest: fetches.delete_records,
+        topics.CreateTopicsRequest: administration.create,
+        topics.DeleteTopicsRequest: administration.delete,
+        topics.CreatePartitionsRequest: administration.grow,
+        topics.DescribeConfigsRequest: administration.describe_configs,
+        topics.AlterConfigsRequest: administration.alter_configs,
+        topics.IncrementalAlterConfigsRequest: administration.alter_incrementally,
+        groups.JoinGroupRequest: members.join,
+        groups.SyncGroupRequest: members.sync,
+        groups.HeartbeatRequest: members.heartbeat,
+        groups.LeaveGroupRequest: members.leave,
+        groups.DescribeGroupsRequest: members.describe,
+        groups.ListGroupsRequest: members.list,
+        groups.DeleteGroupsRequest: members.delete,
+        consumers.ConsumerGroupHeartbeatRequest: assigned.heartbeat,
+        consumers.ConsumerGroupDescribeRequest: assigned.describe,
+        commits.OffsetCommitRequest: offsets.commit,
+        commits.OffsetFetchRequest: offsets.fetch,
+        commits.OffsetDeleteRequest: offsets.delete,
+    }

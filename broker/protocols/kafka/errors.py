@@ -1,0 +1,168 @@
+"""Chooses Kafka's code for an error. The code decides whether a client retries."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from enum import IntEnum
+from typing import Final
+
+from broker.api import ChecksumMismatch, NotPermitted, OffsetOutOfRange
+from broker.group_api import GroupError, Problem
+from broker.publishing.strict_ids import OutOfOrder, StaleEpoch
+from broker.request_limits import shortened
+from magnetar import errors
+from tenants.errors import PolicyError
+
+
+class Code(IntEnum):
+    NONE = 0
+    OFFSET_OUT_OF_RANGE = 1
+    CORRUPT_MESSAGE = 2
+    UNKNOWN_TOPIC_OR_PARTITION = 3
+    LEADER_NOT_AVAILABLE = 5
+    NOT_LEADER_OR_FOLLOWER = 6
+    REQUEST_TIMED_OUT = 7
+    MESSAGE_TOO_LARGE = 10
+    OFFSET_METADATA_TOO_LARGE = 12
+    COORDINATOR_NOT_AVAILABLE = 15
+    NOT_COORDINATOR = 16
+    INVALID_TOPIC = 17
+    INVALID_REQUIRED_ACKS = 21
+    ILLEGAL_GENERATION = 22
+    INCONSISTENT_GROUP_PROTOCOL = 23
+    INVALID_GROUP_ID = 24
+    UNKNOWN_MEMBER_ID = 25
+    INVALID_SESSION_TIMEOUT = 26
+    REBALANCE_IN_PROGRESS = 27
+    INVALID_COMMIT_OFFSET_SIZE = 28
+    TOPIC_AUTHORIZATION_FAILED = 29
+    GROUP_AUTHORIZATION_FAILED = 30
+    UNSUPPORTED_SASL_MECHANISM = 33
+    ILLEGAL_SASL_STATE = 34
+    UNSUPPORTED_VERSION = 35
+    TOPIC_ALREADY_EXISTS = 36
+    INVALID_PARTITIONS = 37
+    INVALID_REPLICATION_FACTOR = 38
+    INVALID_CONFIG = 40
+    INVALID_REQUEST = 42
+    UNSUPPORTED_FOR_MESSAGE_FORMAT = 43
+    POLICY_VIOLATION = 44
+    OUT_OF_ORDER_SEQUENCE_NUMBER = 45
+    DUPLICATE_SEQUENCE_NUMBER = 46
+    INVALID_PRODUCER_EPOCH = 47
+    TRANSACTIONAL_ID_AUTHORIZATION_FAILED = 53
+    KAFKA_STORAGE_ERROR = 56
+    SASL_AUTHENTICATION_FAILED = 58
+    NON_EMPTY_GROUP = 68
+    GROUP_ID_NOT_FOUND = 69
+    FETCH_SESSION_ID_NOT_FOUND = 70
+    MEMBER_ID_REQUIRED = 79
+    GROUP_MAX_SIZE_REACHED = 81
+    FENCED_INSTANCE_ID = 82
+    GROUP_SUBSCRIBED_TO_TOPIC = 86
+    INVALID_RECORD = 87
+    UNKNOWN_TOPIC_ID = 100
+    FENCED_MEMBER_EPOCH = 110
+    UNRELEASED_INSTANCE_ID = 111
+    UNSUPPORTED_ASSIGNOR = 112
+    STALE_MEMBER_EPOCH = 113
+    INVALID_REGULAR_EXPRESSION = 128
+
+
+class Refusal(errors.MagnetarError):
+    """An error that only this protocol has."""
+
+    def __init__(self, code: Code, message: str) -> None:
+        super().__init__(message)
+        self.code = code
+
+
+FAILURES: Final = (errors.MagnetarError, TimeoutError)
+"""The errors that `code_of` takes."""
+
+Codes = Mapping[type, Code]
+
+_TOPIC: Final[Codes] = {
+    NotPermitted: Code.TOPIC_AUTHORIZATION_FAILED,
+    errors.InvalidTopicName: Code.INVALID_TOPIC,
+    errors.TopicNotFound: Code.UNKNOWN_TOPIC_OR_PARTITION,
+    errors.ResourceNotFound: Code.UNKNOWN_TOPIC_OR_PARTITION,
+}
+# An error of any other type leaves the outcome unknown, so the code for `Exception` is retriable.
+METADATA: Final[Codes] = {
+    **_TOPIC,
+    errors.InvalidArgument: Code.POLICY_VIOLATION,
+    Exception: Code.LEADER_NOT_AVAILABLE,
+}
+READING: Final[Codes] = {
+    **_TOPIC,
+    OffsetOutOfRange: Code.OFFSET_OUT_OF_RANGE,
+    errors.InvalidFrame: Code.CORRUPT_MESSAGE,
+    errors.LedgerError: Code.KAFKA_STORAGE_ERROR,
+    Exception: Code.NOT_LEADER_OR_FOLLOWER,
+}
+WRITING: Final[Codes] = {
+    **_TOPIC,
+    ChecksumMismatch: Code.CORRUPT_MESSAGE,
+    OutOfOrder: Code.OUT_OF_ORDER_SEQUENCE_NUMBER,
+    StaleEpoch: Code.INVALID_PRODUCER_EPOCH,
+    errors.InvalidFrame: Code.INVALID_RECORD,
+    errors.MessageTooLarge: Code.MESSAGE_TOO_LARGE,
+    errors.BacklogQuotaExceeded: Code.POLICY_VIOLATION,
+    errors.InvalidArgument: Code.POLICY_VIOLATION,
+    errors.NotSupported: Code.POLICY_VIOLATION,
+    errors.ProducerBusy: Code.POLICY_VIOLATION,
+    errors.TopicTerminated: Code.POLICY_VIOLATION,
+    Exception: Code.NOT_LEADER_OR_FOLLOWER,
+}
+ADMINISTRATION: Final[Codes] = {
+    **_TOPIC,
+    PolicyError: Code.INVALID_CONFIG,
+    errors.InvalidArgument: Code.POLICY_VIOLATION,
+    errors.NotSupported: Code.POLICY_VIOLATION,
+    errors.ResourceExists: Code.TOPIC_ALREADY_EXISTS,
+    errors.ResourceInUse: Code.POLICY_VIOLATION,
+    Exception: Code.REQUEST_TIMED_OUT,
+}
+FINDING: Final[Codes] = {
+    NotPermitted: Code.GROUP_AUTHORIZATION_FAILED,
+    Exception: Code.COORDINATOR_NOT_AVAILABLE,
+}
+GROUPS: Final[Codes] = {
+    **FINDING,
+    errors.NotOwner: Code.NOT_COORDINATOR,
+    errors.ConnectionFailed: Code.NOT_COORDINATOR,
+}
+_PROBLEMS: Final = {
+    Problem.INVALID_NAME: Code.INVALID_GROUP_ID,
+    Problem.NOT_FOUND: Code.GROUP_ID_NOT_FOUND,
+    Problem.NOT_EMPTY: Code.NON_EMPTY_GROUP,
+    Problem.TOO_LARGE: Code.GROUP_MAX_SIZE_REACHED,
+    Problem.INVALID_SESSION_TIMEOUT: Code.INVALID_SESSION_TIMEOUT,
+    Problem.INCONSISTENT_PROTOCOL: Code.INCONSISTENT_GROUP_PROTOCOL,
+    Problem.MEMBER_ID_REQUIRED: Code.MEMBER_ID_REQUIRED,
+    Problem.UNKNOWN_MEMBER: Code.UNKNOWN_MEMBER_ID,
+    Problem.FENCED_INSTANCE: Code.FENCED_INSTANCE_ID,
+    Problem.ILLEGAL_GENERATION: Code.ILLEGAL_GENERATION,
+    Problem.REBALANCING: Code.REBALANCE_IN_PROGRESS,
+    Problem.OTHER_KIND: Code.GROUP_ID_NOT_FOUND,
+    Problem.FENCED_EPOCH: Code.FENCED_MEMBER_EPOCH,
+    Problem.STALE_EPOCH: Code.STALE_MEMBER_EPOCH,
+    Problem.UNRELEASED_INSTANCE: Code.UNRELEASED_INSTANCE_ID,
+    Problem.UNSUPPORTED_ASSIGNOR: Code.UNSUPPORTED_ASSIGNOR,
+}
+
+
+def code_of(error: Exception, codes: Codes) -> Code:
+    """Return an error's code. If the credentials have ended, raise it, to close the connection."""
+    if isinstance(error, errors.Unauthorized) and not isinstance(error, NotPermitted):
+        raise error
+    if isinstance(error, Refusal):
+        return error.code
+    if isinstance(error, GroupError):
+        return _PROBLEMS[error.problem]
+    return next(codes[kind] for kind in type(error).__mro__ if kind in codes)
+
+
+def described(error: Exception, codes: Codes) -> tuple[Code, str]:
+    return code_of(error, codes), shortened(str(error)) or "the request timed out; try again"

@@ -1,0 +1,292 @@
+"""Reads the records of one connection's partitions, finds their offsets, and deletes old ones."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from broker.access.rules import CONSUME, Resource
+from broker.fetching.fetcher import Fetcher
+from broker.protocols.kafka import configs
+from broker.protocols.kafka.client import Client, concurrently
+from broker.protocols.kafka.errors import FAILURES, READING, Code, Refusal, code_of
+from broker.protocols.kafka.messages.records import (
+    DeleteRecordsRequest,
+    DeleteRecordsResponse,
+    FetchedPartition,
+    FetchedTopic,
+    FetchPartition,
+    FetchRequest,
+    FetchResponse,
+    ListedPartition,
+    ListedTopic,
+    ListOffsetsRequest,
+    ListOffsetsResponse,
+    TrimmedPartition,
+    TrimmedTopic,
+)
+from broker.protocols.kafka.outbound import batch_of
+from magnetar.errors import InvalidFrame
+from magnetar.runtime.clock import yield_to_loop
+
+MAX_WAIT_S: Final = 60.0
+READ_TIMEOUT_S: Final = 20.0
+MAX_READ_BYTES: Final = 4 << 20
+"""The most that one partition gets in a response, beyond its first batch."""
+LATEST, EARLIEST = -1, -2
+
+Key = tuple[str, int]
+
+
+class Read:
+    """The progress of one partition in a fetch."""
+
+    __slots__ = ("fetcher", "left_bytes", "offset", "parts", "ready", "result")
+
+    def __init__(
+        self, fetcher: Fetcher, wanted: FetchPartition, result: FetchedPartition, ready: Ready
+    ) -> None:
+        self.fetcher = fetcher
+        self.offset = wanted.offset
+        self.left_bytes = min(max(wanted.max_bytes, 1), MAX_READ_BYTES)
+        self.result = result
+        self.ready = ready
+        self.parts: list[bytes | memoryview] = []
+
+    def wake(self) -> None:
+        self.ready.reads[self] = None
+        self.ready.event.set()
+
+
+class Ready:
+    """The reads whose partitions may have changed."""
+
+    def __init__(self) -> None:
+        self.reads: dict[Read, None] = {}
+        self.event = asyncio.Event()
+
+
+class Fetch:
+    """One request, which waits until it has `min_bytes`, an error, or no time left."""
+
+    def __init__(self, request: FetchRequest, max_bytes: int, ready: Ready) -> None:
+        self._min_bytes = request.min_bytes
+        self._left_bytes = max(min(request.max_bytes, max_bytes), 1)
+        self._wait_s = min(max(request.max_wait_ms, 0) / 1000, MAX_WAIT_S)
+        self._ready = ready
+        self._size_bytes = 0
+        self.has_error = self._is_full = False
+
+    async def run(self, reads: Sequence[Read]) -> None:
+        loop, ready = asyncio.get_running_loop(), self._ready
+        deadline_s = loop.time() + self._wait_s
+        for read in reads:
+            read.fetcher.waiting[read.wake] = ready.reads[read] = None
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(deadline_s + READ_TIMEOUT_S) as timeout:
+                    while True:
+                        retry_s = loop.time() + await self._read_ready()
+                        if self._is_complete or loop.time() >= deadline_s:
+                            break
+                        with suppress(TimeoutError):
+                            async with asyncio.timeout_at(min(retry_s, deadline_s)):
+                                await ready.event.wait()
+        finally:
+            for read in reads:
+                del read.fetcher.waiting[read.wake]
+        for read in reads:
+            read.result.records = b"".join(read.parts)
+            if timeout.expired() and read.result.high_watermark < 0 and not read.result.error:
+                read.result.error = Code.KAFKA_STORAGE_ERROR
+
+    @property
+    def _is_complete(self) -> bool:
+        return self.has_error or self._is_full or self._size_bytes >= self._min_bytes
+
+    async def _read_ready(self) -> float:
+        """Read the ready partitions, and return the time until a throttled one may be read."""
+        reads, self._ready.reads, retry_s = self._ready.reads, {}, math.inf
+        self._ready.event.clear()
+        for read in reads:
+            fetcher, result = read.fetcher, read.result
+            try:
+                if throttle_s := fetcher.throttle_s():
+                    self._ready.reads[read], retry_s = None, min(retry_s, throttle_s)
+                elif read.left_bytes > 0 and not self._is_full:
+                    await self._read(read)
+                result.start_offset = await fetcher.start_offset()
+                result.high_watermark = result.last_stable_offset = fetcher.end_offset
+            except FAILURES as error:
+                self.has_error, code = True, code_of(error, READING)
+                await yield_to_loop()
+                if not read.parts:  # otherwise the next fetch gets the error
+                    result.error = code
+        return retry_s
+
+    async def _read(self, read: Read) -> None:
+        max_bytes, size_bytes, last = min(read.left_bytes, self._left_bytes), 0, None
+        for fetched in (entries := await read.fetcher.read(read.offset, max_bytes)):
+            try:
+                parts = batch_of(fetched)
+            except InvalidFrame:
+                if last is None:
+                    raise
+                break
+            batch_bytes = sum(map(len, parts))
+            # The first batch of a response may have any size, so that no consumer gets stuck.
+            if size_bytes + batch_bytes > max_bytes and (self._size_bytes or size_bytes):
+                read.left_bytes = 0
+                self._is_full |= size_bytes + batch_bytes > self._left_bytes
+                break
+            read.parts += parts
+            size_bytes, last = size_bytes + batch_bytes, fetched
+        if last is not None:
+            read.fetcher.served(read.offset, last, size_bytes)
+            read.offset = last.offsets.stop
+            read.left_bytes -= size_bytes
+            self._left_bytes -= size_bytes
+            self._size_bytes += size_bytes
+            self._is_full |= self._left_bytes <= 0
+            read.result.high_watermark = read.result.last_stable_offset = read.fetcher.end_offset
+            if read.left_bytes > 0 and read.offset < read.fetcher.end_offset:
+                read.wake()
+        if entries:
+            await yield_to_loop()
+
+
+class Fetches:
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self._fetchers: dict[Key, Fetcher] = {}
+
+    async def _open(self, keys: Iterable[Key]) -> dict[Key, Fetcher | Exception]:
+        """Return the partitions to read. Their topics are authorized for each request."""
+        client, known = self._client, self._fetchers
+        found: dict[Key, Fetcher | Exception] = {}
+        refusals: dict[str, Exception | None] = {}
+        missing = []
+        for key in keys:
+            if (topic := key[0]) not in refusals:
+                refusals[topic] = await self._refusal(topic)
+            if (refusal := refusals[topic]) is not None:
+                found[key] = refusal
+            elif (fetcher := known.get(key)) is not None and not fetcher.is_closed:
+                found[key] = fetcher
+            else:
+                missing.append(key)
+        if missing:
+            known = self._fetchers = {key: one for key, one in known.items() if not one.is_closed}
+            found |= await concurrently(missing, self._load)
+            for key in missing:
+                if (
+                    isinstance(one := found[key], Fetcher)
+                    and len(known) < client.limits.max_partitions
+                ):
+                    known[key] = one
+        return found
+
+    async def _refusal(self, topic: str) -> Exception | None:
+        client = self._client
+        try:
+            await client.broker.permit(
+                client.principal, CONSUME, Resource.of(client.name_of(topic))
+            )
+        except FAILURES as error:
+            return error
+        return None
+
+    async def _load(self, key: Key, operation: str = CONSUME) -> Fetcher:
+        client = self._client
+        name = (await client.describe(key[0])).partition(key[1])
+        return await client.requests.fetcher(client.principal, operation, name)
+
+    async def fetch(self, request: FetchRequest) -> FetchResponse:
+        """Respond with session id 0, which makes the client name all partitions each time."""
+        if request.session_id:
+            return FetchResponse(error=Code.FETCH_SESSION_ID_NOT_FOUND)
+        fetchers = await self._open(
+            (topic.name, one.index) for topic in request.topics for one in topic.partitions
+        )
+        ready, reads, topics = Ready(), list[Read](), list[FetchedTopic]()
+        fetch = Fetch(request, self._client.limits.max_fetch_bytes, ready)
+        for topic in request.topics:
+            results = [FetchedPartition(one.index) for one in topic.partitions]
+            topics.append(FetchedTopic(topic.name, results))
+            for wanted, result in zip(topic.partitions, results, strict=True):
+                if isinstance(fetcher := fetchers[topic.name, wanted.index], Exception):
+                    result.error, fetch.has_error = code_of(fetcher, READING), True
+                else:
+                    reads.append(Read(fetcher, wanted, result, ready))
+        await fetch.run(reads)
+        return FetchResponse(topics=topics)
+
+    async def list_offsets(self, request: ListOffsetsRequest) -> ListOffsetsResponse:
+        times_ms = {
+            (topic.name, one.index): one.timestamp_ms
+            for topic in request.topics
+            for one in topic.partitions
+        }
+        fetchers = await self._open(times_ms)
+        found = await concurrently(
+            times_ms, lambda key: _listed(key[1], fetchers[key], times_ms[key]), READ_TIMEOUT_S
+        )
+
+        def result(key: Key) -> ListedPartition:
+            one = found[key]
+            return (
+                ListedPartition(key[1], code_of(one, READING))
+                if isinstance(one, Exception)
+                else one
+            )
+
+        return ListOffsetsResponse(
+            topics=[
+                ListedTopic(
+                    topic.name, [result((topic.name, one.index)) for one in topic.partitions]
+                )
+                for topic in request.topics
+            ]
+        )
+
+    async def delete_records(self, request: DeleteRecordsRequest) -> DeleteRecordsResponse:
+        topics = []
+        for topic in request.topics:
+            offsets = {one.index: one.offset for one in topic.partitions}
+            found = await concurrently(offsets, partial(self._delete, topic.name, offsets))
+            results = [
+                TrimmedPartition(index, error=code_of(start, READING))
+                if isinstance(start, Exception)
+                else TrimmedPartition(index, start)
+                for index, start in found.items()
+            ]
+            topics.append(TrimmedTopic(topic.name, results))
+        return DeleteRecordsResponse(topics=topics)
+
+    async def _delete(self, topic: str, offsets: dict[int, int], index: int) -> int:
+        client, operation, offset = self._client, "topics.truncate", offsets[index]
+        name = client.name_of(topic)
+        audit = f"delete the records of partition {index} of {name.full} before {offset}"
+        async with client.administration(operation, name, audit):
+            policies = await client.broker.resolver.resolve(name)
+            if "delete" not in configs.all_configs(policies)[configs.CLEANUP_POLICY]:
+                raise Refusal(Code.POLICY_VIOLATION, f"{name.full} has cleanup.policy=compact")
+            fetcher = await self._load((topic, index), operation)
+            return await fetcher.delete_before(None if offset == LATEST else offset)
+
+
+async def _listed(index: int, fetcher: Fetcher | Exception, time_ms: int) -> ListedPartition:
+    if isinstance(fetcher, Exception):
+        raise fetcher
+    if time_ms == LATEST:
+        return ListedPartition(index, offset=fetcher.end_offset)
+    if time_ms == EARLIEST:
+        return ListedPartition(index, offset=await fetcher.start_offset())
+    if time_ms < 0:
+        raise Refusal(Code.UNSUPPORTED_VERSION, f"unsupported special timestamp {time_ms}")
+    offset, found_ms = await fetcher.find_time(time_ms) or (-1, -1)
+    return ListedPartition(index, timestamp_ms=found_ms, offset=offset)

@@ -1,0 +1,165 @@
+"""The members of consumer groups, and the administration of groups."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from broker.group_api import (
+    CONSUMER,
+    AssignedDescription,
+    Caller,
+    GroupDescription,
+    GroupError,
+    Join,
+    MemberInfo,
+    Problem,
+)
+from broker.protocols.kafka.client import Client
+from broker.protocols.kafka.errors import FAILURES, FINDING, GROUPS, code_of
+from broker.protocols.kafka.messages import groups as wire
+
+CLASSIC: Final = "classic"
+ID_FIRST_VERSION: Final = 4
+SKIP_ASSIGNMENT_VERSION: Final = 9
+
+
+class Groups:
+    def __init__(self, client: Client) -> None:
+        self._client = client
+
+    async def join(self, request: wire.JoinGroupRequest) -> wire.JoinGroupResponse:
+        client, header = self._client, self._client.header
+        session_ms, rebalance_ms = request.session_timeout_ms, request.rebalance_timeout_ms
+        member = MemberInfo(
+            request.member_id,
+            request.instance_id or "",
+            header.client_id,
+            f"/{client.address.host}",
+            session_ms,
+            session_ms if rebalance_ms < 0 else rebalance_ms,
+            {one.name: one.metadata for one in request.protocols},
+        )
+        join = Join(
+            member,
+            request.protocol_type,
+            gets_id_first=header.version >= ID_FIRST_VERSION,
+            can_skip_assignment=header.version >= SKIP_ASSIGNMENT_VERSION,
+        )
+        try:
+            joined = await (await client.coordinator(request.group)).join(request.group, join)
+        except FAILURES as error:
+            new_id = error.member_id if isinstance(error, GroupError) else ""
+            return wire.JoinGroupResponse(
+                error=code_of(error, GROUPS), member_id=new_id or request.member_id
+            )
+        return wire.JoinGroupResponse(
+            generation=joined.generation,
+            protocol_type=joined.protocol_type,
+            protocol=joined.protocol,
+            leader=joined.leader,
+            skip_assignment=joined.skip_assignment,
+            member_id=joined.member_id,
+            members=[
+                wire.JoinedMember(
+                    one.member_id, one.instance_id or None, one.protocols[joined.protocol]
+                )
+                for one in joined.members
+            ],
+        )
+
+    async def sync(self, request: wire.SyncGroupRequest) -> wire.SyncGroupResponse:
+        caller = Caller(request.member_id, request.instance_id or "", request.generation)
+        assignments = {one.member_id: one.assignment for one in request.assignments}
+        try:
+            coordinator = await self._client.coordinator(request.group)
+            synced = await coordinator.sync(request.group, caller, assignments)
+        except FAILURES as error:
+            return wire.SyncGroupResponse(error=code_of(error, GROUPS))
+        return wire.SyncGroupResponse(0, 0, *synced)
+
+    async def heartbeat(self, request: wire.HeartbeatRequest) -> wire.HeartbeatResponse:
+        caller = Caller(request.member_id, request.instance_id or "", request.generation)
+        try:
+            (await self._client.coordinator(request.group)).heartbeat(request.group, caller)
+        except FAILURES as error:
+            return wire.HeartbeatResponse(error=code_of(error, GROUPS))
+        return wire.HeartbeatResponse()
+
+    async def leave(self, request: wire.LeaveGroupRequest) -> wire.LeaveGroupResponse:
+        results = [wire.LeftMember(one.member_id, one.instance_id) for one in request.members]
+        try:
+            coordinator = await self._client.coordinator(request.group)
+            if self._client.header.version < 3:
+                coordinator.leave(request.group, Caller(request.member_id))
+            for one in results:
+                try:
+                    coordinator.leave(request.group, Caller(one.member_id, one.instance_id or ""))
+                except GroupError as error:
+                    one.error = code_of(error, GROUPS)
+        except FAILURES as error:
+            return wire.LeaveGroupResponse(error=code_of(error, GROUPS))
+        return wire.LeaveGroupResponse(members=results)
+
+    async def describe(self, request: wire.DescribeGroupsRequest) -> wire.DescribeGroupsResponse:
+        return wire.DescribeGroupsResponse(
+            groups=[await self._describe(one) for one in dict.fromkeys(request.groups)]
+        )
+
+    async def _describe(self, group: str) -> wire.DescribedGroup:
+        try:
+            found = (await self._client.coordinator(group)).describe(group)
+            if isinstance(found, GroupDescription):
+                return _described(found)
+        except FAILURES as error:
+            if not isinstance(error, GroupError) or error.problem is not Problem.NOT_FOUND:
+                return wire.DescribedGroup(code_of(error, GROUPS), group)
+        return wire.DescribedGroup(group=group, state="Dead")
+
+    async def list(self, request: wire.ListGroupsRequest) -> wire.ListGroupsResponse:
+        client = self._client
+        states, types = ({*map(str.lower, texts)} for texts in (request.states, request.types))
+        try:
+            found = await client.requests.list_groups(client.principal, client.namespace)
+        except FAILURES as error:
+            return wire.ListGroupsResponse(error=code_of(error, FINDING))
+        return wire.ListGroupsResponse(
+            groups=[
+                one
+                for one in map(_listed, found)
+                if (not states or one.state.lower() in states)
+                and (not types or one.group_type in types)
+            ]
+        )
+
+    async def delete(self, request: wire.DeleteGroupsRequest) -> wire.DeleteGroupsResponse:
+        results = [*map(wire.DeletedGroup, request.groups)]
+        for one in results:
+            try:
+                coordinator = await self._client.coordinator(one.group)
+                with self._client.audited(f"delete consumer group {one.group!r:.300}"):
+                    await coordinator.delete(one.group)
+            except FAILURES as error:
+                one.error = code_of(error, GROUPS)
+        return wire.DeleteGroupsResponse(groups=results)
+
+
+def _listed(group: GroupDescription | AssignedDescription) -> wire.ListedGroup:
+    if isinstance(group, AssignedDescription):
+        return wire.ListedGroup(group.group, CONSUMER, group.state.value, CONSUMER)
+    return wire.ListedGroup(group.group, group.protocol_type, group.state.value, CLASSIC)
+
+
+def _described(group: GroupDescription) -> wire.DescribedGroup:
+    members = [
+        wire.DescribedMember(
+            one.member_id,
+            one.instance_id or None,
+            one.client_id,
+            one.host,
+            one.protocols.get(group.protocol, b""),
+            one.assignment if group.protocol else b"",
+        )
+        for one in group.members
+    ]
+    state = group.state.value
+    return wire.DescribedGroup(0, group.group, state, group.protocol_type, group.protocol, members)

@@ -1,0 +1,68 @@
+"""Checks a Kafka producer's batch, and turns it into the batch of an entry."""
+
+from __future__ import annotations
+
+from operator import itemgetter
+from typing import NamedTuple
+
+from crc32c import crc32c
+
+from broker.api import ChecksumMismatch
+from broker.protocols.kafka.errors import Code, Refusal
+from magnetar.entry import WireProtocol, encode_foreign, kafka
+from magnetar.errors import InvalidFrame
+
+
+class Inbound(NamedTuple):
+    batch: bytes | memoryview
+    records: int
+    max_timestamp_ms: int
+    uncompressed_bytes: int
+
+    def encode(self, producer_name: str, sequence_ids: tuple[int, int] | None) -> bytes:
+        return encode_foreign(
+            WireProtocol.KAFKA,
+            self.batch,
+            producer_name,
+            sequence_ids,
+            count=self.records,
+            publish_time_ms=self.max_timestamp_ms,
+            uncompressed_bytes=self.uncompressed_bytes,
+        )
+
+
+def check_header(batch: bytes | memoryview) -> kafka.BatchHeader:
+    """Return the header of a partition's only batch. Raises InvalidFrame or Refusal."""
+    if len(batch) > kafka.MAGIC_AT and batch[kafka.MAGIC_AT] < kafka.MAGIC:
+        raise Refusal(
+            Code.UNSUPPORTED_FOR_MESSAGE_FORMAT,
+            "the old message formats are not supported; use a client for Kafka 0.11 or later",
+        )
+    header = kafka.header_of(batch)
+    if header.attributes & (kafka.TRANSACTIONAL | kafka.CONTROL):
+        raise InvalidFrame("transactions and control batches are not supported")
+    if header.producer_id >= 0 and min(header.producer_epoch, header.base_sequence) < 0:
+        raise InvalidFrame("invalid Kafka batch: it has a producer id, but no epoch or sequence")
+    return header
+
+
+def check_records(
+    batch: memoryview, header: kafka.BatchHeader, *, needs_keys: bool, append_time_ms: int | None
+) -> Inbound:
+    """Read every record, because a false count would give consumers wrong offsets.
+
+    `append_time_ms` replaces the producer's timestamps. Raises ChecksumMismatch or InvalidFrame.
+    """
+    if crc32c(batch[kafka.CHECKED_FROM :]) != header.checksum:
+        raise ChecksumMismatch("a batch was damaged in transit; send it again")
+    content = kafka.decompressed(batch, header)
+    records = kafka.records_of(content, header)
+    if needs_keys and None in map(itemgetter(1), records):
+        raise InvalidFrame("a compacted topic accepts no record without a key")
+    if append_time_ms is not None:
+        attributes = header.attributes | kafka.LOG_APPEND_TIME
+        stamped = header._replace(attributes=attributes, max_timestamp_ms=append_time_ms)
+        replaced = kafka.encode(stamped, batch[kafka.HEADER.size :])
+        return Inbound(replaced, len(records), append_time_ms, len(content))
+    latest_ms = min(max(0, *map(itemgetter(0), records)), kafka.MAX_TIMESTAMP_MS)
+    return Inbound(batch, len(records), latest_ms, len(content))

@@ -1,0 +1,4 @@
+"""The requests and responses, for the versions in `broker.protocols.kafka.apis`.
+
+- `cluster`, `records`, `topics`, `groups`, `consumers`, `commits`: the messages by subject.
+"""

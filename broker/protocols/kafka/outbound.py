@@ -1,0 +1,81 @@
+"""Turns a fetched entry into the batch that a Kafka consumer receives."""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Sequence
+from typing import Final
+
+from broker.fetching.fetcher import Fetched
+from broker.protocols.kafka.codec import varint
+from magnetar.entry import EntryView, Flag, kafka
+from magnetar.entry.convert import NULL_PROPERTY
+from magnetar.entry.headers import TAG_PROPERTY, Header, properties_of
+
+_START: Final = struct.Struct(">qii")
+_NO_EPOCH: Final = -1
+_WITH_HEADERS: Final = Flag.PROPERTIES | Flag.HEADERS | Flag.TAGS | Flag.ORDERING_KEYS
+_NULL: Final = (NULL_PROPERTY.encode(), b"true")
+_SMALL: Final = [varint(number << 1) for number in range(1 << 13)]
+
+
+def batch_of(fetched: Fetched) -> Sequence[bytes | memoryview]:
+    """Return the parts of an entry's batch. Raises InvalidFrame if the entry cannot be decoded.
+
+    The batch spans all offsets of the entry, so a consumer passes those that compaction removed.
+    """
+    offsets = fetched.offsets
+    if (whole := fetched.kafka_batch()) is not None:
+        batch = whole[0]  # the checksum covers none of the three fields
+        start = _START.pack(offsets.start, len(batch) - kafka.SIZE_FROM, _NO_EPOCH)
+        return start, batch[_START.size :]
+    view, indexes = fetched.messages()
+    times_ms = [min(max(view.timestamp_ms(at), 0), kafka.MAX_TIMESTAMP_MS) for at in indexes]
+    base_ms = times_ms[0] if times_ms else -1
+    records = [
+        _record(view, index, time_ms - base_ms)
+        for index, time_ms in zip(indexes, times_ms, strict=True)
+    ]
+    header = kafka.BatchHeader(
+        base_offset=offsets.start,
+        last_offset_delta=len(offsets) - 1,
+        base_timestamp_ms=base_ms,
+        max_timestamp_ms=max(times_ms, default=-1),
+        records=len(records),
+    )
+    return (kafka.encode(header, b"".join(records)),)
+
+
+def _record(view: EntryView, index: int, delta_ms: int) -> bytes:
+    value = None if view.is_null(index) else view.payload(index)
+    headers = _headers(view, index) if view.header.flags & _WITH_HEADERS else []
+    if _NULL in headers:  # an older site has passed the message on
+        headers.remove(_NULL)
+        value = None
+    parts = [b"\0", _zigzag(delta_ms), _zigzag(index), _sized(view.partition_key_bytes(index))]
+    parts += (_sized(value), _zigzag(len(headers)))
+    for header in headers:
+        parts += map(_sized, header)
+    return _sized(b"".join(parts))
+
+
+def _headers(view: EntryView, index: int) -> list[Header]:
+    """Return the original headers, and what a broker or another protocol has added to them."""
+    headers = view.headers(index)
+    added = view.properties(index) if view.header.flags & Flag.HEADERS else {}
+    if (tag := view.tag(index)) is not None:
+        added[TAG_PROPERTY] = tag
+    if (ordering_key := view.ordering_key(index)) is not None:
+        added[kafka.ORDERING_KEY_HEADER] = ordering_key
+    known = properties_of(headers) if added else {}
+    return headers + [
+        (name.encode(), text.encode()) for name, text in added.items() if known.get(name) != text
+    ]
+
+
+def _zigzag(number: int) -> bytes:
+    return _SMALL[number] if 0 <= number < len(_SMALL) else varint(number << 1 ^ number >> 63)
+
+
+def _sized(value: bytes | None) -> bytes:
+    return _zigzag(-1) if value is None else _zigzag(len(value)) + value

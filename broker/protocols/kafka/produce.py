@@ -1,0 +1,309 @@
+"""Stores the batches of one connection.
+
+A request returns once its batches are being written, so the next one need not wait for an fsync.
+Each partition and producer id has a `ProducerSession`, which is opened on first use.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from broker.access.rules import Resource
+from broker.api import Access, Receipt
+from broker.protocols.kafka.client import Client, concurrently
+from broker.protocols.kafka.cluster import NO_TRANSACTIONS
+from broker.protocols.kafka.configs import produce_rules
+from broker.protocols.kafka.errors import FAILURES, WRITING, Code, Refusal, described
+from broker.protocols.kafka.inbound import check_header, check_records
+from broker.protocols.kafka.messages.records import (
+    InitProducerIdRequest,
+    InitProducerIdResponse,
+    ProducedPartition,
+    ProducedTopic,
+    ProduceRequest,
+    ProduceResponse,
+)
+from broker.publishing.producer_session import ProducerSession
+from broker.publishing.strict_ids import OutOfOrder, strict_range
+from magnetar.entry.kafka import BatchHeader
+from magnetar.errors import ConnectionFailed, InvalidArgument, MagnetarError, NotOwner
+from magnetar.runtime.clock import yield_to_loop
+from magnetar.runtime.log_throttle import LogThrottle
+
+NAME_PREFIX: Final = "~kafka-"
+MAX_HOLD_S: Final = 2.0
+"""How long congested partitions may hold up a request, before the client is told to retry."""
+MAX_THROTTLE_S: Final = 10.0
+TURN_BYTES: Final = 1 << 20
+"""The size of the records that are checked before other clients get a turn."""
+IDLE_S: Final = 60.0
+"""A session is closed after one to two such periods without a batch."""
+
+_ACCESS: Final = Access(has_generated_name=True, at_leader=True)
+_log = logging.getLogger(__name__)
+_refusals = LogThrottle()
+
+
+class Key(NamedTuple):
+    topic: str
+    partition: int
+    producer_id: int
+
+
+class Pending:
+    """A response that waits for receipts. It counts itself until all batches are submitted."""
+
+    def __init__(self, response: ProduceResponse) -> None:
+        self.future: asyncio.Future[ProduceResponse] = asyncio.get_running_loop().create_future()
+        self.response = response
+        self.missing = 1
+
+    def count_down(self) -> None:
+        self.missing -= 1
+        if not self.missing:
+            self.future.set_result(self.response)
+
+
+class Batch(NamedTuple):
+    key: Key
+    header: BatchHeader
+    content: memoryview
+    result: ProducedPartition
+    pending: Pending
+
+
+class Producers:
+    def __init__(self, client: Client) -> None:
+        self.client = client
+        self.open: dict[Key, Producer] = {}
+        self._unstored: dict[Key, tuple[int, int]] = {}
+        """The epoch and lowest sequence number that a producer sent after its last stored batch."""
+        self._closes_idle = False
+        self._unyielded_bytes = 0
+
+    async def init_producer_id(self, request: InitProducerIdRequest) -> InitProducerIdResponse:
+        """Return a random id, so that no counter can go back when a backup is restored."""
+        if request.transactional_id is not None:
+            return InitProducerIdResponse(error=Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
+        broker = self.client.broker
+        await broker.permit(self.client.principal, "cluster.get", Resource())
+        producer_id = broker.random.getrandbits(62) ^ broker.clock.wall_ms()
+        return InitProducerIdResponse(producer_id=producer_id, producer_epoch=0)
+
+    async def produce(self, request: ProduceRequest) -> asyncio.Future[ProduceResponse] | None:
+        """Submit the batches. Without acks, there is no response, and a failure is raised."""
+        response = ProduceResponse(
+            [
+                ProducedTopic(one.name, [ProducedPartition(part.index) for part in one.partitions])
+                for one in request.topics
+            ]
+        )
+        pending = Pending(response)
+        batches = self._batches(request, pending)
+        missing = [one.key for one in batches if one.key not in self.open]
+        opened = await concurrently(missing, self._open) if missing else {}
+        throttle_s = self._debt_s(batches)
+        if throttle_s:
+            await self.client.broker.clock.sleep(min(throttle_s, MAX_THROTTLE_S))
+        deadline_s = asyncio.get_running_loop().time() + MAX_HOLD_S
+        for batch in batches:
+            try:
+                if isinstance(error := opened.get(batch.key), Exception):
+                    raise error
+                await self._submit(batch, deadline_s, throttle_s > MAX_THROTTLE_S)
+            except FAILURES as error:
+                self.fail(batch, error)
+                await yield_to_loop()  # it may have been decompressed before it was refused
+        response.throttle_ms = int(min(self._debt_s(batches), MAX_THROTTLE_S) * 1000)
+        pending.count_down()
+        if request.acks:
+            return pending.future
+        for result in (one for topic in response.topics for one in topic.partitions):
+            if result.error:  # closing the connection makes the client refresh its metadata
+                raise ConnectionFailed(f"a batch with acks=0 failed: {result.message}")
+        return None
+
+    def _batches(self, request: ProduceRequest, pending: Pending) -> list[Batch]:
+        batches = []
+        for topic, results in zip(request.topics, pending.response.topics, strict=True):
+            for part, result in zip(topic.partitions, results.partitions, strict=True):
+                try:
+                    if request.acks not in (-1, 0, 1):
+                        raise Refusal(Code.INVALID_REQUIRED_ACKS, "acks must be -1, 0 or 1")
+                    if request.transactional_id is not None:
+                        raise Refusal(Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, NO_TRANSACTIONS)
+                    header = check_header(content := memoryview(part.records or b""))
+                except MagnetarError as error:
+                    result.error, result.message = described(error, WRITING)
+                else:
+                    key = Key(topic.name, part.index, max(header.producer_id, -1))
+                    batches.append(Batch(key, header, content, result, pending))
+        return batches
+
+    def _debt_s(self, batches: list[Batch]) -> float:
+        producers = (self.open.get(one.key) for one in batches)
+        return max((one.session.rate_debt_s for one in producers if one), default=0.0)
+
+    async def _open(self, key: Key) -> None:
+        client, broker = self.client, self.client.broker
+        if len(self.open) >= client.limits.max_partitions:
+            raise InvalidArgument(
+                f"limit of partitions reached ({client.limits.max_partitions:,} per connection;"
+                " setting kafka.max_partitions)"
+            )
+        topic = (await client.describe(key.topic)).partition(key.partition).full
+        suffix = key.producer_id if key.producer_id >= 0 else f"x{broker.random.getrandbits(64):x}"
+        producer = Producer(self, key)
+        try:
+            producer.session = await broker.open_producer(
+                client.credentials.principal_for(producer),
+                topic,
+                f"{NAME_PREFIX}{suffix}",
+                0,
+                producer.on_receipts,
+                producer.on_ended,
+                _ACCESS,
+            )
+        except BaseException:
+            client.credentials.forget(producer)
+            raise
+        if not producer.session.closed:
+            producer.session.is_strict, self.open[key] = True, producer
+        if not self._closes_idle:
+            self._closes_idle = True
+            client.spawn(self._close_idle())
+
+    async def _submit(self, batch: Batch, deadline_s: float, is_far_in_debt: bool) -> None:
+        if (producer := self.open.get(batch.key)) is None:
+            raise NotOwner("the partition's session has ended; send the batch again")
+        session, header = producer.session, batch.header
+        producer.is_idle = False
+        if session.congested:
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(deadline_s):
+                    await session.ready()
+        if session.closed or session.congested or (is_far_in_debt and session.rate_debt_s):
+            raise Refusal(
+                Code.REQUEST_TIMED_OUT,
+                f"{session.topic} takes no batch now, because of its bookies, quota or rate",
+            )
+        rules, now_ms = produce_rules(session.policies), self.client.broker.clock.wall_ms()
+        append_time_ms = now_ms if rules.has_append_times else None
+        checked = check_records(
+            batch.content, header, needs_keys=rules.needs_keys, append_time_ms=append_time_ms
+        )
+        ids = None if header.producer_id < 0 else self._sequence_ids(batch, session)
+        if not producer.publish(batch, checked.encode(session.producer_name, ids)):
+            raise NotOwner(f"{session.topic} is moving; send the batch again")
+        batch.result.append_time_ms = append_time_ms or -1
+        self._unyielded_bytes += checked.uncompressed_bytes
+        if self._unyielded_bytes > TURN_BYTES:
+            self._unyielded_bytes = 0
+            await yield_to_loop()
+
+    def _sequence_ids(self, batch: Batch, session: ProducerSession) -> tuple[int, int]:
+        epoch, first = batch.header.producer_epoch, batch.header.base_sequence
+        # The topic lets an unknown producer begin anywhere, but not ahead of a batch that failed.
+        if session.source.last_pushed < 0 and (lowest := self._lowest_unstored(batch)) < first:
+            raise OutOfOrder(f"sequence number {first:,} is out of order; expected {lowest:,}")
+        return strict_range(session.source, epoch, first, batch.header.records)
+
+    def _lowest_unstored(self, batch: Batch) -> int:
+        """Note that a batch is not stored, and return the lowest such sequence of its epoch."""
+        epoch, first = batch.header.producer_epoch, batch.header.base_sequence
+        if (known := self._unstored.get(batch.key)) is not None and known[0] == epoch:
+            first = min(first, known[1])
+        if known is not None or len(self._unstored) < self.client.limits.max_partitions:
+            self._unstored[batch.key] = epoch, first
+        return first
+
+    def stored(self, batch: Batch, offset: int) -> None:
+        batch.result.base_offset = offset
+        self._unstored.pop(batch.key, None)
+
+    def fail(self, batch: Batch, error: Exception) -> None:
+        result = batch.result
+        result.append_time_ms = -1
+        result.error, result.message = described(error, WRITING)
+        self._lowest_unstored(batch)
+        address = self.client.address
+        is_final = result.error in (Code.POLICY_VIOLATION, Code.INVALID_RECORD)
+        if is_final and _refusals.should_log(address.host):  # old versions carry no message
+            _log.warning("refused a batch of Kafka client %s: %s", address, result.message)
+
+    async def _close_idle(self) -> None:
+        while True:
+            await self.client.broker.clock.sleep(IDLE_S)
+            for producer in [*self.open.values()]:
+                if producer.is_idle and not producer.session.outstanding:
+                    producer.close()
+                producer.is_idle = True
+
+    def close(self) -> None:
+        for producer in [*self.open.values()]:
+            producer.close()
+
+
+class Producer:
+    """One producer's session on one partition."""
+
+    session: ProducerSession
+
+    def __init__(self, producers: Producers, key: Key) -> None:
+        self._producers = producers
+        self._key = key
+        self._published: deque[Batch] = deque()
+        self.is_idle = False
+
+    def publish(self, batch: Batch, encoded: bytes) -> bool:
+        """Submit a batch, and return whether it will get a receipt."""
+        before = self.session.outstanding
+        self.session.publish(encoded)
+        if self.session.outstanding == before:
+            return False
+        self._published.append(batch)
+        batch.pending.missing += 1
+        return True
+
+    def on_receipts(self, receipts: list[Receipt]) -> None:
+        for receipt in receipts:
+            batch = self._published.popleft()
+            if receipt.error is not None:
+                self._producers.fail(batch, receipt.error)
+            elif receipt.first_ordinal >= 0:
+                self._producers.stored(batch, receipt.first_ordinal)
+            else:
+                self._producers.client.spawn(self._find_original(batch, receipt))
+                continue
+            batch.pending.count_down()
+
+    async def _find_original(self, batch: Batch, receipt: Receipt) -> None:
+        try:
+            self._producers.stored(batch, offset := await self.session.first_ordinal_of(receipt))
+            if offset < 0:
+                batch.result.error = Code.DUPLICATE_SEQUENCE_NUMBER
+        except MagnetarError as error:
+            self._producers.fail(
+                batch, ConnectionFailed(f"cannot find the batch's offset: {error}")
+            )
+        batch.pending.count_down()
+
+    def on_ended(self, error: MagnetarError) -> None:
+        self._forget()
+        unknown = ConnectionFailed(f"it is unknown whether the batch was stored: {error}")
+        while self._published:
+            self._producers.fail(batch := self._published.popleft(), unknown)
+            batch.pending.count_down()
+
+    def close(self) -> None:
+        self._forget()
+        self.session.close(permanently=True)
+
+    def _forget(self) -> None:
+        self._producers.client.credentials.forget(self)
+        if self._producers.open.get(self._key) is self:
+            del self._producers.open[self._key]

@@ -1,0 +1,273 @@
+"""Creates, grows and deletes topics, and reads and changes their configs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from typing import Final
+
+from broker.access.rules import LOOKUP, Resource
+from broker.administration.requests import AdministrationApi
+from broker.protocols.kafka import configs
+from broker.protocols.kafka.client import Client
+from broker.protocols.kafka.configs import Configs
+from broker.protocols.kafka.errors import ADMINISTRATION, FAILURES, Code, Refusal, described
+from broker.protocols.kafka.messages import topics as wire
+from magnetar.errors import ResourceExists, TopicNotFound
+from magnetar.topic import TopicName
+from metadata.partitioned_topics import MAX_PARTITIONS
+from tenants.policies import TopicPolicies
+
+TOPIC, BROKER = 2, 4
+"""The kinds of resources that have configs."""
+SET_FOR_TOPIC, DEFAULT = 1, 5
+"""The sources of a config."""
+SET, DELETE, APPEND, SUBTRACT = range(4)
+UNSPECIFIED: Final = -1
+
+
+async def create_on_first_use(client: Client, name: TopicName) -> None:
+    """Create a topic if the namespace allows it. Raises TopicNotFound or ResourceExists."""
+    policies = await client.broker.resolver.resolve(name)
+    if not policies.auto_create_topics:
+        raise TopicNotFound(f"{name.full} does not exist, and is not created automatically")
+    async with client.administration(LOOKUP, name) as api:
+        await _create(client, api, name, _default_partitions(policies), {})
+
+
+def _default_partitions(policies: TopicPolicies) -> int:
+    return 1 if policies.global_order else max(policies.auto_create_partitions, 1)
+
+
+async def _inherits_retention(client: Client, name: TopicName) -> bool:
+    inherited = await client.broker.resolver.stored_for_namespace(name.tenant, name.namespace)
+    return not configs.RETENTION_POLICIES.isdisjoint(inherited)
+
+
+async def _create(
+    client: Client,
+    api: AdministrationApi,
+    name: TopicName,
+    partitions: int,
+    given: Configs,
+    *,
+    only_check: bool = False,
+) -> None:
+    """Create a partitioned topic, because a plain one could not grow."""
+    changes = configs.changes_for({}, given, inherits_retention=True)
+    has_retention = not configs.RETENTION_POLICIES.isdisjoint(await api.policies.of_topic(name))
+    if not (has_retention or await _inherits_retention(client, name)):
+        changes.setdefault("retention_minutes", configs.DEFAULT_RETENTION_MINUTES)
+    await api.tenants.check_topic_policies(changes)
+    if not only_check:
+        await api.topics.topics.create(name.full, partitions)
+        await api.tenants.change_topic_policies(name, changes)
+    elif await client.broker.catalog.find(name) is not None:
+        raise ResourceExists(f"{name.full} exists")
+
+
+class Topics:
+    def __init__(self, client: Client) -> None:
+        self._client = client
+
+    async def create(self, request: wire.CreateTopicsRequest) -> wire.CreateTopicsResponse:
+        results = [wire.CreatedTopic(one.name) for one in request.topics]
+        for topic, result in zip(request.topics, results, strict=True):
+            try:
+                await self._create(topic, result, request.validate_only)
+            except FAILURES as error:
+                result.error, result.message = described(error, ADMINISTRATION)
+        return wire.CreateTopicsResponse(topics=results)
+
+    async def _create(
+        self, topic: wire.NewTopic, result: wire.CreatedTopic, only_check: bool
+    ) -> None:
+        client, name = self._client, self._client.name_of(topic.name)
+        partitions, given = len(topic.replicas) or topic.partitions, _given(topic.configs)
+        if partitions != UNSPECIFIED:
+            _check_partitions(partitions, 0)
+        if topic.replication_factor < 1 and topic.replication_factor != UNSPECIFIED:
+            raise Refusal(
+                Code.INVALID_REPLICATION_FACTOR, "the replication factor must be positive"
+            )
+        configs.check(given)
+        audit = "" if only_check else f"create {name.full} with the configs {given}"
+        async with client.administration("topics.create", name, audit) as api:
+            policies = await client.broker.resolver.resolve(name)
+            partitions = _default_partitions(policies) if partitions == UNSPECIFIED else partitions
+            await _create(client, api, name, partitions, given, only_check=only_check)
+            if not only_check:
+                result.topic_id = client.topic_id(await client.describe(topic.name))
+                policies = await _policies(api, name)
+        result.partitions, result.replication_factor = partitions, 1
+        result.configs = [
+            wire.CreatedConfig(key, value, source=SET_FOR_TOPIC if key in given else DEFAULT)
+            for key, value in (configs.all_configs(policies) | given).items()
+        ]
+
+    async def delete(self, request: wire.DeleteTopicsRequest) -> wire.DeleteTopicsResponse:
+        results = [wire.DeletedTopic(one.name, one.topic_id) for one in request.topics]
+        results += map(wire.DeletedTopic, request.names)
+        client, names = self._client, dict[bytes, str]()
+        if any(one.name is None for one in results):
+            names = {client.topic_id(one): one.name.local for one in await client.describe_all()}
+        for result in results:
+            try:
+                result.name = names.get(result.topic_id) if result.name is None else result.name
+                if result.name is None:
+                    raise Refusal(Code.UNKNOWN_TOPIC_ID, "no topic has this id")
+                name = client.name_of(result.name)
+                async with client.administration(
+                    "topics.delete", name, f"delete {name.full}"
+                ) as api:
+                    await api.topics.topics.delete(name.full, force=True)
+            except FAILURES as error:
+                result.error, result.message = described(error, ADMINISTRATION)
+        return wire.DeleteTopicsResponse(topics=results)
+
+    async def grow(self, request: wire.CreatePartitionsRequest) -> wire.CreatePartitionsResponse:
+        client, results = self._client, [wire.GrownTopic(one.name) for one in request.topics]
+        for topic, result in zip(request.topics, results, strict=True):
+            try:
+                name = client.name_of(topic.name)
+                audit = f"grow {name.full} to {topic.partitions} partitions"
+                async with client.administration(
+                    "topics.grow", name, audit * (not request.validate_only)
+                ) as api:
+                    current = (await api.topics.topics.get(name.full)).partitions
+                    if not current:
+                        raise Refusal(Code.INVALID_PARTITIONS, f"{name.full} is not partitioned")
+                    _check_partitions(topic.partitions, current)
+                    if not request.validate_only:
+                        await api.topics.topics.grow(name.full, topic.partitions)
+            except FAILURES as error:
+                result.error, result.message = described(error, ADMINISTRATION)
+        return wire.CreatePartitionsResponse(topics=results)
+
+    # --- configs
+
+    async def describe_configs(
+        self, request: wire.DescribeConfigsRequest
+    ) -> wire.DescribeConfigsResponse:
+        results = [
+            wire.DescribedResource(kind=one.kind, name=one.name) for one in request.resources
+        ]
+        for wanted, result in zip(request.resources, results, strict=True):
+            try:
+                values, own = await self._configs(wanted)
+            except FAILURES as error:
+                result.error, result.message = described(error, ADMINISTRATION)
+                continue
+            result.configs = [
+                wire.DescribedConfig(
+                    key,
+                    value,
+                    wanted.kind != TOPIC,
+                    SET_FOR_TOPIC if key in own else DEFAULT,
+                    config_type=configs.type_of(key, value),
+                )
+                for key, value in values.items()
+                if not wanted.keys or key in wanted.keys
+            ]
+        return wire.DescribeConfigsResponse(resources=results)
+
+    async def _configs(self, wanted: wire.WantedConfigs) -> tuple[Configs, Configs]:
+        """Return all configs of a resource, and those that are set for it."""
+        client = self._client
+        if wanted.kind == BROKER:
+            await client.broker.permit(client.principal, "cluster.get", Resource())
+            return configs.broker_configs(
+                await client.broker.resolver.resolve(client.name_of("-"))
+            ), {}
+        name = self._topic(wanted.kind, wanted.name)
+        async with client.administration("topics.get", name) as api:
+            await client.describe(wanted.name)
+            policies = await _policies(api, name)
+        return configs.all_configs(policies), configs.in_effect(policies)
+
+    def _topic(self, kind: int, name: str) -> TopicName:
+        if kind != TOPIC:
+            raise Refusal(Code.INVALID_REQUEST, "only topics have configs; use policies instead")
+        return self._client.name_of(name)
+
+    async def alter_configs(self, request: wire.AlterConfigsRequest) -> wire.AlterConfigsResponse:
+        return wire.AlterConfigsResponse(
+            resources=[
+                await self._alter(one, partial(_replaced, one.configs), request.validate_only)
+                for one in request.resources
+            ]
+        )
+
+    async def alter_incrementally(
+        self, request: wire.IncrementalAlterConfigsRequest
+    ) -> wire.AlterConfigsResponse:
+        return wire.AlterConfigsResponse(
+            resources=[
+                await self._alter(one, partial(_changed, one.changes), request.validate_only)
+                for one in request.resources
+            ]
+        )
+
+    async def _alter(
+        self,
+        resource: wire.NewConfigs | wire.ConfigChanges,
+        change: Callable[[TopicPolicies], Configs],
+        only_check: bool,
+    ) -> wire.AlteredResource:
+        client, result = self._client, wire.AlteredResource(kind=resource.kind, name=resource.name)
+        try:
+            name = self._topic(resource.kind, resource.name)
+            audit = "" if only_check else f"change the configs of {name.full}: {resource!r:.500}"
+            async with client.administration("policies.set", name, audit) as api:
+                await client.describe(resource.name)
+                policies, inherits = (
+                    await _policies(api, name),
+                    await _inherits_retention(client, name),
+                )
+                before = configs.in_effect(policies)
+                changes = configs.changes_for(before, change(policies), inherits_retention=inherits)
+                await api.tenants.check_topic_policies(changes)
+                if not only_check:
+                    await api.tenants.change_topic_policies(name, changes)
+        except FAILURES as error:
+            result.error, result.message = described(error, ADMINISTRATION)
+        return result
+
+
+async def _policies(api: AdministrationApi, name: TopicName) -> TopicPolicies:
+    """Return a topic's policies without a cache, so that a client reads what it has set."""
+    effective = await api.policies.effective(topic=name)
+    return TopicPolicies().overlay({one.name: one.value for one in effective})
+
+
+def _check_partitions(partitions: int, current: int) -> None:
+    if not current < partitions <= MAX_PARTITIONS:
+        raise Refusal(
+            Code.INVALID_PARTITIONS,
+            f"partitions must be {current + 1} to {MAX_PARTITIONS:,}, not {partitions}",
+        )
+
+
+def _given(listed: Iterable[wire.Config]) -> dict[str, str]:
+    return {one.name: one.value.strip() for one in listed if one.value is not None}
+
+
+def _replaced(listed: Sequence[wire.Config], _policies: TopicPolicies) -> Configs:
+    return _given(listed)
+
+
+def _changed(changes: Sequence[wire.ConfigChange], policies: TopicPolicies) -> Configs:
+    result = configs.in_effect(policies)
+    for one in changes:
+        value = (one.value or "").strip()
+        if one.operation == SET:
+            result[one.name] = value
+        elif one.operation == DELETE:
+            result.pop(one.name, None)
+        elif one.operation in (APPEND, SUBTRACT) and one.name == configs.CLEANUP_POLICY:
+            before = result.get(one.name) or configs.all_configs(policies)[one.name]
+            old, new = ({*text.replace(" ", "").split(",")} for text in (before, value))
+            result[one.name] = ",".join(sorted(old | new if one.operation == APPEND else old - new))
+        else:
+            raise Refusal(Code.INVALID_CONFIG, f"only {configs.CLEANUP_POLICY} is a list")
+    return result

@@ -1,0 +1,82 @@
+"""The port of a protocol handler. In permissive TLS mode, it also accepts plain connections."""
+
+from __future__ import annotations
+
+import asyncio
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from typing import Protocol
+
+from broker.protocol_handler import HandlerContext, HandlerCounters
+from magnetar.runtime.clock import Clock
+from magnetar.runtime.network import Address
+from magnetar.runtime.ports import BACKLOG, Sockets, cannot_listen, open_sockets
+from magnetar.runtime.tls import Tls
+from magnetar.runtime.tls_server import TlsServer
+
+CLOSE_POLL_S = 0.01
+
+
+class OpenConnection(Protocol):
+    @property
+    def streams(self) -> int:
+        """The number of producers and consumers."""
+
+    def close(self) -> None:
+        """Send what was written, and close the connection."""
+
+    def abort(self) -> None: ...
+
+
+class TcpHandler(ABC):
+    """A `ProtocolHandler`. Each connection keeps itself in `connections` while it is open."""
+
+    protocol: str
+
+    def __init__(self, address: Address, tls: Tls | None) -> None:
+        self.connections: set[OpenConnection] = set()
+        self._address = address
+        self._tls = tls
+        self._clock: Clock | None = None
+        self._sockets: Sockets = []
+        self._servers: list[asyncio.Server | TlsServer] = []
+
+    @abstractmethod
+    def connection_factory(self, context: HandlerContext) -> Callable[[], asyncio.Protocol]: ...
+
+    @property
+    def counters(self) -> HandlerCounters:
+        return HandlerCounters(streams=sum(one.streams for one in self.connections))
+
+    async def open(self) -> Address:
+        try:
+            self._sockets = open_sockets(self._address)
+        except OSError as error:
+            raise cannot_listen(self._address, f"--{self.protocol}-port", error) from error
+        return Address(self._address.host, self._sockets[0].getsockname()[1])
+
+    async def serve(self, context: HandlerContext) -> None:
+        self._clock, tls = context.broker.clock, self._tls
+        connection = self.connection_factory(context)
+        sockets, self._sockets = self._sockets, []
+        if tls is not None:
+            self._servers = [
+                TlsServer(sockets, connection, lambda: tls.current().server, tls.admit_plain)
+            ]
+            return
+        for one in sockets:
+            loop = asyncio.get_running_loop()
+            self._servers.append(await loop.create_server(connection, sock=one, backlog=BACKLOG))
+
+    async def close(self, grace_s: float | None) -> None:
+        for one in (*self._servers, *self._sockets):
+            one.close()
+        self._servers, self._sockets = [], []
+        if grace_s is not None and (clock := self._clock) is not None:
+            deadline_s = clock.monotonic_s() + grace_s
+            for connection in [*self.connections]:
+                connection.close()
+            while self.connections and clock.monotonic_s() < deadline_s:
+                await clock.sleep(CLOSE_POLL_S)
+        for connection in [*self.connections]:
+            connection.abort()

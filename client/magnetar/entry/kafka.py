@@ -1,0 +1,205 @@
+"""Reads the record batches of Kafka's producers, in the format with magic number 2.
+
+A batch is a big-endian `BatchHeader` and its records, which may be compressed together. A record
+has zigzag varints: its size, one unused byte, its timestamp and offset relative to the batch's, and
+the sizes of its key, value and headers. A size of -1 means null.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable, Sequence
+from typing import Final, NamedTuple
+
+from crc32c import crc32c
+
+from magnetar.entry.compression import gzip_stream, lz4_frame, snappy_stream, zstd_stream
+from magnetar.entry.encode import Columns, encode_batch
+from magnetar.entry.header import EntryHeader
+from magnetar.entry.headers import TAG_PROPERTY, Header, encode_headers, key_text, properties_of
+from magnetar.entry.layout import MAX_MESSAGES_A_BATCH, MAX_PROPERTIES, Attribute
+from magnetar.errors import InvalidFrame
+
+HEADER: Final = struct.Struct(">qiibIhiqqqhii")
+MAGIC: Final = 2
+SIZE_FROM: Final = 12
+"""The offset of the first byte that `BatchHeader.size_bytes` counts."""
+MAGIC_AT: Final = 16
+CHECKED_FROM: Final = 21
+"""The offset of the first byte that the checksum covers."""
+COMPRESSION: Final = 0x07
+LOG_APPEND_TIME: Final = 0x08
+"""The attribute which says that all records have the batch's max timestamp."""
+TRANSACTIONAL: Final = 0x10
+CONTROL: Final = 0x20
+MAX_TIMESTAMP_MS: Final = 1 << 62
+ORDERING_KEY_HEADER: Final = "magnetar.ordering_key"
+
+_DECOMPRESS: Final[dict[int, Callable[[memoryview], bytes]]] = {
+    0: bytes,
+    1: gzip_stream,
+    2: snappy_stream,
+    3: lz4_frame,
+    4: zstd_stream,
+}
+
+Record = tuple[int, bytes | None, bytes | None, Sequence[Header]]
+"""A timestamp, a key, a value and headers."""
+
+
+class BatchHeader(NamedTuple):
+    base_offset: int = 0
+    size_bytes: int = 0
+    leader_epoch: int = -1
+    magic: int = MAGIC
+    checksum: int = 0
+    attributes: int = 0
+    last_offset_delta: int = 0
+    base_timestamp_ms: int = -1
+    max_timestamp_ms: int = -1
+    producer_id: int = -1
+    producer_epoch: int = -1
+    base_sequence: int = -1
+    records: int = 0
+
+
+def encode(header: BatchHeader, stored: bytes | memoryview) -> bytes:
+    """Join a header and the bytes that follow it, with the right size and checksum."""
+    checksum = crc32c(stored, crc32c(HEADER.pack(*header)[CHECKED_FROM:]))
+    size_bytes = HEADER.size - SIZE_FROM + len(stored)
+    return HEADER.pack(*header._replace(size_bytes=size_bytes, checksum=checksum)) + stored
+
+
+def header_of(batch: bytes | memoryview) -> BatchHeader:
+    """Return the header of exactly one batch, without verifying it. Raises InvalidFrame."""
+    if len(batch) >= HEADER.size:
+        header = BatchHeader._make(HEADER.unpack_from(batch))
+        if header.magic == MAGIC and SIZE_FROM + header.size_bytes == len(batch):
+            return header
+    raise InvalidFrame("invalid Kafka batch: expected exactly one batch with magic number 2")
+
+
+def decompressed(batch: memoryview, header: BatchHeader) -> bytes:
+    """Return the bytes of a batch's records. Raises InvalidFrame."""
+    if (decompress := _DECOMPRESS.get(header.attributes & COMPRESSION)) is None:
+        raise InvalidFrame(
+            f"invalid Kafka batch: unknown compression {header.attributes & COMPRESSION}"
+        )
+    return decompress(batch[HEADER.size :])
+
+
+def records_of(content: bytes, header: BatchHeader) -> list[Record]:
+    """Parse the result of `decompressed`. Raises InvalidFrame unless it matches the header."""
+    if not 1 <= header.records == header.last_offset_delta + 1 <= MAX_MESSAGES_A_BATCH:
+        raise InvalidFrame(
+            f"invalid Kafka batch: it claims {header.records:,} records and the last offset"
+            f" {header.last_offset_delta:,}; send 1 to {MAX_MESSAGES_A_BATCH:,} without gaps"
+        )
+    try:
+        records = _parse(content, header)
+    except IndexError:
+        raise InvalidFrame("invalid Kafka batch: a record is cut off or malformed") from None
+    if header.attributes & LOG_APPEND_TIME:
+        return [(header.max_timestamp_ms, *record[1:]) for record in records]
+    return records
+
+
+def _parse(content: bytes, header: BatchHeader) -> list[Record]:
+    records: list[Record] = []
+    at, base_ms, headers_left = 0, header.base_timestamp_ms, MAX_MESSAGES_A_BATCH
+    for index in range(header.records):
+        size, at = _varint(content, at)
+        end = at + size
+        delta_ms, at = _varint(content, at + 1)
+        offset, at = _varint(content, at)
+        key, at = _sized(content, at)
+        value, at = _sized(content, at)
+        count, at = _varint(content, at)
+        headers: Sequence[Header] = ()
+        if count:
+            if not 0 < count <= min(headers_left, MAX_PROPERTIES):
+                raise InvalidFrame(
+                    f"invalid Kafka batch: a record has {count:,} headers; the limits are"
+                    f" {MAX_PROPERTIES:,} per record and {MAX_MESSAGES_A_BATCH:,} per batch"
+                )
+            headers_left -= count
+            headers, at = _headers(content, at, count)
+        if at != end or offset != index:
+            raise InvalidFrame(f"invalid Kafka batch: record {index} has a wrong size or offset")
+        records.append((base_ms + delta_ms, key, value, headers))
+    if at != len(content):
+        raise InvalidFrame(f"invalid Kafka batch: it has more than its {header.records:,} records")
+    return records
+
+
+def _varint(content: bytes, at: int) -> tuple[int, int]:
+    value = content[at]
+    if value < 0x80:
+        return value >> 1 ^ -(value & 1), at + 1
+    value &= 0x7F
+    for shift in (7, 14, 21, 28, 35, 42, 49, 56, 63):
+        at += 1
+        value |= ((byte := content[at]) & 0x7F) << shift
+        if byte < 0x80:
+            return value >> 1 ^ -(value & 1), at + 1
+    raise IndexError
+
+
+def _sized(content: bytes, at: int) -> tuple[bytes | None, int]:
+    size, at = _varint(content, at)
+    return (None, at) if size < 0 else (content[at : at + size], at + size)
+
+
+def _headers(content: bytes, at: int, count: int) -> tuple[list[Header], int]:
+    headers = []
+    for _ in range(count):
+        name, at = _sized(content, at)
+        value, at = _sized(content, at)
+        if name is None:
+            raise InvalidFrame("invalid Kafka batch: a header has no name")
+        headers.append((name, value))
+    return headers, at
+
+
+def to_columns(batch: memoryview, stored: EntryHeader) -> bytes:
+    """Encode the records of a stored Kafka batch as columns. Raises InvalidFrame."""
+    header = header_of(batch)
+    records = records_of(decompressed(batch, header), header)
+    if len(records) != stored.count:
+        raise InvalidFrame(f"invalid Kafka batch: {len(records)} records, not {stored.count}")
+    return encode_batch(
+        stored.producer_name,
+        stored.first_sequence_id,
+        [value or b"" for _, _, value, _ in records],
+        publish_time_ms=stored.publish_time_ms,
+        columns=_columns(records),
+    )
+
+
+def _columns(records: Sequence[Record]) -> Columns:
+    attributes: list[int] = []
+    partition_keys: list[str | None] = []
+    ordering_keys: list[str | None] = []
+    tags: list[str | None] = []
+    properties: list[dict[str, str] | None] = []
+    blocks: list[bytes | None] = []
+    for _, key, value, headers in records:
+        text, is_binary = (None, False) if key is None else key_text(key)
+        texts = properties_of(headers) if headers else {}
+        blocks.append(None if len(texts) == len(headers) else encode_headers(headers))
+        attributes.append(
+            Attribute.NULL_VALUE * (value is None) | Attribute.BINARY_PARTITION_KEY * is_binary
+        )
+        partition_keys.append(text)
+        ordering_keys.append(texts.pop(ORDERING_KEY_HEADER, None))
+        tags.append(texts.pop(TAG_PROPERTY, None))
+        properties.append(texts or None)
+    return Columns(
+        event_times_ms=[min(max(record[0], 0), MAX_TIMESTAMP_MS) for record in records],
+        partition_keys=partition_keys,
+        ordering_keys=ordering_keys,
+        tags=tags,
+        properties=properties,
+        attributes=attributes,
+        headers=blocks,
+    ).without_defaults()

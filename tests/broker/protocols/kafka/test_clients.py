@@ -1,0 +1,186 @@
+"""Real clients with default settings. With REAL_KAFKA=HOST:PORT, they run against that cluster."""
+
+from __future__ import annotations
+
+import os
+import secrets
+import time
+from contextlib import ExitStack, closing
+
+import confluent_kafka
+import kafka
+import pytest
+from confluent_kafka import KafkaException, TopicPartition
+from confluent_kafka.admin import AdminClient, ConfigResource, NewPartitions, NewTopic
+
+from magnetar import HashingScheme
+from magnetar.sending.routing import hash_of
+from tests.broker.protocols.pulsar.cluster import running_cluster
+
+WAIT_S = 60
+VALUES = [b"%d" % number * 20 for number in range(200)]
+
+
+@pytest.fixture(scope="module")
+def servers():
+    if given := os.environ.get("REAL_KAFKA"):
+        yield given
+        return
+    with running_cluster(kafka_port=0) as cluster:
+        yield str(cluster.nodes[0].kafka_address)
+
+
+@pytest.fixture(scope="module")
+def settings(servers):
+    return {"bootstrap.servers": servers, "log_level": 0}
+
+
+@pytest.fixture(scope="module")
+def admin(settings):
+    return AdminClient(settings)
+
+
+@pytest.fixture
+def topic(admin):
+    name = f"t{secrets.token_hex(4)}"
+    admin.create_topics([NewTopic(name, 4)])[name].result(WAIT_S)
+    return name
+
+
+def until(condition) -> None:
+    deadline_s = time.monotonic() + WAIT_S
+    while not condition():
+        assert time.monotonic() < deadline_s, "the condition did not become true"
+
+
+def produce(settings, topic: str, values=VALUES, **more) -> list:
+    producer, results = confluent_kafka.Producer(settings | more), []
+    for value in values:
+        producer.produce(topic, value, value, on_delivery=lambda *result: results.append(result))
+    producer.flush(WAIT_S)
+    assert [error for error, _ in results] == [None] * len(values)
+    return [message for _, message in results]
+
+
+def consumer(settings, topic: str, **more):
+    made = confluent_kafka.Consumer(
+        settings | {"group.id": topic, "auto.offset.reset": "earliest"} | more
+    )
+    made.subscribe([topic])
+    return closing(made)
+
+
+def consume(count: int, *consumers) -> list:
+    found = []
+    until(
+        lambda: [found.extend(one.consume(100, 0.02)) for one in consumers] and len(found) >= count
+    )
+    assert not any(one.error() for one in found)
+    return found
+
+
+def test_confluent_kafka_produces_with_each_compression_and_consumes_in_a_group(settings, topic):
+    sent = []
+    for number, codec in enumerate(("none", "gzip", "snappy", "lz4", "zstd")):
+        more = {"compression.type": codec, "enable.idempotence": number == 1}
+        sent += produce(settings, topic, **more)
+
+    with consumer(settings, topic) as first:
+        found = consume(len(sent), first)
+
+    def places(messages):
+        return sorted((one.partition(), one.offset(), one.key(), one.value()) for one in messages)
+
+    assert places(found) == places(sent)
+    crc32 = hash_of(HashingScheme.KafkaCrc32)
+    assert all(one.partition() == crc32(one.key().decode()) % 4 for one in found)
+    produce(settings, topic, [b"later"])
+    with consumer(settings, topic) as second:
+        assert [one.value() for one in consume(1, second)] == [b"later"]
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize(
+    "more",
+    [
+        {"partition.assignment.strategy": "range", "heartbeat.interval.ms": 100},
+        {"partition.assignment.strategy": "cooperative-sticky", "heartbeat.interval.ms": 100},
+        {"group.protocol": "consumer"},
+    ],
+    ids=["eager", "cooperative", "assigned"],
+)
+def test_members_share_the_partitions_and_take_over(settings, topic, more):
+    with consumer(settings, topic, **more) as staying:
+        until(lambda: staying.poll(0.05) is None and len(staying.assignment()) == 4)
+        with consumer(settings, topic, **more) as leaving:
+            both = staying, leaving
+            until(lambda: [x.poll(0.05) or len(x.assignment()) for x in both] == [2, 2])
+            produce(settings, topic)
+            assert sorted(one.value() for one in consume(len(VALUES), *both)) == sorted(VALUES)
+        until(lambda: staying.poll(0.05) is None and len(staying.assignment()) == 4)
+
+
+@pytest.mark.extended
+def test_a_static_member_restarts_without_a_rebalance(settings, topic):
+    quick = {"heartbeat.interval.ms": 100}
+    with ExitStack() as stack:
+        first = stack.enter_context(
+            consumer(settings, topic, **quick, **{"group.instance.id": "a"})
+        )
+        with consumer(settings, topic, **quick, **{"group.instance.id": "b"}) as second:
+            until(lambda: [x.poll(0.05) or len(x.assignment()) for x in (first, second)] == [2, 2])
+            before = second.assignment()
+
+        # The first member does not poll, so no rebalance could end.
+        with consumer(settings, topic, **quick, **{"group.instance.id": "b"}) as again:
+            until(lambda: again.poll(0.05) or again.assignment() == before)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("protocol", ["classic", "consumer"])
+def test_the_admin_client_manages_topics_and_groups(settings, admin, topic, protocol):
+    def result(futures):
+        return next(iter(futures.values())).result(WAIT_S)
+
+    produce(settings, topic)
+    with consumer(settings, topic, **{"group.protocol": protocol}) as member:
+        consume(len(VALUES), member)
+        (described,) = result(admin.describe_consumer_groups([topic])).members
+        assert len(described.assignment.topic_partitions) == 4
+    assert topic in [one.group_id for one in admin.list_consumer_groups().result(WAIT_S).valid]
+    wanted = confluent_kafka.ConsumerGroupTopicPartitions(topic)
+    offsets = result(admin.list_consumer_group_offsets([wanted])).topic_partitions
+    assert sum(one.offset for one in offsets) == len(VALUES)
+    result(admin.delete_consumer_groups([topic]))
+    assert result(admin.delete_records([TopicPartition(topic, 0, 3)])).low_watermark == 3
+    assert (
+        result(admin.describe_configs([ConfigResource("topic", topic)]))["retention.ms"].value
+        == "604800000"
+    )
+    result(admin.create_partitions([NewPartitions(topic, 6)]))
+    with pytest.raises(KafkaException, match="TOPIC_ALREADY_EXISTS"):
+        result(admin.create_topics([NewTopic(topic, 1)]))
+    result(admin.delete_topics([topic]))
+
+
+@pytest.mark.extended
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")
+def test_kafka_python_produces_and_consumes_in_a_group(servers, topic):
+    with closing(kafka.KafkaProducer(bootstrap_servers=servers)) as producer:
+        sent = [producer.send(topic, value, value, [("h", b"\xff")]) for value in VALUES]
+        producer.flush(WAIT_S)
+    options = {
+        "group_id": topic,
+        "auto_offset_reset": "earliest",
+        "consumer_timeout_ms": WAIT_S * 1000,
+    }
+    with closing(kafka.KafkaConsumer(topic, bootstrap_servers=servers, **options)) as member:
+        found = [next(member) for _ in VALUES]
+
+    assert {(x.partition, x.offset) for x in found} == {
+        (x.get().partition, x.get().offset) for x in sent
+    }
+    murmur2 = hash_of(HashingScheme.KafkaMurmur2)
+    assert all(
+        x.partition == murmur2(x.key.decode()) % 4 and x.headers == [("h", b"\xff")] for x in found
+    )

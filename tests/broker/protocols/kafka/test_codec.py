@@ -1,0 +1,100 @@
+"""The codec agrees with an independent one, and refuses what is malformed."""
+
+from __future__ import annotations
+
+from dataclasses import fields, is_dataclass
+from io import BytesIO
+from random import Random
+
+import pytest
+import zstandard
+from kafka.partitioner import murmur2 as their_murmur2
+from kio.index import load_request_schema, load_response_schema
+from kio.serial import entity_reader, entity_writer
+
+from broker.protocols.kafka.apis import APIS, Header, parse_request
+from broker.protocols.kafka.codec import MAX_ITEMS, Reader, decode, encode
+from broker.protocols.kafka.inbound import check_header, check_records
+from broker.protocols.kafka.messages.cluster import MetadataRequest, WantedTopic
+from magnetar.entry import MAX_UNCOMPRESSED_BYTES
+from magnetar.errors import InvalidFrame
+from magnetar.sending.kafka_hashes import murmur2
+from tests.broker.protocols.kafka import fuzz
+from tests.sim.kafka import wire
+
+
+def encoded(message: object, version: int, flexible: bool) -> bytes:
+    encode(message, version, flexible, parts := [])
+    return b"".join(parts)
+
+
+def without_errors(message):
+    """Clear the error codes, of which kio accepts only the known ones."""
+    for one in fields(message) if is_dataclass(message) else ():
+        value = getattr(message, one.name)
+        if one.name == "error":
+            message.error = 0
+        for item in value if isinstance(value, list) else ():
+            without_errors(item)
+    return message
+
+
+@pytest.mark.parametrize("api", APIS.values(), ids=lambda api: api.request.__name__)
+def test_kio_reads_and_rebuilds_each_version_of_each_message(api):
+    first = 3 if api.key == 0 else api.min_version  # Kafka 4 has removed the older ones
+    for version in range(first, api.max_version + 1):
+        flexible = version >= api.flexible_from
+        for kind, load in (
+            (api.request, load_request_schema),
+            (api.response, load_response_schema),
+        ):
+            message = without_errors(fuzz.random_value(Random(version), kind, version))
+            ours, schema = encoded(message, version, flexible), load(api.key, version)
+
+            theirs, size_bytes = entity_reader(schema)(ours, 0)
+            entity_writer(schema)(rebuilt := BytesIO(), theirs)
+
+            assert (size_bytes, rebuilt.getvalue()) == (len(ours), ours), (kind, version)
+            assert decode(kind, version, flexible, Reader(ours)) == message
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_damaged_requests_and_batches_are_refused_or_readable(seed):
+    assert min(fuzz.run(seed)[outcome] for outcome in ("accepted", "refused")) > 20
+
+
+def test_unknown_tagged_fields_are_skipped():
+    request = MetadataRequest([WantedTopic(name="t")])
+    frame = wire.request_frame(wire.header_for(request), request)[4:]
+
+    assert parse_request(frame[:-1] + b"\1\x63\3abc")[1] == request
+
+
+@pytest.mark.parametrize("count", [0x7FFF_FFFF, MAX_ITEMS + 1])
+def test_an_array_that_is_too_long_is_refused_before_its_items_are_read(count):
+    start = wire.request_frame(Header(APIS[3], 1, 1), MetadataRequest([]))[4:-4]
+
+    with pytest.raises(InvalidFrame, match="an array claims"):
+        parse_request(start + count.to_bytes(4, "big") + bytes(2 * MAX_ITEMS + 2))
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize(("code", "compress"), fuzz.COMPRESSIONS[1:])
+def test_a_batch_that_decompresses_to_too_much_is_refused(code, compress):
+    large = memoryview(
+        wire.batch(bytes(MAX_UNCOMPRESSED_BYTES), compress=compress, attributes=code)
+    )
+
+    with pytest.raises(InvalidFrame, match="more than 67,108,864 bytes"):
+        check_records(large, check_header(large), needs_keys=False, append_time_ms=None)
+
+
+def test_zstandard_frames_without_a_size_are_read():
+    compress = zstandard.ZstdCompressor(write_content_size=False).compress
+
+    assert wire.values_in(wire.batch(b"a" * 3_000_000, compress=compress, attributes=4))
+
+
+def test_murmur2_is_that_of_kafka_python():
+    for key in ("", "a", "ab", "abc", "abcd", "größe", *(f"key-{n}" * n for n in range(40))):
+        assert murmur2(key) == their_murmur2(key.encode()) & 0x7FFF_FFFF

@@ -1,0 +1,216 @@
+"""What a producer's batch must satisfy, and what happens to one that is sent again."""
+
+from __future__ import annotations
+
+import pytest
+
+from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.messages import records, topics
+from magnetar import InitialPosition
+from tests.broker.protocols.kafka.fuzz import COMPRESSIONS, RECORDS
+from tests.broker.protocols.kafka.raw import connected
+from tests.ledger.cluster import until
+from tests.sim.kafka import wire
+from tests.sim.kafka.wire import batch
+
+MAX_SEQUENCE = (1 << 31) - 1
+
+
+def numbered(first: int, count: int = 1, epoch: int = 0) -> bytes:
+    values = (b"%d/%d" % (epoch, first + n) for n in range(count))
+    return batch(*values, producer_id=9, producer_epoch=epoch, base_sequence=first)
+
+
+@pytest.mark.parametrize(("code", "compress"), COMPRESSIONS)
+async def test_a_batch_is_fetched_unchanged_and_the_sdk_reads_it(raw, sdk, code, compress):
+    sent = batch(*RECORDS, compress=compress, attributes=code)
+
+    assert [(await raw.produce("t", sent)).base_offset for _ in range(2)] == [0, 4]
+
+    assert (await raw.fetch("t", 5)).records == (4).to_bytes(8, "big") + sent[8:]
+    reader = await sdk.create_reader("t-partition-0", InitialPosition.Earliest)
+    found = [await reader.read_next(30_000) for _ in RECORDS]
+    assert [(x.event_timestamp, x.key_bytes, None if x.is_null else x.data) for x in found] == [
+        one[:3] for one in RECORDS
+    ]
+    assert [one.properties for one in found] == [{}, {"a": "b"}, {"a": "1"}, {}]
+    assert (found[3].tag, found[3].ordering_key) == ("red", "o")
+
+
+@pytest.mark.parametrize(
+    ("content", "code"),
+    [
+        (batch(b"a")[:-2] + b"b\0", Code.CORRUPT_MESSAGE),
+        (batch(b"a", b"b", records=1, last_offset_delta=0), Code.INVALID_RECORD),
+        (batch(b"a", records=2, last_offset_delta=1), Code.INVALID_RECORD),
+        (batch(b"a", last_offset_delta=5), Code.INVALID_RECORD),
+        (batch(b"a") * 2, Code.INVALID_RECORD),
+        (batch(b"a", attributes=0x20), Code.INVALID_RECORD),
+        (batch(b"a", attributes=0x10), Code.INVALID_RECORD),
+        (batch(b"a", attributes=1), Code.INVALID_RECORD),
+        (batch(b"a", producer_id=1), Code.INVALID_RECORD),
+        (batch(b"a", magic=1), Code.UNSUPPORTED_FOR_MESSAGE_FORMAT),
+        (batch(bytes(6 << 20)), Code.MESSAGE_TOO_LARGE),
+        (b"", Code.INVALID_RECORD),
+    ],
+    ids=range(12),
+)
+async def test_an_invalid_batch_is_refused_and_takes_no_offset(raw, content, code):
+    refused = await raw.produce("t", content)
+
+    assert (refused.error, refused.base_offset) == (code, -1) and refused.message
+    assert (await raw.produce("t", batch(b"next"))).base_offset == 0
+
+
+async def test_producing_creates_no_topic_and_no_partition(raw, sdk):
+    assert (await raw.produce("other", batch(b"a"))).error == Code.UNKNOWN_TOPIC_OR_PARTITION
+    assert (await raw.produce("t", batch(b"a"), 1)).error == Code.UNKNOWN_TOPIC_OR_PARTITION
+    assert (await raw.metadata("other")).error == Code.UNKNOWN_TOPIC_OR_PARTITION
+
+
+@pytest.mark.parametrize("deduplication", [True, False])
+@pytest.mark.parametrize("how", ["in flight", "another connection", "unloaded", "crashed"])
+async def test_a_resent_batch_gets_its_first_offset(node, raw, sdk, loaded, deduplication, how):
+    await sdk.admin.policies.set({"deduplication": deduplication}, topic="t")
+    sent = [numbered(0, 2), numbered(2, 3)]
+    for content in sent * (2 if how == "in flight" else 1):
+        raw.send(wire.produce("t", content))
+    offsets = [(await raw.receive()).topics[0].partitions[0].base_offset for _ in sent]
+    if how == "unloaded":
+        await sdk.admin.topics.unload("t")
+    elif how == "crashed":
+        loaded().abandon()
+
+    async with connected(node.kafka_address) as other:
+        for content in sent:
+            again = (
+                (await raw.receive()).topics[0].partitions[0]
+                if how == "in flight"
+                else await other.produce("t", content)
+            )
+            offsets.append(again.base_offset)
+
+    assert offsets == [0, 2, 0, 2]
+    assert len(await raw.values("t")) == 5
+
+
+async def test_gaps_and_old_epochs_are_refused_and_a_new_epoch_begins_at_0(raw, loaded):
+    steps = [
+        (numbered(0, 2), 0),
+        (numbered(3), Code.OUT_OF_ORDER_SEQUENCE_NUMBER),
+        (numbered(1, 2), Code.OUT_OF_ORDER_SEQUENCE_NUMBER),
+        (numbered(0), Code.OUT_OF_ORDER_SEQUENCE_NUMBER),
+        (numbered(2, epoch=1), Code.OUT_OF_ORDER_SEQUENCE_NUMBER),
+        (numbered(0, epoch=1), 0),
+        (numbered(2), Code.INVALID_PRODUCER_EPOCH),
+        (numbered(1, epoch=1), 0),
+    ]
+    for content, code in steps:
+        assert (await raw.produce("t", content)).error == code
+        loaded().abandon()
+
+    assert [*(await raw.values("t")).values()] == [b"0/0", b"0/1", b"1/0", b"1/1"]
+
+
+async def test_sequence_numbers_wrap(raw):
+    sent = [numbered(MAX_SEQUENCE - 1), numbered(MAX_SEQUENCE, 2), numbered(1)]
+
+    assert [(await raw.produce("t", one)).base_offset for one in sent * 2] == [0, 1, 3] * 2
+
+
+async def test_a_new_producer_cannot_pass_its_own_refused_batch(raw):
+    too_large = batch(bytes(6 << 20), producer_id=9, producer_epoch=0, base_sequence=0)
+    raw.send(wire.produce("t", too_large))
+    raw.send(wire.produce("t", numbered(1)))
+
+    codes = [(await raw.receive()).topics[0].partitions[0].error for _ in range(2)]
+
+    assert codes == [Code.MESSAGE_TOO_LARGE, Code.OUT_OF_ORDER_SEQUENCE_NUMBER]
+
+
+async def test_a_producer_continues_in_a_topic_that_was_created_again(raw):
+    await raw.produce("t", numbered(0))
+    await raw.call(topics.DeleteTopicsRequest(names=["t"]), 5)
+    await raw.create("t")
+
+    assert (await raw.produce("t", numbered(1))).base_offset == 0
+
+
+async def test_batches_without_acks_are_stored_although_the_client_has_closed(node, raw):
+    async with connected(node.kafka_address) as hasty:
+        for number in range(50):
+            hasty.send(wire.produce("t", batch(b"%d" % number), acks=0))
+
+    await raw.fetch("t", wait_ms=30_000, min_bytes=50 * len(batch(b"0")) + 40)
+
+    assert [*(await raw.values("t")).values()] == [b"%d" % number for number in range(50)]
+
+
+@pytest.mark.parametrize(
+    ("policy", "code"),
+    [("producer_hold", Code.REQUEST_TIMED_OUT), ("producer_reject", Code.POLICY_VIOLATION)],
+)
+async def test_the_backlog_quota_applies(raw, sdk, monkeypatch, policy, code):
+    monkeypatch.setattr("broker.protocols.kafka.produce.MAX_HOLD_S", 0.01)
+    quota = {"backlog_quota_bytes": 100, "backlog_quota_policy": policy}
+    await sdk.admin.policies.set(quota, topic="t")
+    await sdk.subscribe("t", "s")
+    await raw.produce("t", batch(bytes(200)))
+
+    assert (await raw.produce("t", batch(b"more"))).error == code
+    assert len(await raw.values("t")) == 1
+
+
+async def test_a_batch_above_the_rate_is_stored_and_the_next_must_wait(raw, sdk, monkeypatch):
+    monkeypatch.setattr("broker.protocols.kafka.produce.MAX_THROTTLE_S", 0.01)
+    await sdk.admin.policies.set({"publish_rate_bytes": 10}, topic="t")
+
+    response = await raw.call(wire.produce("t", batch(bytes(9_000))))
+
+    assert (response.topics[0].partitions[0].base_offset, response.throttle_ms) == (0, 10)
+    assert (await raw.produce("t", batch(b"next"))).error == Code.REQUEST_TIMED_OUT
+
+
+async def test_a_compacted_topic_needs_keys_and_append_times_replace_timestamps(raw):
+    await raw.create(
+        "c", 1, {"cleanup.policy": "compact", "message.timestamp.type": "LogAppendTime"}
+    )
+
+    assert (await raw.produce("c", batch(b"no key"))).error == Code.INVALID_RECORD
+    stored = await raw.produce("c", batch((5, b"k", b"v", ())))
+    assert (await raw.offset("c", 6)).timestamp_ms == stored.append_time_ms > wire.TIME_MS
+
+
+async def test_idle_and_disconnected_producers_leave_the_topic(node, raw, sdk, loaded, monkeypatch):
+    async with connected(node.kafka_address) as other:
+        await other.produce("t", numbered(0))
+        assert [one.protocol for one in (await sdk.admin.topics.stats("t")).producers] == ["kafka"]
+    await until(lambda: not loaded().publishing.producers)
+
+    monkeypatch.setattr("broker.protocols.kafka.produce.IDLE_S", 0.01)
+    await raw.produce("t", numbered(1))
+    await until(lambda: not loaded().publishing.producers)
+    assert (await raw.produce("t", numbered(1))).base_offset == 1
+
+
+async def test_producer_ids_differ_and_transactions_are_refused(raw):
+    first, second = [await raw.call(records.InitProducerIdRequest()) for _ in range(2)]
+
+    assert 0 <= first.producer_id != second.producer_id
+    assert (await raw.call(records.InitProducerIdRequest("tx"))).error
+
+
+async def test_other_clients_get_a_turn_between_large_batches(raw, monkeypatch):
+    turns = []
+
+    async def count_turn() -> None:
+        turns.append(None)
+
+    monkeypatch.setattr("broker.protocols.kafka.produce.yield_to_loop", count_turn)
+    code, compress = COMPRESSIONS[-1]
+    request = wire.produce("t", batch(bytes(2 << 20), compress=compress, attributes=code))
+    request.topics *= 3
+
+    await raw.call(request)
+
+    assert len(turns) == 3

@@ -1,0 +1,185 @@
+"""TLS, logins, namespaces and permissions of Kafka's clients."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from contextlib import asynccontextmanager
+
+import pytest
+from confluent_kafka import Producer
+
+from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.messages import cluster, groups
+from tests.broker.access.guarded import KEY, access, client, prepare
+from tests.broker.access.test_providers import users
+from tests.broker.protocols.kafka.conftest import KAFKA
+from tests.broker.protocols.kafka.raw import connected
+from tests.certificates import Authority
+from tests.sim.kafka.wire import batch
+
+SALES = "shop/sales"
+
+
+def password(role: str, **claims) -> str:
+    return f"token:{KEY.sign({'sub': role, **claims})}"
+
+
+@pytest.fixture
+async def node(made):
+    async with made.broker("b1", access=access(), **KAFKA) as running:
+        await prepare(running)
+        async with logged_in(running, "boss") as boss:
+            assert not (await boss.create("t")).error
+        yield running
+
+
+@asynccontextmanager
+async def logged_in(node, role: str, namespace: str = SALES):
+    async with connected(node.kafka_address) as raw:
+        assert not (await raw.log_in(f"{namespace}/{role}", password(role))).error
+        yield raw
+
+
+async def grant(node, role: str, actions: list[str], **where) -> None:
+    async with client(node, "boss") as boss:
+        await boss.admin.permissions.grant(role, actions, **where)
+
+
+async def publish(node, topic: str = "t", **options) -> None:
+    def work() -> None:
+        results = []
+        producer = Producer(
+            {"bootstrap.servers": str(node.kafka_address), "log_level": 0, **options}
+        )
+        producer.produce(topic, b"x", on_delivery=lambda error, _: results.append(error))
+        producer.flush(30)
+        assert results == [None]
+
+    await asyncio.to_thread(work)
+
+
+async def test_confluent_kafka_logs_in_by_plain_and_oauthbearer(node):
+    sasl = {"security.protocol": "SASL_PLAINTEXT"}
+    plain = {
+        "sasl.mechanism": "PLAIN",
+        "sasl.username": f"{SALES}/app",
+        "sasl.password": password("app"),
+    }
+    token = KEY.sign({"sub": "app"}), time.time() + 600, "app", {"namespace": SALES}
+
+    await publish(node, **sasl, **plain)
+    await publish(node, **sasl, **{"sasl.mechanism": "OAUTHBEARER", "oauth_cb": lambda _: token})
+
+    async with client(node, "boss") as boss:
+        assert (await boss.admin.topics.stats(f"{SALES}/t")).messages == 2
+
+
+@pytest.mark.extended
+async def test_confluent_kafka_uses_tls_with_a_password_or_a_certificate(made, tmp_path):
+    users(tmp_path / "users", "set", "root", given="open: sesame\n")
+    authority = Authority(tmp_path)
+    root, own = authority.issue("root"), authority.issue("b", mutual=True)
+    settings = access(users_file=str(tmp_path / "users"), certificate_role="cn")
+    tls = {
+        "ssl.ca.location": own.trust_certs,
+        "ssl.certificate.location": root.certificate,
+        "ssl.key.location": root.key,
+    }
+    plain = {"sasl.mechanism": "PLAIN", "sasl.username": "root", "sasl.password": "open: sesame"}
+    async with made.broker("b1", access=settings, tls=own, **KAFKA) as node:
+        await publish(node, **tls, **{"security.protocol": "SSL"})
+        await publish(node, **tls, **plain, **{"security.protocol": "SASL_SSL"})
+
+
+async def test_without_a_login_nothing_is_served_and_frames_are_small(node):
+    async with connected(node.kafka_address) as raw, connected(node.kafka_address) as large:
+        assert not (await raw.call(cluster.ApiVersionsRequest())).error
+        large.writer.write((1 << 20).to_bytes(4, "big"))
+        for refused in (raw.metadata("t"), large.frame()):
+            with pytest.raises(ConnectionError):
+                await refused
+
+
+@pytest.mark.parametrize(
+    ("user", "secret"), [("app", "token:wrong"), ("app", "guess"), ("../x/app", password("app"))]
+)
+async def test_a_wrong_login_gets_its_reason_and_ends_the_connection(node, user, secret):
+    async with connected(node.kafka_address) as raw:
+        refused = await raw.log_in(user, secret)
+
+        assert refused.error == Code.SASL_AUTHENTICATION_FAILED and refused.message
+        with pytest.raises(ConnectionError):
+            await raw.frame()
+
+
+async def test_a_role_can_do_only_what_it_was_granted(node):
+    await grant(node, "reader", ["consume"], topic=f"{SALES}/t")
+    await grant(node, "member", ["consume"], namespace=SALES)
+    async with (
+        logged_in(node, "app") as app,
+        logged_in(node, "reader") as reader,
+        logged_in(node, "member") as member,
+    ):
+        assert not (await app.produce("t", batch(b"a"))).error
+        assert not (await app.metadata("other", may_create=True)).error
+        assert await reader.values("t") == {0: b"a"}
+        assert not await member.commit("g", "t", 1)
+
+        refused = [app.fetch("t"), app.offset("t", -1), app.create("new"), app.trim("t", 1)]
+        refused += [
+            reader.produce("t", batch(b"b")),
+            reader.fetch("other"),
+            reader.metadata("other"),
+        ]
+        assert {(await one).error for one in refused} == {Code.TOPIC_AUTHORIZATION_FAILED}
+        assert await app.commit("g", "t", 0) == Code.GROUP_AUTHORIZATION_FAILED
+        assert (await reader.committed("g", "t")).error == Code.GROUP_AUTHORIZATION_FAILED
+        assert [one.name for one in (await reader.call(cluster.MetadataRequest(None))).topics] == [
+            "t"
+        ]
+        assert not (await app.call(groups.ListGroupsRequest())).groups
+
+
+async def test_namespaces_have_their_own_topics_and_groups(node):
+    async with (
+        logged_in(node, "root") as sales,
+        logged_in(node, "root", "public/default") as public,
+    ):
+        await public.create("t")
+        await sales.produce("t", batch(b"a"))
+        await sales.commit("g", "t", 1)
+
+        assert (await public.values("t"), (await public.committed("g", "t")).offset) == ({}, -1)
+
+
+async def test_a_revoked_grant_stops_a_connected_consumer_and_producer(node):
+    await grant(node, "app", ["produce", "consume"], namespace=SALES)
+    async with logged_in(node, "app") as app, client(node, "boss") as boss:
+        await app.produce("t", batch(b"a"))
+        await app.fetch("t")
+
+        await boss.admin.permissions.revoke("app", namespace=SALES)
+        await node.broker.parts.reauthorizer.reauthorize()
+
+        assert (await app.fetch("t")).error == (await app.produce("t", batch(b"b"))).error == 29
+
+
+async def test_a_login_is_renewed_with_the_same_role_and_ends_with_its_token(node, monkeypatch):
+    now_s, user = time.time(), f"{SALES}/app"
+    async with connected(node.kafka_address) as renewed, connected(node.kafka_address) as expired:
+        for raw in (renewed, expired):
+            response = await raw.log_in(user, password("app", exp=now_s + 600))
+            assert 0 < response.session_lifetime_ms <= 600_000
+            await raw.produce("t", batch(b"a"))
+        assert not (await renewed.log_in(user, password("app"))).error
+
+        monkeypatch.setattr(type(node.broker.clock), "wall_ms", lambda _: int(now_s + 700) * 1000)
+        await node.broker.parts.reauthorizer.reauthorize()
+
+        assert (await renewed.produce("t", batch(b"b"))).base_offset == 2
+        with pytest.raises(ConnectionError):
+            await expired.produce("t", batch(b"c"))
+        assert (
+            await renewed.log_in(user, password("root"))
+        ).error == Code.SASL_AUTHENTICATION_FAILED

@@ -1,0 +1,111 @@
+"""The brokers and the checks of the Kafka workload."""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from dataclasses import dataclass, field, replace
+
+from broker.protocol_handler import HandlerContext
+from broker.protocols.kafka.connection import Connection
+from magnetar.runtime.network import Address
+from tests.sim.cluster_world import ClusterWorld
+from tests.sim.compaction.world import CompactingBroker, config_with_faults
+from tests.sim.kafka.clients import KAFKA_PORT, Consumer, Mover, Producer
+from tests.sim.loop import SimulationError
+from tests.sim.network import Side
+from tests.sim.pulsar.broker import Transport
+from tests.sim.world import LIVENESS_LIMIT_S, Outcome
+
+
+class KafkaBroker(CompactingBroker):
+    async def main(self) -> None:
+        await super().main()
+        context = HandlerContext("", self.broker, None, (), None)
+
+        def accept(link: Side):
+            connection = Connection(context, set())
+            connection.connection_made(Transport(link))
+            return connection.data_received, lambda: connection.connection_lost(None)
+
+        await self.network.listen(Address(self.name, KAFKA_PORT), accept)
+
+
+@dataclass
+class Reference:
+    """Each offset has one value, for producers and consumers alike."""
+
+    log: dict[int, bytes] = field(default_factory=dict)
+    confirmed: int = 0
+    committed: int = 0
+    violations: list[str] = field(default_factory=list)
+
+    def confirm(self, first: int, values: list[bytes]) -> None:
+        self.confirmed += len(values)
+        self._note(dict(enumerate(values, first)))
+
+    def read(self, offset: int, values: dict[int, bytes]) -> None:
+        if [*values] != [*range(offset, offset + len(values))]:
+            self.violations.append(f"a fetch from {offset} returned the offsets {[*values]}")
+        self._note(values)
+
+    def commit(self, offset: int) -> None:
+        self.committed = max(self.committed, offset)
+
+    def _note(self, values: dict[int, bytes]) -> None:
+        for offset, value in values.items():
+            if (known := self.log.setdefault(offset, value)) != value:
+                self.violations.append(f"offset {offset} has both {known!r} and {value!r}")
+
+    def check_order(self) -> None:
+        expected = Counter()
+        for offset, value in sorted(self.log.items()):
+            producer, number = value.split(b"/")
+            if int(number) != expected[producer]:
+                self.violations.append(f"offset {offset} has {value!r}, not {expected[producer]}")
+                return
+            expected[producer] += 1
+
+
+class KafkaWorld(ClusterWorld):
+    def __init__(self, seed: int, keep_trace: bool = False) -> None:
+        chance = random.Random(f"{seed}/kafka")
+        super().__init__(config_with_faults(seed, "kafka", chance, 7, keep_log=True), keep_trace)
+        self.policies = replace(self.policies, deduplication=chance.random() < 0.5)
+        self.reference = Reference()
+        self.broker_processes = [KafkaBroker(self, f"b{n}") for n in range(2)]
+        self.brokers = [*self.broker_processes]
+        self.producers = [Producer(self, f"p{n}", n) for n in range(2)]
+        self.clients = [
+            *self.producers,
+            Consumer(self, "c0"),
+            Consumer(self, "c1"),
+            Mover(self, "operator-1"),
+        ]
+
+    def run(self) -> Outcome:
+        outcome = super().run()
+        violations = self.reference.violations[:10] + outcome.violations
+        return replace(outcome, violations=violations, acknowledged=self.reference.confirmed)
+
+    def enough_published(self) -> bool:
+        return self.healed and self.reference.confirmed >= self.config.publish_target
+
+    def settled(self) -> bool:
+        return not any(one.pending for one in self.producers)
+
+    async def drain(self) -> None:
+        reference = self.reference
+        try:
+            await self.within(
+                "the last commit",
+                LIVENESS_LIMIT_S,
+                lambda: reference.committed > max(reference.log),
+            )
+        except SimulationError:
+            self.violations.append(
+                f"the group stopped at {reference.committed} of {len(reference.log)}"
+            )
+
+    async def check(self) -> None:
+        self.reference.check_order()
