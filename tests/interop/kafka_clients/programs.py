@@ -1,0 +1,48 @@
+"""Downloads Kafka's tools, other clients, and the tests of franz-go and kafka-python."""
+
+from __future__ import annotations
+
+import json
+import sys
+import tarfile
+from pathlib import Path
+from typing import Final
+
+from bench.peers.servers import kafka, run_tool
+from bench.peers.servers.java import download
+from demo.cluster import ROOT
+from tests.interop.go_suite.suite import compile_tests
+
+BUILT: Final = ROOT / "build" / "interop" / "kafka"
+FRANZ_GO: Final = BUILT / "kgo.test"
+KAFKA_PYTHON: Final = BUILT / "kafka_python-3.0.13"
+PYTHON_PACKAGES: Final = BUILT / "python"
+
+
+def tool_jars() -> str:
+    return download(f"kafka-tools-{kafka.VERSION}", f"org.apache.kafka:kafka-tools:{kafka.VERSION}")
+
+
+def download_all() -> None:
+    """Download what is missing. This needs the network."""
+    tool_jars()
+    kafka.download_server()
+    if (BUILT / "complete").exists():
+        return
+    BUILT.mkdir(parents=True, exist_ok=True)
+    run_tool(["npm", "install", "--prefix", str(BUILT), "--ignore-scripts", "kafkajs@2.2.4"])
+    pip = [sys.executable, "-m", "pip", "--quiet"]
+    packages = ("aiokafka==0.15.0", "pytest-mock", "python-snappy", "xxhash")
+    run_tool([*pip, "install", "--no-deps", "--upgrade", f"--target={PYTHON_PACKAGES}", *packages])
+    source = ("--no-binary=kafka-python", "--no-deps", f"--dest={BUILT}", "kafka-python==3.0.13")
+    run_tool([*pip, "download", *source])
+    with tarfile.open(f"{KAFKA_PYTHON}.tar.gz") as archive:
+        archive.extractall(BUILT, filter="data")
+    # The archive lacks the module that starts servers, which these tests do not need.
+    (KAFKA_PYTHON / "test" / "__init__.py").touch()
+    stubs = "ExternalService = SpawnedService = lambda *_: None\n"
+    (KAFKA_PYTHON / "test" / "service.py").write_text(stubs)
+    module = "github.com/twmb/franz-go@v1.22.4"
+    found = json.loads(run_tool(["go", "-C", str(BUILT), "mod", "download", "-json", module]))
+    compile_tests(Path(found["Dir"], "pkg", "kgo"), FRANZ_GO)
+    (BUILT / "complete").touch()
