@@ -24,20 +24,25 @@ CLUSTER_ID: Final = "MagnetarBenchmarkPeerA"
 GC_OPTIONS: Final = ("-XX:MaxGCPauseMillis=20", "-XX:InitiatingHeapOccupancyPercent=35")
 
 
-@contextmanager
-def running(folder: Path) -> Iterator[list[System]]:
-    jars = download(
+def download_server() -> str:
+    return download(
         f"kafka-{VERSION}",
         f"org.apache.kafka:kafka_2.13:{VERSION}",
         "org.apache.logging.log4j:log4j-slf4j-impl:2.25.5",
     )
+
+
+@contextmanager
+def running(
+    folder: Path, more_settings: Mapping[str, object] | None = None
+) -> Iterator[list[System]]:
+    jars = download_server()
     ports, controllers = ({node: free_port() for node in NODES} for _ in range(2))
     command, children = java(folder, jars, "1g", *GC_OPTIONS), {}
     with ExitStack() as stack:
         for node in NODES:
-            settings = write_properties(
-                folder / f"{node}.properties", _settings(folder, node, ports[node], controllers)
-            )
+            values = {**_settings(folder, node, ports[node], controllers), **(more_settings or {})}
+            settings = write_properties(folder / f"{node}.properties", values)
             run_tool(
                 [*command, "kafka.tools.StorageTool", "format", "-t", CLUSTER_ID, "-c", settings]
             )

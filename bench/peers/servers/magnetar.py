@@ -27,7 +27,13 @@ def running(folder: Path) -> Iterator[list[System]]:
 @contextmanager
 def running_for_pulsar_client(folder: Path) -> Iterator[list[System]]:
     """Run this tree's servers for the client that Pulsar is measured with."""
-    with _cluster(folder, "Magnetar with Pulsar's client", __version__, {}, pulsar=True) as system:
+    with _cluster(folder, "Magnetar with Pulsar's client", __version__, {}, "pulsar") as system:
+        yield [system]
+
+
+@contextmanager
+def running_for_kafka_client(folder: Path) -> Iterator[list[System]]:
+    with _cluster(folder, "Magnetar with Kafka's client", __version__, {}, "kafka") as system:
         yield [system]
 
 
@@ -49,20 +55,26 @@ def running_last_release(folder: Path) -> Iterator[list[System]]:
 
 @contextmanager
 def _cluster(
-    folder: Path, name: str, version: str, variables: Mapping[str, str], *, pulsar: bool = False
+    folder: Path, name: str, version: str, variables: Mapping[str, str], kind: str = "magnetar"
 ) -> Iterator[System]:
     with ExitStack() as stack:
         zookeeper = start_zookeeper(stack, folder)
         metadata_url = f"zk://{zookeeper.address}/bench"
         cluster = stack.enter_context(
             ProcessCluster(
-                folder, brokers=1, metadata_url=metadata_url, environment=variables, pulsar=pulsar
+                folder,
+                brokers=1,
+                metadata_url=metadata_url,
+                environment=variables,
+                pulsar=kind == "pulsar",
+                kafka=kind == "kafka",
             )
         )
         client = stack.enter_context(sync.Client(cluster.service_url))
         pids = [zookeeper.pid, *(child.pid for child in cluster.children.values())]
         topic = partial(_topic, client)
-        kind, url = ("pulsar", cluster.pulsar_url) if pulsar else ("magnetar", cluster.service_url)
+        urls = {"pulsar": cluster.pulsar_url, "kafka": cluster.kafka_servers}
+        url = urls.get(kind, cluster.service_url)
         yield System(name, version, kind, url, pids, topic, environment=variables)
 
 
