@@ -80,8 +80,18 @@ class RepairWatch:
     def decommission_ends(self) -> None:
         self._decommissioned = True
         for ledger in self._world.audit.ledgers.values():
-            if any(name == self.leaving for name, _ in promised(ledger)):
+            entries = (entry for name, entry in promised(ledger) if name == self.leaving)
+            if not all(self._was_refused(ledger, entry) for entry in entries):
                 self._fail(f"R18 ledger {ledger.ledger_id} needs the decommissioned {self.leaving}")
+
+    def _was_refused(self, ledger: LedgerMetadata, entry: int) -> bool:
+        """Return whether the leaving bookie lacks the entry, and the record tells repair so.
+
+        A broker that was cut off from the metadata can still choose the bookie for a new ledger.
+        """
+        bookie = self._bookies[self.leaving]
+        lacks = bookie.storage is not None and not _serves(bookie, ledger.ledger_id, entry)
+        return lacks and ledger.fragment_for(entry).under_replicated
 
     async def finished(self) -> None:
         """Wait until repair has restored every copy, or record a violation."""
