@@ -66,12 +66,12 @@ class LinkServer:
             except TopicNotFound as error:
                 raise ConnectionFailed(f"cannot create {name.full} yet: {error}") from None
         if found.partitions:
-            raise InvalidArgument(
+            raise (InvalidArgument if create else TopicNotFound)(
                 f"{name.full} is partitioned, so it cannot be a queue; use another name"
             )
         return "" if found.here else found.owner_address
 
-    async def keeper_of(self, queue: Queue, unreachable: str) -> str:
+    async def keeper_of(self, queue: Queue) -> str:
         """Return the address of the broker that has a queue in memory. Raises TopicNotFound."""
         for wait_s in (0, DIRECTORY_LAG_S):
             await self.clock.sleep(wait_s)

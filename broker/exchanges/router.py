@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Sequence
 from contextlib import closing, suppress
 from functools import partial
@@ -22,11 +23,13 @@ from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import AlreadyClosed, MagnetarError, TopicNotFound
 from magnetar.topic import TopicName
 
+_log = logging.getLogger(__name__)
+
 
 class Locator(Protocol):
     async def owner_of(self, name: TopicName, unreachable: str, *, create: bool) -> str: ...
 
-    async def keeper_of(self, queue: Queue, unreachable: str) -> str: ...
+    async def keeper_of(self, queue: Queue) -> str: ...
 
 
 class Router:
@@ -78,7 +81,7 @@ class Router:
         self, namespace: str, queue: Queue, create: bool, unreachable: str
     ) -> str:
         if queue.incarnation:
-            return await self._locator.keeper_of(queue, unreachable)
+            return await self._locator.keeper_of(queue)
         name = queue_topic(namespace, queue)
         return await self._locator.owner_of(name, unreachable, create=create)
 
@@ -154,6 +157,7 @@ class Router:
             await link.count(Count())
 
     async def destroy_at_owner(self, namespace: str, queue: Queue) -> None:
+        """Retry after any refusal, because the queue has already lost its bindings (Q4)."""
         while True:
             try:
                 with closing(self._new_link(namespace, queue)) as link:
@@ -162,8 +166,7 @@ class Router:
             except TopicNotFound:
                 return
             except MagnetarError as error:
-                if link.is_final(error):
-                    raise
+                _log.warning("%s: cannot delete queue %r yet: %s", namespace, queue.name, error)
                 await self._context.clock.sleep(1)
 
     async def count_at_owner(

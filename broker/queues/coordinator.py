@@ -194,10 +194,8 @@ class TopologyCoordinator:
             messages = (await self._owners.count_at_owner(self._namespace, found, conditions))[0]
             if conditions.if_missing:
                 return 0
-        if self.topology.queues.get(found.name) is found and (
-            error := await asyncio.shield(self._remove(found))
-        ):
-            raise error
+        if self.topology.queues.get(found.name) is found:
+            self._remove(found)
         await self._settled_queue(found.name)
         return messages
 
@@ -214,7 +212,7 @@ class TopologyCoordinator:
         return task
 
     async def _finish(self, queue: Queue) -> MagnetarError | None:
-        """Create or destroy a queue at its owner. Return the error if that is refused."""
+        """Create or destroy a queue at its owner. Return the error if a creation is refused."""
         try:
             await self.leases.settled()
             if queue.state is QueueState.CREATING:

@@ -239,14 +239,13 @@ class QueueSession:
     async def _settle(self, settle: pb.Settle) -> None:
         """Acknowledge and reject by position, so that it works for an earlier owner's messages."""
         acknowledged = []
-        has_exchange = self._queue.rules.dead_letter_exchange is not None
         for one in settle.outcomes:
             mask = int.from_bytes(one.mask, "little")
             position = MessagePosition(one.ledger_id, one.entry_id, -1, mask, one.epoch)
             consumer = self._consumers.get(one.consumer)
-            if one.kind == pb.Outcome.REJECT and has_exchange:
+            if one.kind == pb.Outcome.REJECT:
                 await self._reject(consumer, position)
-            elif one.kind in (pb.Outcome.ACKNOWLEDGE, pb.Outcome.REJECT):
+            elif one.kind == pb.Outcome.ACKNOWLEDGE:
                 acknowledged.append(position)
             elif consumer is not None:
                 consumer.session.negative([position], counted=one.kind == pb.Outcome.REQUEUE)

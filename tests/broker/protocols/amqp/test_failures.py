@@ -7,6 +7,7 @@ from contextlib import AsyncExitStack
 
 import pytest
 
+from broker.exchanges.link_server import LinkServer
 from broker.log.topic_log import TopicLog
 from broker.protocols.amqp.methods import Method
 from broker.queues.owned_queue import OwnedQueue
@@ -385,14 +386,39 @@ async def test_a_producers_key_does_not_route_its_dead_letter(cluster, raw):
     assert await raw.bodies() == [b"a"]
 
 
-async def test_a_deletion_that_the_owner_refuses_fails(raw, monkeypatch):
-    async def refuse(*_arguments):
-        raise ResourceInUse("not now")
+async def test_a_deletion_that_has_begun_outlasts_a_refusal_of_the_owner(cluster, raw, monkeypatch):
+    destroy, refusals = LinkServer._destroy, [ResourceInUse("not now")]
 
-    monkeypatch.setattr("broker.exchanges.link_server.LinkServer._destroy", refuse)
+    async def refuse_once(self, topic):
+        if refusals:
+            raise refusals.pop()
+        await destroy(self, topic)
 
-    with pytest.raises(Closed, match="not now"):
-        await raw.delete("q")
+    monkeypatch.setattr(LinkServer, "_destroy", refuse_once)
+    await raw.publish("q", b"old")
+
+    assert await raw.delete("q") == 1
+    await raw.declare("q")
+    assert (refusals, await raw.count("q")) == ([], 0)
+
+
+async def test_a_queue_whose_topic_was_replaced_by_a_partitioned_one_can_be_deleted(cluster, raw):
+    admin, router = (await cluster.sdk()).admin, cluster.nodes[0].broker.parts.router
+    for link in [*router._links.values()]:  # as when they are idle
+        link.close()
+    await admin.topics.delete("q", force=True)
+    await admin.topics.create("q", partitions=2)
+
+    assert await raw.delete("q") == 0
+    assert not (await router.topology("public/default")).queues
+
+
+async def test_a_rejected_message_without_a_dead_letter_exchange_is_counted(cluster, raw):
+    await raw.publish("q", b"bad")
+    raw.send(Method.BASIC_REJECT, (await raw.get("q", no_ack=False)).tag, False)
+
+    await eventually(lambda: cluster.nodes[0].broker.exchanges.router.counters.discarded == 1)
+    assert await raw.drained("q") == []
 
 
 async def test_an_unused_follower_does_not_create_the_hidden_topic_again(cluster, raw):
