@@ -4,7 +4,7 @@ bookies.
 
 from __future__ import annotations
 
-from collections import deque
+from collections import OrderedDict
 
 from broker.log.stored_entry import StoredEntry
 
@@ -17,8 +17,7 @@ class TailCache:
 
     def __init__(self, limit_bytes: int) -> None:
         self._limit_bytes = limit_bytes
-        self._entries: dict[tuple[int, int], StoredEntry] = {}
-        self._order: deque[tuple[int, int]] = deque()
+        self._entries: OrderedDict[tuple[int, int], StoredEntry] = OrderedDict()
         self.size_bytes = 0
 
     def __len__(self) -> int:
@@ -30,19 +29,22 @@ class TailCache:
         if key in self._entries:
             return
         self._entries[key] = entry
-        self._order.append(key)
         self.size_bytes += len(entry.body) + ENTRY_OVERHEAD_BYTES
-        while self.size_bytes > self._limit_bytes and self._order:
-            self._evict_oldest()
+        while self.size_bytes > self._limit_bytes and self._entries:
+            self._evict(next(iter(self._entries)))
 
     def evict_before(self, time_ms: int) -> None:
         """Evict the oldest entries, up to the first one that was appended at or after this time."""
-        while self._order and self._entries[self._order[0]].append_time_ms < time_ms:
-            self._evict_oldest()
+        while self._entries and next(iter(self._entries.values())).append_time_ms < time_ms:
+            self._evict(next(iter(self._entries)))
 
-    def _evict_oldest(self) -> None:
-        gone = self._entries.pop(self._order.popleft())
-        self.size_bytes -= len(gone.body) + ENTRY_OVERHEAD_BYTES
+    def evict_ledger(self, ledger_id: int, entries: int) -> None:
+        """Evict what is left of a ledger with this number of entries."""
+        while (ledger_id, entries := entries - 1) in self._entries:
+            self._evict((ledger_id, entries))
+
+    def _evict(self, key: tuple[int, int]) -> None:
+        self.size_bytes -= len(self._entries.pop(key).body) + ENTRY_OVERHEAD_BYTES
 
     def get(self, ledger_id: int, entry_id: int) -> StoredEntry | None:
         return self._entries.get((ledger_id, entry_id))

@@ -205,6 +205,10 @@ class TopicLog:
             self.on_entry(entry)
         on_stored(entry)
 
+    def evict_from_cache(self) -> None:
+        for info in self.managed.record.ledgers:
+            self._cache.evict_ledger(info.ledger_id, self.managed.entries_of(info))
+
     def cached(self, ledger_id: int, entry_id: int) -> StoredEntry | None:
         """Return the entry if it is in the tail cache, otherwise None."""
         entry = self._cache.get(ledger_id, entry_id)

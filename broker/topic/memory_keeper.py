@@ -135,8 +135,11 @@ class MemoryKeeper:
 
     def ended(self) -> None:
         """Count the remaining messages as dropped, because the topic is closing."""
-        if self._log is not None:
-            self._count(self._first_ordinal(), self._log.end_ordinal, moved=False)
+        if self._log is not None and self._topic is not None:
+            self._log.evict_from_cache()
+            # A queue without its subscription was deleted on purpose.
+            if not self.keeps_unacknowledged or [*self._topic.durable_subscriptions()]:
+                self._count(self._first_ordinal(), self._log.end_ordinal, moved=False)
             self.log_dropped()
         self._budget.forget(self)
         self._topic = self._log = self._memory = None

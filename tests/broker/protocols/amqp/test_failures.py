@@ -293,6 +293,17 @@ async def test_a_temporary_queue_ends_with_its_broker(cluster, raw):
     assert (await raw.drained("q"), await raw.drained("mine")) == ([b"a", b"b"], [])
 
 
+async def test_a_deleted_temporary_queue_leaves_no_entries_and_reports_no_loss(cluster, raw):
+    parts, queue = cluster.nodes[0].broker.parts, await raw.declare("", exclusive=True)
+    for body in (b"a", b"b"):
+        await raw.publish(queue, body)
+    assert await raw.drained(queue) == [b"a", b"b"]
+
+    await raw.delete(queue)
+
+    assert (len(parts.memory_topics._cache), parts.counters.dropped_messages) == (0, 0)
+
+
 async def test_a_temporary_queue_stays_when_a_broker_joins_and_refuses_when_it_is_full(cluster):
     raw = await cluster.client(await cluster.add(limits=BrokerLimits(memory_topic_bytes=1 << 20)))
     queues = [await raw.declare("", exclusive=True) for _ in range(6)]
