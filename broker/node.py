@@ -10,7 +10,9 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from functools import partial
+from importlib import import_module
 from random import Random
+from typing import Final
 
 from prometheus_client.registry import Collector
 
@@ -50,12 +52,23 @@ from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address, Network, announced
 from magnetar.runtime.tls import Tls, TlsSettings
 from metadata.bookies import BookieDirectory, BookieRepository
-from metadata.brokers import AMQP, GRPC, GRPC_TLS, HTTP, KAFKA, PULSAR, listener_key
+from metadata.brokers import AMQP, GRPC, GRPC_TLS, HTTP, KAFKA, MQTT, PULSAR, ROCKETMQ, listener_key
 from metadata.cluster import ClusterKeys, read_cluster
 from metadata.ledgers import LedgerRepository
 from metadata.store import MetadataStore
 from tenants.policies import TopicPolicies
 from tenants.resolver import PolicyResolver
+
+_OPTIONAL_HANDLERS: Final = {
+    PULSAR: "PulsarHandler",
+    KAFKA: "KafkaHandler",
+    AMQP: "AmqpHandler",
+    MQTT: "MqttHandler",
+    ROCKETMQ: "RocketMqHandler",
+}
+"""Each is imported only if its port is given."""
+_WITHOUT_LOOKUP: Final = (AMQP, MQTT)
+"""A client of these stays at one broker, which must finish its publishes before it stops."""
 
 _log = logging.getLogger(__name__)
 
@@ -129,22 +142,10 @@ class BrokerNode:
                     self._tls,
                 )
             )
-        if settings.pulsar_port is not None:
-            from broker.protocols.pulsar.handler import PulsarHandler
-
-            address = Address(settings.listen.host, settings.pulsar_port)
-            handlers.append(PulsarHandler(address, self._tls))
-        if settings.kafka_port is not None:
-            from broker.protocols.kafka.handler import KafkaHandler
-
-            address = Address(settings.listen.host, settings.kafka_port)
-            handlers.append(KafkaHandler(address, self._tls))
-        if settings.amqp_port is not None:
-            from broker.protocols.amqp.handler import AmqpHandler
-
-            handlers.append(
-                AmqpHandler(Address(settings.listen.host, settings.amqp_port), self._tls)
-            )
+        for protocol, class_name in _OPTIONAL_HANDLERS.items():
+            if (port := getattr(settings, f"{protocol}_port")) is not None:
+                handler = getattr(import_module(f"broker.protocols.{protocol}.handler"), class_name)
+                handlers.append(handler(Address(settings.listen.host, port), self._tls))
         return handlers
 
     @property
@@ -176,6 +177,16 @@ class BrokerNode:
     def amqp_address(self) -> Address | None:
         """The advertised address for RabbitMQ's clients, or None if that port is not open."""
         return self._announced(AMQP) if AMQP in self._listening else None
+
+    @property
+    def mqtt_address(self) -> Address | None:
+        """The advertised address for MQTT clients, or None if that port is not open."""
+        return self._announced(MQTT) if MQTT in self._listening else None
+
+    @property
+    def rocketmq_address(self) -> Address | None:
+        """The advertised address for RocketMQ's clients, or None if that port is not open."""
+        return self._announced(ROCKETMQ) if ROCKETMQ in self._listening else None
 
     async def start(self) -> None:
         """Open the ports and join the cluster.
@@ -349,7 +360,7 @@ class BrokerNode:
         if self.gateway is not None:
             await self.gateway.close(gracefully=True)
         for handler in self._handlers:
-            if handler.protocol == AMQP:  # its clients need the broker to finish their publishes
+            if handler.protocol in _WITHOUT_LOOKUP:
                 await handler.close(self.settings.gateway.stop_timeout_s)
         if self.broker is not None:
             await self.broker.stop()

@@ -1076,6 +1076,10 @@ class BrokerSettings:
     """The port for Kafka's protocol, or None to leave it off."""
     amqp_port: int | None = None
     """The port for AMQP 0-9-1, or None to leave it off."""
+    mqtt_port: int | None = None
+    """The port for MQTT, or None to leave it off."""
+    rocketmq_port: int | None = None
+    """The port for RocketMQ 5's gRPC protocol, or None to leave it off."""
     kafka: KafkaLimits = group(KafkaLimits, "kafka")
     groups: GroupLimits = group(GroupLimits, "groups")
     transactions: TransactionLimits = group(TransactionLimits, "transactions")

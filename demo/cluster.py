@@ -50,10 +50,9 @@ class ProcessCluster:
         pulsar: bool = False,
         kafka: bool = False,
         amqp: bool = False,
+        mqtt: bool = False,
+        rocketmq: bool = False,
     ) -> None:
-        self._serves_pulsar = pulsar
-        self._serves_kafka = kafka
-        self._serves_amqp = amqp
         self.directory = directory
         self.metadata_url = metadata_url
         self.children: dict[str, Child] = {}
@@ -67,6 +66,10 @@ class ProcessCluster:
         self.pulsar_ports: dict[str, int] = {}
         self.kafka_ports: dict[str, int] = {}
         self.amqp_ports: dict[str, int] = {}
+        self.mqtt_ports: dict[str, int] = {}
+        self.rocketmq_ports: dict[str, int] = {}
+        wanted = dict(pulsar=pulsar, kafka=kafka, amqp=amqp, mqtt=mqtt, rocketmq=rocketmq)
+        self._served = {name: getattr(self, f"{name}_ports") for name in wanted if wanted[name]}
         self._bookies = [f"bookie-{number + 1}" for number in range(bookies)]
         self._brokers = [f"broker-{number + 1}" for number in range(brokers)]
 
@@ -154,15 +157,9 @@ class ProcessCluster:
             kind, "--metadata", self.metadata_url, "--port", str(port),
             "--admin-port", str(admin_port), "--id", name, *more, *self._options[kind],
         )  # fmt: skip
-        if kind == "broker" and self._serves_pulsar:
-            self.pulsar_ports[name] = free_port()
-            command += ["--pulsar-port", str(self.pulsar_ports[name])]
-        if kind == "broker" and self._serves_kafka:
-            self.kafka_ports[name] = free_port()
-            command += ["--kafka-port", str(self.kafka_ports[name])]
-        if kind == "broker" and self._serves_amqp:
-            self.amqp_ports[name] = free_port()
-            command += ["--amqp-port", str(self.amqp_ports[name])]
+        for protocol, ports in self._served.items() if kind == "broker" else ():
+            ports[name] = free_port()
+            command += [f"--{protocol}-port", str(ports[name])]
         self._launch(name, command)
 
     def _launch(self, name: str, command: Sequence[str]) -> None:

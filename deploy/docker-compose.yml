@@ -129,6 +129,9 @@ services:
       MAGNETAR_BROKER_KAFKA_PORT:
       # The same for RabbitMQ's clients, with 5672 and amqp://broker:5672 for example.
       MAGNETAR_BROKER_AMQP_PORT:
+      # The same for MQTT clients, with 1883, and for RocketMQ's, with 8081 for example.
+      MAGNETAR_BROKER_MQTT_PORT:
+      MAGNETAR_BROKER_ROCKETMQ_PORT:
       MAGNETAR_BROKER_ACCESS_CONTROL: enforce
       MAGNETAR_BROKER_SUPERUSER: admin
       MAGNETAR_BROKER_METRICS_ROLE: prometheus

@@ -24,6 +24,8 @@ HTTP: Final = "http"
 PULSAR: Final = "pulsar"
 KAFKA: Final = "kafka"
 AMQP: Final = "amqp"
+MQTT: Final = "mqtt"
+ROCKETMQ: Final = "rocketmq"
 
 
 def listener_key(protocol: str, listener: str) -> str:

@@ -76,6 +76,8 @@ class Standalone:
     pulsar_port: int | None = None
     kafka_port: int | None = None
     amqp_port: int | None = None
+    mqtt_port: int | None = None
+    rocketmq_port: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,6 +122,8 @@ class Broker:
     pulsar_listeners: Mapping[str, Address] = field(default_factory=dict)
     kafka_port: int | None = None
     amqp_port: int | None = None
+    mqtt_port: int | None = None
+    rocketmq_port: int | None = None
 
 
 def _folder(path: Path) -> Path:
@@ -239,6 +243,8 @@ async def _running_broker(
             pulsar_port=settings.pulsar_port,
             kafka_port=settings.kafka_port,
             amqp_port=settings.amqp_port,
+            mqtt_port=settings.mqtt_port,
+            rocketmq_port=settings.rocketmq_port,
             pulsar_listeners=settings.pulsar_listeners,
         ),
         settings.settings,
@@ -340,6 +346,8 @@ def _other_protocols(node: BrokerNode) -> str:
         f"Pulsar's clients connect to {scheme}://": node.pulsar_address,
         "Kafka's clients connect to ": node.kafka_address,
         f"RabbitMQ's clients connect to amqp{'s' * bool(node.tls_address)}://": node.amqp_address,
+        f"MQTT clients connect to mqtt{'s' * bool(node.tls_address)}://": node.mqtt_address,
+        "RocketMQ's clients connect to ": node.rocketmq_address,
     }
     return "".join(f"{text}{address}\n" for text, address in lines.items() if address is not None)
 
@@ -382,6 +390,8 @@ async def serve_standalone(settings: Standalone) -> AsyncIterator[str]:
             pulsar_port=settings.pulsar_port,
             kafka_port=settings.kafka_port,
             amqp_port=settings.amqp_port,
+            mqtt_port=settings.mqtt_port,
+            rocketmq_port=settings.rocketmq_port,
         )
         node = await stack.enter_async_context(
             _running_broker(

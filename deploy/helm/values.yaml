@@ -35,6 +35,10 @@ pulsarPort: 0
 kafkaPort: 0
 # The same for RabbitMQ's clients, such as 5672.
 amqpPort: 0
+# The same for MQTT clients, such as 1883.
+mqttPort: 0
+# The same for RocketMQ's clients, such as 8081.
+rocketmqPort: 0
 
 # The listener `external`: broker N is reached at host:firstNodePort+N. Off while host is empty.
 externalAccess:

@@ -157,6 +157,12 @@ args:
   {{- if and (eq .role "broker") .Values.amqpPort }}
   - --amqp-port={{ .Values.amqpPort }}
   {{- end }}
+  {{- if and (eq .role "broker") .Values.mqttPort }}
+  - --mqtt-port={{ .Values.mqttPort }}
+  {{- end }}
+  {{- if and (eq .role "broker") .Values.rocketmqPort }}
+  - --rocketmq-port={{ .Values.rocketmqPort }}
+  {{- end }}
   - --advertised=$(POD).{{ include "magnetar.domain" . }}
   - --access-control=enforce
   - {{ printf "--superuser=%s" (include "magnetar.superuser" .) | quote }}

@@ -3,7 +3,7 @@
       initContainers: {{- include "magnetar.initialize" . | nindent 8 }}
       containers:
         - name: broker
-          ports: [{ name: grpc, containerPort: 6650 }, { name: http, containerPort: 8000 }{{ with .Values.pulsarPort }}, { name: pulsar, containerPort: {{ . }} }{{ end }}{{ with .Values.kafkaPort }}, { name: kafka, containerPort: {{ . }} }{{ end }}{{ with .Values.amqpPort }}, { name: amqp, containerPort: {{ . }} }{{ end }}]
+          ports: [{ name: grpc, containerPort: 6650 }, { name: http, containerPort: 8000 }{{ with .Values.pulsarPort }}, { name: pulsar, containerPort: {{ . }} }{{ end }}{{ with .Values.kafkaPort }}, { name: kafka, containerPort: {{ . }} }{{ end }}{{ with .Values.amqpPort }}, { name: amqp, containerPort: {{ . }} }{{ end }}{{ with .Values.mqttPort }}, { name: mqtt, containerPort: {{ . }} }{{ end }}{{ with .Values.rocketmqPort }}, { name: rocketmq, containerPort: {{ . }} }{{ end }}]
           {{- with .Values.externalAccess }}
           {{- if .host }}
           command:

@@ -81,33 +81,18 @@ Listeners = Annotated[
         help="This broker's address for clients with that listener name; can be repeated.",
     ),
 ]
-PulsarPort = Annotated[
-    int | None,
-    typer.Option(
-        "--pulsar-port",
-        min=0,
-        max=65535,
-        help="Serve Pulsar's clients on this port; 0 picks a free port. Default: off.",
-    ),
-]
-KafkaPort = Annotated[
-    int | None,
-    typer.Option(
-        "--kafka-port",
-        min=0,
-        max=65535,
-        help="Serve Kafka's clients on this port; 0 picks a free port. Default: off.",
-    ),
-]
-AmqpPort = Annotated[
-    int | None,
-    typer.Option(
-        "--amqp-port",
-        min=0,
-        max=65535,
-        help="Serve RabbitMQ's clients on this port; 0 picks a free port. Default: off.",
-    ),
-]
+
+
+def _protocol_port(protocol: str, clients: str) -> Any:
+    text = f"Serve {clients} on this port; 0 picks a free port. Default: off."
+    return typer.Option(f"--{protocol}-port", min=0, max=65535, help=text)
+
+
+PulsarPort = Annotated[int | None, _protocol_port("pulsar", "Pulsar's clients")]
+KafkaPort = Annotated[int | None, _protocol_port("kafka", "Kafka's clients")]
+AmqpPort = Annotated[int | None, _protocol_port("amqp", "RabbitMQ's clients")]
+MqttPort = Annotated[int | None, _protocol_port("mqtt", "MQTT, also over WebSocket,")]
+RocketMqPort = Annotated[int | None, _protocol_port("rocketmq", "RocketMQ 5's clients")]
 PulsarListeners = Annotated[
     list[str] | None,
     typer.Option(
@@ -237,6 +222,8 @@ def standalone(
     pulsar_port: PulsarPort = None,
     kafka_port: KafkaPort = None,
     amqp_port: AmqpPort = None,
+    mqtt_port: MqttPort = None,
+    rocketmq_port: RocketMqPort = None,
     advertised: Advertised = "",
     accept_loss: AcceptLoss = False,
     config: ConfigFile = None,
@@ -263,6 +250,8 @@ def standalone(
         pulsar_port,
         kafka_port,
         amqp_port,
+        mqtt_port,
+        rocketmq_port,
     )
     run(lambda: serve_standalone(settings))
 
@@ -356,6 +345,8 @@ def broker(
     pulsar_listener: PulsarListeners = None,
     kafka_port: KafkaPort = None,
     amqp_port: AmqpPort = None,
+    mqtt_port: MqttPort = None,
+    rocketmq_port: RocketMqPort = None,
     session_timeout_s: SessionTimeout = 6.0,
     config: ConfigFile = None,
     changes: Changes = None,
@@ -389,6 +380,8 @@ def broker(
         pulsar_listeners=named_listeners(pulsar_listener or (), "--pulsar-listener"),
         kafka_port=kafka_port,
         amqp_port=amqp_port,
+        mqtt_port=mqtt_port,
+        rocketmq_port=rocketmq_port,
     )
     run(lambda: serve_broker(settings))
 
