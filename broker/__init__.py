@@ -11,6 +11,7 @@ Modules, in reading order:
 - `offset_requests`: those for clients that read by offset and form consumer groups.
 - `transaction_requests`: those for transactions.
 - `exchange_requests`: those for exchanges, queues and bindings.
+- `mqtt_requests`, `mqtt_link`: those of MQTT clients, and their way to the topic's owner.
 - `topic_locator`: finds the owner of a topic, and opens the topic.
 - `topic_loader`: claims and recovers a topic.
 - `leaders`: names the leader of a partition for Kafka's clients and for transactions.
@@ -43,6 +44,7 @@ Subpackages (each may import only the ones below it):
 - `catalog`: creates, lists, watches and deletes topics.
 - `ownership`: decides which broker serves a topic.
 - `topic`: one loaded topic.
+- `mqtt`: MQTT's sessions, subscriptions and retained messages.
 - `replication`: copies topics to other clusters.
 - `transactions`: commits publishes, acknowledgements and offsets together.
 - `queues`: the rules of queues, and the coordinator of a namespace's exchanges.

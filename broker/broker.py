@@ -2,8 +2,8 @@
 
     protocol handler ─▶ Broker ─ authorize ─▶ TopicLocator ─▶ Topic
 
-Every request of a client is a method of `Broker` or of its `by_offset`, `transactions` or
-`exchanges`. `broker.api` defines their types. Protocol handlers only translate, and decide nothing.
+Every request of a client is a method of `Broker` or of its `by_offset`, `transactions`,
+`exchanges` or `mqtt`. `broker.api` defines their types. Protocol handlers only translate.
 """
 
 from __future__ import annotations
@@ -38,6 +38,7 @@ from broker.context import BrokerContext
 from broker.dispatch.consumer_session import ConsumerSession
 from broker.exchange_requests import ExchangeRequests
 from broker.forwarding.forward_queue import is_forwarding
+from broker.mqtt_requests import MqttRequests
 from broker.offset_requests import OffsetRequests
 from broker.ownership.topic_scanner import Visit
 from broker.parts import BrokerParts
@@ -108,6 +109,7 @@ class Broker:
         self.by_offset = OffsetRequests(parts, context.access)
         self.transactions = TransactionRequests(parts, context.access)
         self.exchanges = ExchangeRequests(parts, context)
+        self.mqtt = MqttRequests(parts, context)
         self.transaction_router = parts.transaction_router
         self.inventory = parts.inventory
         self.history = parts.history

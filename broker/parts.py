@@ -35,6 +35,8 @@ from broker.monitoring.departures import Departures
 from broker.monitoring.history import BrokerHistory
 from broker.monitoring.inventory import TopicInventory
 from broker.monitoring.ledger_census import LedgerCensus
+from broker.mqtt.context import MqttContext, MqttCounters
+from broker.mqtt_link import MqttLink
 from broker.offset_mirror import OffsetMirror
 from broker.offsets_topic import OffsetsTopic
 from broker.ownership.claims import Claims
@@ -116,6 +118,7 @@ class BrokerParts:
         self._gate = SessionGate(context.store)
         self.cache = TailCache(limits.tail_cache_bytes)
         self.counters = TopicCounters()
+        self.mqtt_counters = MqttCounters()
         self.schedule_memory = ScheduleMemory(limits.schedule_memory_bytes, clock)
         self.forwarding = ForwardContext(
             context.forwarder,
@@ -159,6 +162,7 @@ class BrokerParts:
                 lambda: self.router,
                 lambda: frozenset(one.incarnation for one in self.directory.all()),
             ),
+            mqtt=MqttContext(settings.mqtt, clock, context.random, self.mqtt_counters),
             site=self.site,
             level=self._common_level,
         )
@@ -266,10 +270,11 @@ class BrokerParts:
         self.link_server = LinkServer(
             self.locator, self.topic_lifecycle, self.directory, context.clock, self._common_level
         )
-        links = LinkContext(
+        self.links = LinkContext(
             context.settings.exchanges, context.clock, context.random, self._connect
         )
-        self.router: Router = Router(links, self.link_server)
+        self.router: Router = Router(self.links, self.link_server)
+        self.mqtt_links: dict[str, MqttLink] = {}
         self.redrives = Redrives(self.locator, context.access, self.reauthorizer, context.clock)
         self.maintenance = Maintenance(
             context.store,

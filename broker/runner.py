@@ -136,6 +136,8 @@ class BrokerRunner:
         self._parts.takeovers.stop()
         self._parts.leaders.stop()
         self._parts.router.close()
+        for link in [*self._parts.mqtt_links.values()]:
+            link.close()
 
     def _running_tasks(self) -> list[asyncio.Task[None]]:
         parts = self._parts

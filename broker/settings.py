@@ -245,6 +245,44 @@ class AmqpLimits:
 
 
 @dataclass(frozen=True, slots=True)
+class MqttLimits:
+    """Limits for MQTT's connections and sessions."""
+
+    max_connections: int = setting(
+        100_000, 1, 10_000_000, "Maximum number of connections per broker.", section="MQTT clients"
+    )
+    max_sessions: int = setting(100_000, 1, 10_000_000, "Maximum number of sessions per topic.")
+    max_subscriptions: int = setting(
+        1_000, 1, 1_000_000, "Maximum number of subscriptions per session."
+    )
+    max_session_expiry_s: int = setting(
+        30 * 86_400,
+        1,
+        2**32 - 1,
+        "How long a session is kept offline at most. A persistent one of MQTT 3.1.1 gets this.",
+    )
+    max_in_flight: int = setting(
+        256, 1, 65_535, "Maximum number of unacknowledged messages that a client is sent."
+    )
+    queued_per_session: int = setting(
+        1_000,
+        1,
+        1_000_000,
+        "Number of a session's waiting messages whose positions are in memory. Further ones are"
+        " searched in the log when the client has taken these.",
+    )
+    queued_per_topic: int = setting(
+        200_000, 1, 100_000_000, "The same for all sessions of a topic together."
+    )
+    retained_bytes: int = setting(
+        64 * MIB, 0, 4_096 * MIB, "Memory for the retained messages of a topic."
+    )
+    login_timeout_s: float = setting(
+        30.0, 0.1, 3_600, "How long a connection may stay open without having been accepted."
+    )
+
+
+@dataclass(frozen=True, slots=True)
 class ExchangeLimits:
     """Limits for exchanges and queues."""
 
@@ -1085,3 +1123,4 @@ class BrokerSettings:
     transactions: TransactionLimits = group(TransactionLimits, "transactions")
     amqp: AmqpLimits = group(AmqpLimits, "amqp")
     exchanges: ExchangeLimits = group(ExchangeLimits, "exchanges")
+    mqtt: MqttLimits = group(MqttLimits, "mqtt")

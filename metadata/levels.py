@@ -70,7 +70,7 @@ SCHEMA_IDS: Final = 12
 PRIORITIES: Final = 12
 """The format version from which topics index the priorities of their messages."""
 QUEUES: Final = 12
-"""The format version that adds exchanges, queues and bindings."""
+"""The format version that adds exchanges, queues, bindings and MQTT's sessions."""
 LEVEL: Final = KAFKA_DATA
 """The newest format version that this release can read."""
 

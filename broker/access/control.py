@@ -160,6 +160,13 @@ class AccessControl:
             return True
         return await self._refusal(principal.current, operation, resource) is None
 
+    async def granted_topics(self, principal: Principal, resource: Resource) -> list[str]:
+        """Return the topics of a namespace on which the caller's roles have their own grants."""
+        if self._grants_cache is None:
+            return []
+        grants = await self._grants_cache.of_namespace(resource.tenant, resource.namespace)
+        return sorted({one.topic for one in grants if one.topic and one.role in principal.roles})
+
     async def _refusal(
         self, principal: Principal, operation: str, resource: Resource
     ) -> Unauthorized | None:

@@ -89,6 +89,9 @@ class Link(ABC):
     @abstractmethod
     def ended(self, error: MagnetarError) -> None: ...
 
+    def broken(self, error: MagnetarError) -> None:  # noqa: B027
+        """Handle the end of a stream that an owner had accepted."""
+
     @property
     def is_busy(self) -> bool:
         return bool(self._pending)
@@ -169,9 +172,11 @@ class Link(ABC):
             except Exception:
                 _log.exception("a link between brokers failed")
                 error = ConnectionFailed("a link failed; see the broker's log")
-            if self.is_open:
-                backoff.reset()
+            was_open = self.is_open
             self._close_stream()
+            if was_open:
+                backoff.reset()
+                self.broken(error)
             if self.is_final(error):
                 self.close(await self.before_end(error))
                 return

@@ -49,7 +49,7 @@ class LinkServer:
         self.locator.membership.check_serving()
         if self.level() < QUEUES:
             raise NotSupported(
-                "a broker runs a release without exchanges and queues; wait until ten minutes after"
+                "a broker runs a release without queues and MQTT; wait until ten minutes after"
                 " all brokers were upgraded"
             )
         lookup = partial(self.locator.lookup, name, unreachable, must_exist=True, load=True)
@@ -67,7 +67,8 @@ class LinkServer:
                 raise ConnectionFailed(f"cannot create {name.full} yet: {error}") from None
         if found.partitions:
             raise (InvalidArgument if create else TopicNotFound)(
-                f"{name.full} is partitioned, so it cannot be a queue; use another name"
+                f"{name.full} is partitioned, so it cannot be a queue or store MQTT messages; use"
+                " another name"
             )
         return "" if found.here else found.owner_address
 
@@ -95,6 +96,9 @@ class LinkServer:
 
     async def _open(self, request: Open, session: Session) -> Handler:
         self.locator.membership.check_serving()
+        if request.mqtt_topic:
+            topic = await self.locator.open(TopicName.parse(request.mqtt_topic), must_exist=True)
+            return await topic.open_mqtt().accept(session)
         if not request.queue:
             topic = await self.locator.open(topology_topic(request.namespace), must_exist=True)
             return TopologySession(topic.queues.open_coordinator(), session)

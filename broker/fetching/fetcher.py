@@ -128,7 +128,9 @@ class Fetcher:
         rate = self._host.dispatch_rate.rate
         return rate.wait_s(1, self._clock.monotonic_s()) if rate.limit else 0.0
 
-    async def read(self, offset: int, max_bytes: int, committed: bool = False) -> list[Fetched]:
+    async def read(
+        self, offset: int, max_bytes: int, committed: bool = False, *, uncompacted: bool = False
+    ) -> list[Fetched]:
         """Return the entries from this offset on: at least one, if any is before `readable_end`.
 
         Raises OffsetOutOfRange, or LedgerError if the next entry cannot be read.
@@ -141,7 +143,7 @@ class Fetcher:
             self._remember(offset, self._compacted.last_position)
         if offset >= (end := self.readable_end(committed)):
             return []
-        if self._host.compactor.has_policy:
+        if self._host.compactor.has_policy and not uncompacted:
             entries = await self._entries(self._compacted, offset, max_bytes)
         else:
             entries = await self._uncompacted(offset, max_bytes)

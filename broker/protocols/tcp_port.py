@@ -17,6 +17,22 @@ from magnetar.runtime.tls_server import TlsServer
 CLOSE_POLL_S = 0.01
 
 
+def peer_of(transport: asyncio.BaseTransport) -> Address:
+    return Address(*(transport.get_extra_info("peername") or ("", 0))[:2])
+
+
+def certificate_of(transport: asyncio.BaseTransport) -> bytes:
+    """Return the client's certificate, or empty bytes."""
+    tls = transport.get_extra_info("ssl_object")
+    return (tls and tls.getpeercert(True)) or b""
+
+
+def too_many_connections(protocol: str, limit: int) -> str:
+    return (
+        f"limit of connections reached ({limit:,} per broker; setting {protocol}.max_connections)"
+    )
+
+
 class OpenConnection(Protocol):
     @property
     def streams(self) -> int:

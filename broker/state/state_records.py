@@ -14,7 +14,8 @@ from dataclasses import dataclass, replace
 from enum import IntEnum
 
 from broker.api import SubscriptionKind
-from broker.state import priority_index, queue_records
+from broker.state import mqtt_records, priority_index, queue_records
+from broker.state.mqtt_records import MqttChanged
 from broker.state.offset_records import OFFSET_READERS, GroupRecord, PartitionRecord, write_offsets
 from broker.state.priority_index import PrioritiesMarked
 from broker.state.queue_records import QueueRecord
@@ -350,6 +351,7 @@ StateRecord = (
     | TransactionRecord
     | PrioritiesMarked
     | QueueRecord
+    | MqttChanged
 )
 
 
@@ -464,8 +466,11 @@ def _write_other(
     | TransactionRecord
     | PrioritiesMarked
     | QueueRecord
+    | MqttChanged
     | ReplicationRecord,
 ) -> Writer:
+    if isinstance(record, MqttChanged):
+        return mqtt_records.write_mqtt_record(record)
     if isinstance(record, QueueRecord):
         return queue_records.write_queue_record(record)
     if isinstance(record, PrioritiesMarked):
@@ -758,6 +763,7 @@ _READERS: dict[int, Callable[[Reader], StateRecord]] = {
     **TRANSACTION_READERS,
     priority_index.KIND: priority_index.read_priorities,
     **queue_records.READERS,
+    mqtt_records.KIND: mqtt_records.read_mqtt_record,
 }
 
 

@@ -9,6 +9,7 @@ from typing import Protocol
 from broker.compaction.compactor import CompactionContext
 from broker.forwarding.forward_queue import ForwardContext
 from broker.groups.coordinator import GroupContext
+from broker.mqtt.context import MqttContext
 from broker.publishing.publishing import TopicCounters
 from broker.queues.context import QueueContext
 from broker.replication.replica import Site
@@ -42,6 +43,7 @@ class TopicContext:
     groups: GroupContext
     transactions: TransactionContext
     queues: QueueContext
+    mqtt: MqttContext
     site: Site
     level: Callable[[], int]
     """Returns the newest version of the storage format that all brokers in the cluster can read."""

@@ -135,6 +135,9 @@ class Retention:
 
     def _consumed_here(self) -> int | None:
         floors = [one.durable_floor for one in self._state.subscriptions.values() if one.durable]
+        if self._state.mqtt is not None:
+            given_up = max(self._log.offsets.start, self._host.quota.evicted_below)
+            floors.append(max(self._state.mqtt.floor, given_up))
         if floors:
             return min(floors)
         if self._host.policies.expires_unsubscribed or self._host.compactor.has_policy:

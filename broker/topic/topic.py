@@ -35,6 +35,7 @@ from broker.log.compacted_log import CompactedLog
 from broker.log.epoch_gate import EpochWait
 from broker.log.topic_log import TopicLog
 from broker.meters import Meters
+from broker.mqtt.coordinator import MqttCoordinator
 from broker.on_done import done
 from broker.publishing.publish_gate import PublishGate
 from broker.publishing.publishing import Publishing
@@ -45,6 +46,7 @@ from broker.replication.replica import Replica
 from broker.replication.topic_replication import TopicReplication
 from broker.schedule.remaining import delayed_messages_error
 from broker.schedule.schedule import Schedule
+from broker.state.mqtt_store import MqttStore
 from broker.state.state_records import StateRecord, SubscriptionCreated, SubscriptionDeleted
 from broker.state.subscription_name import SEPARATOR, group_of
 from broker.subscriptions import broadcast_groups
@@ -161,6 +163,8 @@ class Topic:
         self._transactional_ids: TransactionalIds | None = None
         self._transaction_context = context.transactions
         self.queues = QueueRoles(self, context.queues)
+        self.mqtt: MqttCoordinator | None = None
+        self._mqtt_context = context.mqtt
         self.memory: MemoryKeeper | None = None
         """Enforces the memory limits of a non-persistent topic. It is None for a persistent
         topic.
@@ -208,6 +212,8 @@ class Topic:
             self.open_participant()
         if self.state.transactions.unfinished or self.state.transactions.producers:
             self.open_transactional_ids()
+        if self.state.mqtt is not None:
+            self.open_mqtt()
         self._expiry_timer.check_soon()
 
     @property
@@ -233,6 +239,7 @@ class Topic:
             or self.log.transactions.open
             or self.state.transactions.unfinished
             or self.queues.in_use
+            or (self.mqtt is not None and self.mqtt.in_use)
         )
 
     @property
@@ -371,6 +378,14 @@ class Topic:
             name: max(end - max(one.offset, offsets.start), 0)
             for name, one in offsets.groups.items()
         }
+
+    def open_mqtt(self) -> MqttCoordinator:
+        """Return the coordinator of the MQTT sessions that read this topic."""
+        self.refuse_if_closing()
+        if self.mqtt is None:
+            self.state.mqtt = self.state.mqtt or MqttStore(self.log.stable_ordinal)
+            self.mqtt = MqttCoordinator(self, self.state.mqtt, self._mqtt_context)
+        return self.mqtt
 
     # --- transactions
 
@@ -709,6 +724,8 @@ class Topic:
         for subscription in self._served:
             subscription.dispatcher.schedule()
         self.queues.wake()
+        if self.mqtt is not None:
+            self.mqtt.wake()
         if self.fetcher is not None:
             self.fetcher.wake()
 
@@ -789,6 +806,8 @@ class Topic:
         self.state.forget_sources(self._clock.wall_ms())
         if self.queues.own is not None:
             self.queues.own.maintain()
+        if self.mqtt is not None:
+            self.mqtt.maintain()
         await self._expire_backlogs()
         self._expiry_timer.check_soon()
         if self.state.checkpoint_is_due:
@@ -945,6 +964,8 @@ class Topic:
         if self.memory is not None:
             self.memory.ended()
         self.queues.close(error)
+        if self.mqtt is not None:
+            self.mqtt.close(error)
         self.publishing.end(error)
         if self.fetcher is not None:
             self.fetcher.wake()

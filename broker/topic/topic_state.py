@@ -13,6 +13,8 @@ from broker.on_done import OnDone
 from broker.settings import BrokerLimits
 from broker.state.deduplication import Deduplication
 from broker.state.group_store import GroupStore
+from broker.state.mqtt_records import MqttChanged
+from broker.state.mqtt_store import MqttStore
 from broker.state.offset_records import GroupRecord, PartitionRecord
 from broker.state.priority_index import PrioritiesMarked
 from broker.state.producer_access import ProducerAccess
@@ -88,6 +90,7 @@ class TopicState:
         self.groups = GroupStore()
         self.transactions = TransactionStore()
         self.queues = QueueStore()
+        self.mqtt: MqttStore | None = None
         self._unknown = Ranges()
         """The messages whose transactions the replay did not know, until the next checkpoint."""
         self.checkpoint_position = BEFORE_FIRST
@@ -167,6 +170,8 @@ class TopicState:
         """
         log = self._log
         acknowledged = [one.cursor.highest for one in self.subscriptions.values()]
+        if self.mqtt is not None:
+            acknowledged.append(self.mqtt.routed_ordinal)
         log.resume(max([log.offsets.start, log.transactions.end_ordinal, *acknowledged]), 0)
 
     def _skip_lost_end(self, hole: Hole) -> None:
@@ -201,6 +206,9 @@ class TopicState:
                 )
             case PrioritiesMarked():
                 self._log.priorities.apply(record)
+            case MqttChanged():
+                self.mqtt = self.mqtt or MqttStore(record.routed_ordinal)
+                self.mqtt.restore(record)
             case TopicEpoch():
                 self.access.restore(record)
             case ScheduleProgress() | ScheduleSourcesAdvanced():
@@ -375,6 +383,8 @@ class TopicState:
         records += self._log.transactions.snapshot(self._log.end_ordinal)
         records += self.transactions.snapshot()
         records += self.queues.snapshot()
+        if self.mqtt is not None:
+            records += self.mqtt.snapshot()
         if self.access.epoch:
             records.append(self.access.record)
         length = self._log_length()

@@ -13,6 +13,8 @@ from magnetar.cli.admin.arguments import NamespaceOption, TopicOption, administr
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
 from magnetar.cli.printing import dump, plain, table
+from magnetar.errors import InvalidArgument
+from magnetar.mqtt_filters import filter_grant_topic
 from magnetar.topic import TopicName
 
 app = typer.Typer(
@@ -25,6 +27,14 @@ Role = Annotated[
 ]
 TenantOption = Annotated[
     str, typer.Option("--tenant", help="Name of a tenant.", autocompletion=completion.tenants)
+]
+MqttFilter = Annotated[
+    str,
+    typer.Option(
+        metavar="FILTER",
+        help="With --topic: only MQTT clients, and only this topic filter, in which {role} and"
+        " {client} stand for the role and the client id.",
+    ),
 ]
 
 
@@ -45,6 +55,7 @@ def grant(
     subscription_prefix: Annotated[
         str, typer.Option(help="Allow consuming only through subscriptions with this name prefix.")
     ] = "",
+    mqtt_filter: MqttFilter = "",
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
@@ -56,6 +67,7 @@ def grant(
     \b
     magnetar admin permissions grant billing produce,consume --namespace shop/orders
     """
+    topic = _with_filter(topic, mqtt_filter)
     with administration(url) as admin:
         listed = _listing(tenant, namespace, topic)
         before = _grant_of(admin.permissions.list(**listed), role, topic) if listed else None
@@ -80,6 +92,7 @@ def revoke(
     tenant: TenantOption = "",
     namespace: NamespaceOption = "",
     topic: TopicOption = "",
+    mqtt_filter: MqttFilter = "",
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
@@ -88,6 +101,7 @@ def revoke(
     Give one of --tenant, --namespace and --topic. Clients that depend on the grant are disconnected
     within 2 s.
     """
+    topic = _with_filter(topic, mqtt_filter)
     with administration(url) as admin:
         listed = _listing(tenant, namespace, topic)
         before = _grant_of(admin.permissions.list(**listed), role, topic) if listed else None
@@ -110,6 +124,17 @@ def list_permissions(
     """List the permissions of a tenant or a namespace."""
     with administration(url) as admin:
         _print(admin.permissions.list(tenant=tenant, namespace=namespace), output)
+
+
+def _with_filter(topic: str, mqtt_filter: str) -> str:
+    if mqtt_filter and not topic:
+        raise typer.BadParameter(
+            "give --topic too, such as --topic mqtt", param_hint="--mqtt-filter"
+        )
+    try:
+        return filter_grant_topic(mqtt_filter, topic) if mqtt_filter else topic
+    except InvalidArgument as error:
+        raise typer.BadParameter(str(error), param_hint="--mqtt-filter") from None
 
 
 def _listing(tenant: str, namespace: str, topic: str) -> dict[str, str]:

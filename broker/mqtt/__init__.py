@@ -1,0 +1,18 @@
+"""MQTT's sessions, at the owner of the topic that stores their messages.
+
+    publish ─▶ Intake ─▶ the log ─▶ Routing ─▶ a session's queue ─▶ Delivery ─▶ the client's broker
+
+An MQTT topic is the key of a message. docs/adr/0064-mqtt-sessions-live-at-one-owner.md gives the
+reasons.
+
+- `reasons`: MQTT 5's reason codes. `events_pb2` has what brokers send to the owner, and get back.
+- `context`: what these classes need from their topic and their broker.
+- `coordinator`: connects the parts, and serves the link of each broker.
+- `clients`: connections, takeovers, wills and the expiry of sessions.
+- `subscribing`: subscriptions, shared ones included.
+- `intake`: stores published messages in batches.
+- `messages`: their form in a batch.
+- `routing`: matches the log's messages with the subscriptions.
+- `delivery`: sends queued messages, and handles their acknowledgements.
+- `journal`: writes changes, and holds back what depends on them.
+"""

@@ -1,0 +1,9 @@
+"""MQTT 3.1, 3.1.1 and 5, over TCP or WebSocket on one port. `broker.mqtt` has the rules.
+
+- `handler`: the port.
+- `connection`: one client's packets, its credit and its keep-alive.
+- `login`: the user name, which also chooses the topic.
+- `websocket`: the handshake and the frames around the packets.
+- `packets`: turns packets into events, and events into packets.
+- `fields`: the data types and properties of packets.
+"""

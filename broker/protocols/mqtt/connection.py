@@ -1,0 +1,315 @@
+"""One client's connection. It has a task only while it logs in, so that an idle one is small."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from typing import Final, cast
+
+from broker.access.rules import CONSUME, PRODUCE
+from broker.broker import Broker
+from broker.mqtt.events_pb2 import Event
+from broker.mqtt.reasons import Reason, Refusal, reason_of
+from broker.mqtt_link import MqttLink
+from broker.protocols.credentials import ConnectionCredentials
+from broker.protocols.mqtt.fields import Properties, Property, varint_at
+from broker.protocols.mqtt.login import Accepted, log_in
+from broker.protocols.mqtt.packets import V5, Codec, Login
+from broker.protocols.mqtt.websocket import WebSocket
+from broker.protocols.tcp_port import OpenConnection, certificate_of, peer_of, too_many_connections
+from magnetar.errors import InvalidFrame, MagnetarError, OperationTimeout
+from magnetar.mqtt_filters import without_share
+from magnetar.runtime.log_throttle import LogThrottle
+from metadata.brokers import MQTT
+
+MAX_CONNECT_BYTES: Final = 160 << 10
+MAX_PENDING_BYTES: Final = 512 << 10
+"""The credit for requests without a response, beyond which the socket is not read."""
+REQUEST_OVERHEAD_BYTES: Final = 512
+CREDIT_STEP_BYTES: Final = 64 << 10
+MAX_UNREAD_BYTES: Final = 16 << 20
+BATCH_OVERHEAD_BYTES: Final = 256
+KEEP_ALIVE_FACTOR: Final = 1.5
+CLOSE_TIMEOUT_S: Final = 3.0
+_WEBSOCKET: Final = ord("G")
+
+_log = logging.getLogger(__name__)
+_closings = LogThrottle()
+
+
+class Connection(asyncio.Protocol):
+    """`connections` has all that are open at this broker."""
+
+    streams = 1
+
+    def __init__(self, broker: Broker, connections: set[OpenConnection]) -> None:
+        self._broker = broker
+        self._connections = connections
+        self._codec = Codec()
+        self._received = bytearray()
+        self._outgoing: list[bytes] = []
+        self._websocket: WebSocket | None = None
+        self._logging_in: asyncio.Task[None] | None = None
+        self._link: MqttLink | None = None
+        self._connack: Properties = {}
+        self._max_packet_bytes = MAX_CONNECT_BYTES
+        self._number = self._pending_bytes = self._taken_bytes = 0
+        self._silence_s = self._heard_s = 0.0
+        self._is_accepted = self._is_read_paused = self._is_write_paused = self.closed = False
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast("asyncio.Transport", transport)
+        self._address, self._loop = peer_of(transport), asyncio.get_running_loop()
+        self._connections.add(self)
+        timeout_s = self._broker.settings.mqtt.login_timeout_s
+        error = OperationTimeout(
+            f"not accepted within {timeout_s:g} s (setting mqtt.login_timeout_s); try again"
+        )
+        self._timer = self._loop.call_later(timeout_s, self.end, error)
+
+    # --- the end
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._leave(Event(kind=Event.DISCONNECT, reason=Reason.UNSPECIFIED_ERROR))
+        self._timer.cancel()
+        self._connections.discard(self)
+
+    def close(self) -> None:
+        self.end(Refusal(Reason.SERVER_SHUTTING_DOWN, "the broker is stopping; use another one"))
+
+    def abort(self) -> None:
+        self._transport.abort()
+
+    def end(self, error: MagnetarError) -> None:
+        """Tell the client why, as far as its version allows, and close the connection."""
+        if self.closed:
+            return
+        reason = reason_of(error)
+        if _closings.should_log(self._address.host):
+            _log.info("closing the connection of MQTT client %s: %s", self._address, error)
+        if self._is_accepted:
+            if reason is Reason.SERVER_UNAVAILABLE:  # only CONNACK has this code
+                reason = Reason.SERVER_SHUTTING_DOWN
+            self._send(Event(kind=Event.DISCONNECT, reason=reason, problem=str(error)))
+        elif self._logging_in is not None or reason is Reason.UNSUPPORTED_VERSION or self._is_v5:
+            self._send(Event(kind=Event.CONNACK, reason=reason, problem=str(error)))
+        self._leave(Event(kind=Event.DISCONNECT, reason=reason))
+
+    def _leave(self, disconnect: Event) -> None:
+        if self.closed:
+            return
+        self.closed = True
+        if self._logging_in is not None:
+            self._logging_in.cancel()
+        if self._link is not None:
+            self._link.submit(self._number, disconnect)
+        self._flush()
+        if self._websocket is not None:
+            self._websocket.close()
+        self._transport.close()
+        self._timer.cancel()
+        self._timer = self._loop.call_later(CLOSE_TIMEOUT_S, self.abort)
+
+    @property
+    def _is_v5(self) -> bool:
+        return self._codec.version == V5
+
+    # --- from the client
+
+    def data_received(self, data: bytes) -> None:
+        self._heard_s = self._loop.time()
+        if self.closed:
+            return
+        if self._websocket is None and data[0] == _WEBSOCKET and self._is_new:
+            self._websocket = WebSocket(self._write_now, needs_login=self._broker.access.on)
+        try:
+            self._received += data if self._websocket is None else self._websocket.unwrap(data)
+        except InvalidFrame as error:
+            self.end(error)
+        self._handle_packets()
+
+    @property
+    def _is_new(self) -> bool:
+        return not (self._received or self._is_accepted or self._logging_in)
+
+    def _handle_packets(self) -> None:
+        received, at = self._received, 0
+        try:
+            while not (self.closed or self._logging_in) and (found := varint_at(received, at + 1)):
+                end = found[1] + found[0]
+                if end - at > self._max_packet_bytes:
+                    raise Refusal(
+                        Reason.PACKET_TOO_LARGE,
+                        f"a packet has {end - at:,} bytes; the limit is {self._max_packet_bytes:,}",
+                    )
+                if end > len(received):
+                    break
+                self._handle(received[at], bytes(received[found[1] : end]))
+                at = end
+        except MagnetarError as error:
+            self.end(error)
+        del received[:at]
+        if self._websocket is not None and self._websocket.is_closed and not self._logging_in:
+            self._leave(Event(kind=Event.DISCONNECT, reason=Reason.UNSPECIFIED_ERROR))
+        self.resume()
+
+    def resume(self) -> None:
+        """Pause or resume reading, according to the credit."""
+        must_wait = (
+            self._logging_in is not None
+            or self._pending_bytes >= MAX_PENDING_BYTES
+            or (self._link is not None and not self._link.has_room(self))
+        )
+        if must_wait != self._is_read_paused and not self.closed:
+            self._is_read_paused, self._heard_s = must_wait, self._loop.time()
+            self._transport.pause_reading() if must_wait else self._transport.resume_reading()
+
+    def _handle(self, first_byte: int, body: bytes) -> None:
+        if self._link is None:
+            if first_byte != Event.CONNECT << 4:
+                raise InvalidFrame("the first packet is not CONNECT")
+            login = self._codec.decode_connect(body)
+            self._logging_in = asyncio.create_task(self._log_in(login), name="MQTT login")
+            return
+        event = self._codec.decode(first_byte, body)
+        if (kind := event.kind) == Event.PINGREQ:
+            self._send(Event(kind=Event.PINGRESP))
+        elif kind == Event.DISCONNECT:
+            self._leave(event)
+        elif kind != Event.PUBLISH or self._may_publish(event):
+            if kind == Event.SUBSCRIBE:
+                self._mark_forbidden(event)
+            if kind in (Event.PUBLISH, Event.SUBSCRIBE, Event.UNSUBSCRIBE):
+                event.credit_bytes = len(body) + REQUEST_OVERHEAD_BYTES
+                self._pending_bytes += event.credit_bytes
+            self._link.submit(self._number, event)
+
+    def _may_publish(self, event: Event) -> bool:
+        (principal, topic, rights), message = self._login, event.message
+        if not rights.filters or rights.allow(PRODUCE, message.topic):
+            return True
+        error = self._broker.mqtt.refusal(principal, PRODUCE, topic, message.topic)
+        kind = Event.PUBREC if message.qos == 2 else Event.PUBACK
+        reason = Reason.NOT_AUTHORIZED
+        self.received(
+            Event(kind=kind, packet_id=event.packet_id, reason=reason, problem=str(error))
+        )
+        return False
+
+    def _mark_forbidden(self, event: Event) -> None:
+        principal, topic, rights = self._login
+        for one in event.filters:
+            if not (one.reason or rights.allow(CONSUME, without_share(one.filter))):
+                self._broker.mqtt.refusal(principal, CONSUME, topic, one.filter)
+                one.reason = Reason.NOT_AUTHORIZED
+
+    # --- logging in
+
+    async def _log_in(self, login: Login) -> None:
+        broker, connect = self._broker, login.event.connect
+        is_from_other_site = self._websocket is not None and self._websocket.is_from_other_site
+        certificate = b"" if is_from_other_site else certificate_of(self._transport)
+        credentials = ConnectionCredentials(broker, MQTT, self._address, certificate)
+        has_id = bool(connect.client_id)
+        try:
+            if len(self._connections) > (limit := broker.settings.mqtt.max_connections):
+                raise Refusal(Reason.QUOTA_EXCEEDED, too_many_connections(MQTT, limit))
+            self._login: Accepted = await log_in(
+                broker, credentials, login, self._codec.version, self
+            )
+            max_bytes = await broker.mqtt.max_message_bytes(self._login.topic)
+            link = broker.mqtt.link(self._login.topic)
+            self._number, self._link = await link.add(self), link
+        except MagnetarError as error:
+            self.end(error)
+            return
+        self._max_packet_bytes = max(max_bytes - BATCH_OVERHEAD_BYTES, max_bytes // 2)
+        self._silence_s = KEEP_ALIVE_FACTOR * login.keep_alive_s
+        self._connack[Property.MAXIMUM_PACKET_SIZE] = self._max_packet_bytes
+        self._connack[Property.SESSION_EXPIRY] = login.event.expiry_s
+        if not has_id:
+            self._connack[Property.ASSIGNED_CLIENT_ID] = connect.client_id
+        link.submit(self._number, login.event)
+
+    def _accept(self, event: Event) -> None:
+        if self._connack.pop(Property.SESSION_EXPIRY) != event.expiry_s:
+            self._connack[Property.SESSION_EXPIRY] = event.expiry_s
+        self._write(self._codec.encode(event, self._connack))
+        self._is_accepted, self._logging_in, self._connack = True, None, {}
+        self._timer.cancel()
+        self._handle_packets()
+        if self._silence_s and not self.closed:
+            self._check_keep_alive()
+
+    def _check_keep_alive(self) -> None:
+        left_s = self._silence_s - (
+            0 if self._is_read_paused else self._loop.time() - self._heard_s
+        )
+        if left_s > 0:
+            self._timer = self._loop.call_later(left_s, self._check_keep_alive)
+        else:
+            self.end(Refusal(Reason.KEEP_ALIVE_TIMEOUT, f"no packet for {self._silence_s:g} s"))
+
+    # --- to the client
+
+    def received(self, event: Event) -> None:
+        """Handle an event from the owner."""
+        kind = event.kind
+        if kind == Event.PUBLISH:
+            self._deliver(event)
+            return
+        self._pending_bytes -= event.credit_bytes
+        if event.problem and not (self._is_v5 and event.packet_id):  # it has no negative response
+            self.end(Refusal(Reason(event.reason), event.problem))
+        elif kind == Event.CONNACK:
+            self._accept(event)
+        elif event.packet_id:
+            self._send(event)
+        if self._is_read_paused:
+            self.resume()
+
+    def _deliver(self, event: Event) -> None:
+        assert self._link is not None
+        packet = self._codec.encode(event)
+        self._taken_bytes += event.credit_bytes
+        if len(packet) <= self._codec.max_packet_bytes:
+            self._write(packet)
+            return
+        if _closings.should_log(self._address.host):
+            _log.warning("MQTT client %s skips a message above its maximum size", self._address)
+        if event.packet_id:
+            self._link.submit(self._number, Event(kind=Event.PUBACK, packet_id=event.packet_id))
+        self._return_credit()
+
+    def _return_credit(self) -> None:
+        if self._taken_bytes >= CREDIT_STEP_BYTES and self._link and not self._is_write_paused:
+            self._link.submit(self._number, Event(credit_bytes=self._taken_bytes))
+            self._taken_bytes = 0
+
+    def pause_writing(self) -> None:
+        self._is_write_paused = True
+
+    def resume_writing(self) -> None:
+        self._is_write_paused = False
+        self._return_credit()
+
+    def _send(self, event: Event) -> None:
+        self._write(self._codec.encode(event))
+
+    def _write(self, packet: bytes) -> None:
+        """Send a packet at the end of this turn of the event loop."""
+        if not self._outgoing:
+            self._loop.call_soon(self._flush)
+        self._outgoing.append(packet)
+
+    def _flush(self) -> None:
+        if data := b"".join(self._outgoing):
+            self._write_now(data) if self._websocket is None else self._websocket.send(data)
+            self._return_credit()
+        self._outgoing.clear()
+
+    def _write_now(self, data: bytes) -> None:
+        if self._is_write_paused and self._transport.get_write_buffer_size() > MAX_UNREAD_BYTES:
+            self.abort()
+        elif not self._transport.is_closing():
+            self._transport.write(data)

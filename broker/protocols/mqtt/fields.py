@@ -1,0 +1,179 @@
+"""The data types and properties of MQTT's packets. Reading raises InvalidFrame or Refusal."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from enum import IntEnum
+from typing import Any, Final
+
+from broker.mqtt.reasons import Reason, Refusal
+from magnetar.errors import InvalidFrame
+
+MAX_USER_PROPERTIES: Final = 1_000
+MAX_STRING_BYTES: Final = 0xFFFF
+
+
+class Property(IntEnum):
+    PAYLOAD_FORMAT = 0x01
+    MESSAGE_EXPIRY = 0x02
+    CONTENT_TYPE = 0x03
+    RESPONSE_TOPIC = 0x08
+    CORRELATION_DATA = 0x09
+    SUBSCRIPTION_ID = 0x0B
+    SESSION_EXPIRY = 0x11
+    ASSIGNED_CLIENT_ID = 0x12
+    AUTHENTICATION_METHOD = 0x15
+    AUTHENTICATION_DATA = 0x16
+    REQUEST_PROBLEM_INFORMATION = 0x17
+    WILL_DELAY = 0x18
+    REQUEST_RESPONSE_INFORMATION = 0x19
+    SERVER_REFERENCE = 0x1C
+    REASON_STRING = 0x1F
+    RECEIVE_MAXIMUM = 0x21
+    TOPIC_ALIAS_MAXIMUM = 0x22
+    TOPIC_ALIAS = 0x23
+    USER = 0x26
+    MAXIMUM_PACKET_SIZE = 0x27
+
+
+_NUMBER_BYTES: Final = {
+    Property.PAYLOAD_FORMAT: 1,
+    Property.REQUEST_PROBLEM_INFORMATION: 1,
+    Property.REQUEST_RESPONSE_INFORMATION: 1,
+    Property.RECEIVE_MAXIMUM: 2,
+    Property.TOPIC_ALIAS_MAXIMUM: 2,
+    Property.TOPIC_ALIAS: 2,
+    Property.MESSAGE_EXPIRY: 4,
+    Property.SESSION_EXPIRY: 4,
+    Property.WILL_DELAY: 4,
+    Property.MAXIMUM_PACKET_SIZE: 4,
+}
+_BINARY: Final = (Property.CORRELATION_DATA, Property.AUTHENTICATION_DATA)
+_NEVER_ZERO: Final = (
+    Property.RECEIVE_MAXIMUM,
+    Property.MAXIMUM_PACKET_SIZE,
+    Property.SUBSCRIPTION_ID,
+)
+
+Properties = dict[Property, Any]
+"""The value of `USER` is a list of names and values, alternating."""
+
+
+def varint_at(data: bytes | bytearray, at: int) -> tuple[int, int] | None:
+    """Return a variable byte integer and the position after it, or None if it is incomplete."""
+    value = 0
+    for size, byte in enumerate(data[at : at + 4]):
+        value |= (byte & 0x7F) << 7 * size
+        if byte < 0x80:
+            return value, at + size + 1
+    if at + 4 <= len(data):
+        raise InvalidFrame("malformed packet: a length has more than four bytes")
+    return None
+
+
+def varint(value: int) -> bytes:
+    out = bytearray()
+    while value > 0x7F:
+        out.append(value & 0x7F | 0x80)
+        value >>= 7
+    out.append(value)
+    return bytes(out)
+
+
+def binary(value: bytes) -> bytes:
+    return len(value).to_bytes(2) + value
+
+
+def encode_properties(properties: Mapping[Property, Any]) -> bytes:
+    """Encode properties without their total length."""
+    return b"".join(encode_property(name, value) for name, value in properties.items())
+
+
+def encode_property(name: Property, value: Any) -> bytes:
+    if name is Property.USER:  # leaves out what another protocol allows, and MQTT does not
+        pairs = ((x.encode(), y.encode()) for x, y in zip(value[::2], value[1::2], strict=False))
+        return b"".join(
+            bytes([name]) + binary(x) + binary(y)
+            for x, y in pairs
+            if max(len(x), len(y)) <= MAX_STRING_BYTES and b"\0" not in x + y
+        )
+    if name in _NUMBER_BYTES:
+        data = int(value).to_bytes(_NUMBER_BYTES[name])
+    elif name is Property.SUBSCRIPTION_ID:
+        data = varint(value)
+    else:
+        data = binary(value if name in _BINARY else value.encode())
+    return bytes([name]) + data
+
+
+class Reader:
+    """Reads the fields of one packet."""
+
+    __slots__ = ("_at", "_data")
+
+    def __init__(self, data: bytes) -> None:
+        self._data = data
+        self._at = 0
+
+    def __bool__(self) -> bool:
+        return self._at < len(self._data)
+
+    def take(self, size: int) -> bytes:
+        start, self._at = self._at, self._at + size
+        if self._at > len(self._data):
+            raise InvalidFrame("malformed packet: it ends within a field")
+        return self._data[start : self._at]
+
+    def rest(self) -> bytes:
+        return self.take(len(self._data) - self._at)
+
+    def number(self, size: int) -> int:
+        return int.from_bytes(self.take(size))
+
+    def varint(self) -> int:
+        if (found := varint_at(self._data, self._at)) is None:
+            raise InvalidFrame("malformed packet: it ends within a length")
+        value, self._at = found
+        return value
+
+    def binary(self) -> bytes:
+        return self.take(self.number(2))
+
+    def text(self) -> str:
+        try:
+            text = self.binary().decode()
+        except UnicodeDecodeError:
+            raise InvalidFrame("malformed packet: a string is not UTF-8") from None
+        if "\0" in text:
+            raise InvalidFrame("malformed packet: a string has the character U+0000")
+        return text
+
+    def packet_id(self) -> int:
+        if not (found := self.number(2)):
+            raise Refusal(Reason.PROTOCOL_ERROR, "invalid packet id 0; use 1 to 65,535")
+        return found
+
+    def properties(self, allowed: Collection[Property]) -> Properties:
+        """Read the properties. User properties are allowed in every packet."""
+        data, found = Reader(self.take(self.varint())), Properties()
+        while data:
+            if (number := data.number(1)) == Property.USER:
+                (texts := found.setdefault(Property.USER, [])).extend((data.text(), data.text()))
+                if len(texts) > 2 * MAX_USER_PROPERTIES:
+                    raise Refusal(
+                        Reason.QUOTA_EXCEEDED,
+                        f"too many user properties; the limit is {MAX_USER_PROPERTIES:,}",
+                    )
+            elif number not in allowed or number in found:
+                raise Refusal(Reason.PROTOCOL_ERROR, f"property {number} is unexpected or repeated")
+            else:
+                found[Property(number)] = data._value_of(Property(number))
+        return found
+
+    def _value_of(self, name: Property) -> object:
+        if name in _NUMBER_BYTES or name is Property.SUBSCRIPTION_ID:
+            value = self.number(_NUMBER_BYTES[name]) if name in _NUMBER_BYTES else self.varint()
+            if (not value and name in _NEVER_ZERO) or (value > 1 and _NUMBER_BYTES.get(name) == 1):
+                raise Refusal(Reason.PROTOCOL_ERROR, f"invalid value {value} of {name.name}")
+            return value
+        return self.binary() if name in _BINARY else self.text()

@@ -1,0 +1,19 @@
+"""The port for MQTT clients."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+
+from broker.protocol_handler import HandlerContext
+from broker.protocols.mqtt.connection import Connection
+from broker.protocols.tcp_port import TcpHandler
+from metadata.brokers import MQTT
+
+
+class MqttHandler(TcpHandler):
+    protocol = MQTT
+
+    def connection_factory(self, context: HandlerContext) -> Callable[[], asyncio.Protocol]:
+        return partial(Connection, context.broker, self.connections)

@@ -1,0 +1,68 @@
+"""Checks a client's CONNECT, and finds its topic and its rights."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from broker.access.reauthorization import Session
+from broker.access.rules import CONSUME, PRODUCE
+from broker.api import NotPermitted, Principal
+from broker.broker import Broker
+from broker.mqtt.reasons import Reason, Refusal
+from broker.mqtt_requests import Rights
+from broker.protocols.credentials import ConnectionCredentials, password_header
+from broker.protocols.mqtt.packets import V5, Login
+from magnetar.errors import InvalidArgument, Unauthorized
+from magnetar.mqtt_filters import DEFAULT_TOPIC
+from magnetar.topic import DEFAULT_NAMESPACE, DEFAULT_TENANT, TopicName
+
+MAX_CLIENT_ID_BYTES: Final = 1_024
+
+
+class Accepted(NamedTuple):
+    principal: Principal
+    topic: TopicName
+    rights: Rights
+
+
+def topic_and_user(name: str) -> tuple[TopicName, str]:
+    """Split a user name of the form USER, TENANT/NAMESPACE/USER or TENANT/NAMESPACE/TOPIC/USER."""
+    if name.count("/") < 2:
+        return TopicName(True, DEFAULT_TENANT, DEFAULT_NAMESPACE, DEFAULT_TOPIC), name
+    tenant, namespace, *local, user = name.split("/", 3)
+    topic = TopicName.parse(f"{tenant}/{namespace}/{local[0] if local else DEFAULT_TOPIC}")
+    if topic.partition >= 0 or topic.local.startswith("__"):
+        raise InvalidArgument(f"{topic.full} is a partition or a hidden topic; use another name")
+    return topic, user
+
+
+async def log_in(
+    broker: Broker,
+    credentials: ConnectionCredentials,
+    login: Login,
+    version: int,
+    connection: Session,
+) -> Accepted:
+    """Complete the event of `login`. A client without an id is given one."""
+    connect, will = login.event.connect, login.event.message
+    if not connect.client_id and (connect.clean_start or version == V5):
+        connect.client_id = f"auto-{broker.random.getrandbits(96):024x}"
+    if not 0 < len(connect.client_id.encode()) <= MAX_CLIENT_ID_BYTES:
+        raise Refusal(
+            Reason.INVALID_CLIENT_ID, f"invalid client id; use 1 to {MAX_CLIENT_ID_BYTES:,} bytes"
+        )
+    try:
+        topic, user = topic_and_user(login.user)
+        await credentials.log_in(password_header(user, login.password) if login.password else "")
+    except NotPermitted:
+        raise
+    except (Unauthorized, InvalidArgument) as error:
+        raise Refusal(Reason.BAD_USER_NAME_OR_PASSWORD, str(error)) from None
+    principal = credentials.principal
+    rights = await broker.mqtt.authorize(principal, topic, connect.client_id, connection)
+    if will.topic and not rights.allow(PRODUCE, will.topic):
+        raise broker.mqtt.refusal(principal, PRODUCE, topic, will.topic)
+    connect.role, connect.is_administrator = principal.role, rights.is_administrator
+    connect.is_confined = CONSUME in rights.filters
+    connect.readable.extend(rights.filters.get(CONSUME, ()))
+    return Accepted(principal, topic, rights)

@@ -1,0 +1,281 @@
+"""Turns a client's packets into events, and events into packets, for every version of MQTT."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from broker.mqtt.events_pb2 import Event, Message
+from broker.mqtt.reasons import Reason, Refusal
+from broker.protocols.mqtt.fields import (
+    Properties,
+    Property,
+    Reader,
+    binary,
+    encode_properties,
+    encode_property,
+    varint,
+)
+from magnetar.abridge import quoted
+from magnetar.errors import InvalidFrame
+from magnetar.mqtt_filters import (
+    MAX_LEVELS,
+    MAX_TOPIC_BYTES,
+    SHARE_PREFIX,
+    is_filter,
+    is_topic,
+    without_share,
+)
+
+V5: Final = 5
+NEVER_EXPIRES: Final = 0xFFFFFFFF
+MAX_PACKET_BYTES: Final = (1 << 28) + 4
+ZERO_EXPIRY_MS: Final = 100
+"""The shortest expiry. A message must be durable before a waiting subscriber can get it."""
+MAX_FILTERS: Final = 1_000
+MAX_REASON_CHARACTERS: Final = 500
+
+_VERSIONS: Final = {("MQIsdp", 3), ("MQTT", 4), ("MQTT", V5)}
+_FORWARDED: Final[tuple[Property, ...]] = (
+    Property.PAYLOAD_FORMAT,
+    Property.CONTENT_TYPE,
+    Property.RESPONSE_TOPIC,
+    Property.CORRELATION_DATA,
+)
+_OF_PUBLISH: Final = (*_FORWARDED, Property.MESSAGE_EXPIRY, Property.TOPIC_ALIAS)
+_OF_WILL: Final = (*_FORWARDED, Property.MESSAGE_EXPIRY, Property.WILL_DELAY)
+_OF_DISCONNECT: Final = (Property.SESSION_EXPIRY, Property.REASON_STRING, Property.SERVER_REFERENCE)
+_OF_CONNECT: Final = (
+    Property.SESSION_EXPIRY,
+    Property.RECEIVE_MAXIMUM,
+    Property.MAXIMUM_PACKET_SIZE,
+    Property.TOPIC_ALIAS_MAXIMUM,
+    Property.REQUEST_RESPONSE_INFORMATION,
+    Property.REQUEST_PROBLEM_INFORMATION,
+    Property.AUTHENTICATION_METHOD,
+    Property.AUTHENTICATION_DATA,
+)
+_WITH_FLAG: Final = (Event.PUBREL, Event.SUBSCRIBE, Event.UNSUBSCRIBE)
+_ACKNOWLEDGEMENTS: Final = (Event.PUBACK, Event.PUBREC, Event.PUBREL, Event.PUBCOMP)
+_RETURN_CODES: Final[dict[int, int]] = {
+    Reason.SUCCESS: 0,
+    Reason.UNSUPPORTED_VERSION: 1,
+    Reason.INVALID_CLIENT_ID: 2,
+    Reason.BAD_USER_NAME_OR_PASSWORD: 4,
+    Reason.NOT_AUTHORIZED: 5,
+}
+_SERVER_UNAVAILABLE: Final = 3
+
+
+@dataclass(frozen=True, slots=True)
+class Login:
+    """A CONNECT packet."""
+
+    event: Event
+    user: str
+    password: str | None
+    keep_alive_s: int
+
+
+class Codec:
+    """The packets of one connection. Decoding raises InvalidFrame or Refusal."""
+
+    __slots__ = ("max_packet_bytes", "version", "wants_problems")
+
+    def __init__(self) -> None:
+        self.version = 4
+        self.max_packet_bytes = MAX_PACKET_BYTES
+        """The largest packet that the client accepts."""
+        self.wants_problems = True
+
+    # --- decoding
+
+    def _properties(self, data: Reader, *allowed: Property) -> Properties:
+        return data.properties(allowed) if self.version == V5 else {}
+
+    def decode_connect(self, body: bytes) -> Login:
+        data = Reader(body)
+        if (protocol := (data.text(), data.number(1))) not in _VERSIONS:
+            raise Refusal(Reason.UNSUPPORTED_VERSION, "unknown protocol; use MQTT 3.1, 3.1.1 or 5")
+        self.version, flags, keep_alive_s = protocol[1], data.number(1), data.number(2)
+        will_qos = flags >> 3 & 3
+        if flags & 1 or will_qos == 3 or (flags & 0x38 and not flags & 4):
+            raise InvalidFrame(f"malformed CONNECT: invalid flags {flags:#04x}")
+        properties = self._properties(data, *_OF_CONNECT)
+        self.max_packet_bytes = properties.get(Property.MAXIMUM_PACKET_SIZE, MAX_PACKET_BYTES)
+        self.wants_problems = bool(properties.get(Property.REQUEST_PROBLEM_INFORMATION, True))
+        if Property.AUTHENTICATION_METHOD in properties:
+            raise Refusal(
+                Reason.BAD_AUTHENTICATION_METHOD,
+                "enhanced authentication is not supported; use a password or a certificate",
+            )
+        event = Event(kind=Event.CONNECT, expiry_s=properties.get(Property.SESSION_EXPIRY, 0))
+        connect = event.connect
+        connect.client_id, connect.clean_start = data.text(), bool(flags & 2)
+        connect.receive_maximum = properties.get(Property.RECEIVE_MAXIMUM, 0xFFFF)
+        if self.version != V5 and not connect.clean_start:
+            event.expiry_s = NEVER_EXPIRES
+        if flags & 4:
+            of_will = self._properties(data, *_OF_WILL)
+            connect.will_delay_s = of_will.get(Property.WILL_DELAY, 0)
+            _fill(event.message, data.text(), will_qos, bool(flags & 0x20), of_will)
+            event.message.payload = data.binary()
+        user = data.text() if flags & 0x80 else ""
+        password = data.binary().decode(errors="replace") if flags & 0x40 else None
+        _check_end(data)
+        return Login(event, user, password, keep_alive_s)
+
+    def decode(self, first_byte: int, body: bytes) -> Event:
+        """Decode any packet after CONNECT."""
+        kind, flags, data = first_byte >> 4, first_byte & 15, Reader(body)
+        if kind == Event.PUBLISH:
+            return self._decode_publish(flags, data)
+        if self.version == 3:
+            flags &= 7  # MQTT 3.1 marks any repeated packet
+        if flags != (2 if kind in _WITH_FLAG else 0):
+            raise InvalidFrame(f"malformed packet: invalid flags {flags} for type {kind}")
+        event = Event(kind=Event.Kind.ValueType(kind))
+        if kind in _ACKNOWLEDGEMENTS:
+            event.packet_id = data.packet_id()
+            self._decode_reason(event, data, Property.REASON_STRING)
+        elif kind in (Event.SUBSCRIBE, Event.UNSUBSCRIBE):
+            self._decode_filters(event, data)
+        elif kind == Event.DISCONNECT:
+            properties = self._decode_reason(event, data, *_OF_DISCONNECT)
+            if Property.SESSION_EXPIRY in properties:
+                event.expiry_s = properties[Property.SESSION_EXPIRY]
+        elif kind != Event.PINGREQ:
+            raise Refusal(Reason.PROTOCOL_ERROR, f"unexpected packet of type {kind}")
+        _check_end(data)
+        return event
+
+    def _decode_reason(self, event: Event, data: Reader, *allowed: Property) -> Properties:
+        if self.version == V5 and data:
+            event.reason = data.number(1)
+        return self._properties(data, *allowed) if data else {}
+
+    def _decode_publish(self, flags: int, data: Reader) -> Event:
+        if (qos := flags >> 1 & 3) == 3:
+            raise InvalidFrame("malformed PUBLISH: invalid QoS 3")
+        topic = data.text()
+        event = Event(kind=Event.PUBLISH, packet_id=data.packet_id() if qos else 0)
+        properties = self._properties(data, *_OF_PUBLISH)
+        if Property.TOPIC_ALIAS in properties:
+            raise Refusal(Reason.INVALID_TOPIC_ALIAS, "topic aliases are not supported")
+        _fill(event.message, topic, qos, bool(flags & 1), properties)
+        event.message.payload = data.rest()
+        return event
+
+    def _decode_filters(self, event: Event, data: Reader) -> None:
+        event.packet_id, is_adding = data.packet_id(), event.kind == Event.SUBSCRIBE
+        properties = self._properties(data, *[Property.SUBSCRIPTION_ID] * is_adding)
+        while data or not event.filters:
+            if len(event.filters) == MAX_FILTERS:
+                raise Refusal(Reason.QUOTA_EXCEEDED, f"a packet has over {MAX_FILTERS:,} filters")
+            one = event.filters.add(filter=data.text())
+            if not (is_filter(one.filter) and is_filter(without_share(one.filter))):
+                one.reason = Reason.INVALID_TOPIC_FILTER
+            options = data.number(1) if is_adding else 0
+            one.qos, one.retain_handling = options & 3, options >> 4 & 3
+            if options >> (6 if self.version == V5 else 2) or 3 in (one.qos, one.retain_handling):
+                raise InvalidFrame(f"malformed SUBSCRIBE: invalid options {options:#04x}")
+            one.no_local, one.keeps_retain = bool(options & 4), bool(options & 8)
+            one.identifier = properties.get(Property.SUBSCRIPTION_ID, 0)
+            if one.no_local and one.filter.startswith(SHARE_PREFIX):
+                raise Refusal(Reason.PROTOCOL_ERROR, "a shared subscription cannot be No Local")
+
+    # --- encoding
+
+    def encode(self, event: Event, properties: Properties | None = None) -> bytes:
+        """Encode an event. The caller compares the size of a PUBLISH with `max_packet_bytes`."""
+        kind = event.kind
+        if kind == Event.PUBLISH:
+            return self._encode_publish(event)
+        if kind == Event.PINGRESP:
+            return _packet(kind << 4, b"")
+        if self.version != V5:
+            return self._encode_old(event)
+        head, tail = event.packet_id.to_bytes(2) + bytes([event.reason]), b""
+        if kind == Event.CONNACK:
+            head = bytes([event.session_present, event.reason])
+        elif kind == Event.DISCONNECT:
+            head = head[2:]
+        elif kind in (Event.SUBACK, Event.UNSUBACK):
+            head, tail = head[:2], bytes(one.reason for one in event.filters)
+        elif not event.reason:
+            return _packet(_first_byte(kind), head[:2])
+        known = encode_properties(properties or {})
+        if event.problem and (self.wants_problems or kind in (Event.CONNACK, Event.DISCONNECT)):
+            text = event.problem[:MAX_REASON_CHARACTERS].replace("\0", " ")
+            more = known + encode_property(Property.REASON_STRING, text)
+            packet = _packet(_first_byte(kind), head + varint(len(more)) + more + tail)
+            if len(packet) <= self.max_packet_bytes:
+                return packet
+        return _packet(_first_byte(kind), head + varint(len(known)) + known + tail)
+
+    def _encode_old(self, event: Event) -> bytes:
+        kind, body = event.kind, event.packet_id.to_bytes(2)
+        if kind == Event.DISCONNECT:
+            return b""
+        if kind == Event.CONNACK:
+            is_present = event.session_present and self.version > 3
+            body = bytes([is_present, _RETURN_CODES.get(event.reason, _SERVER_UNAVAILABLE)])
+        elif kind == Event.SUBACK:
+            body += bytes(min(one.reason, Reason.UNSPECIFIED_ERROR) for one in event.filters)
+        return _packet(_first_byte(kind), body)
+
+    def _encode_publish(self, event: Event) -> bytes:
+        message = event.message
+        head = binary(message.topic.encode())
+        if qos := message.qos:
+            head += event.packet_id.to_bytes(2)
+        if self.version == V5:
+            properties, identifiers = message.properties, event.identifiers
+            if message.ttl_ms:
+                left_s = min(-(-message.ttl_ms // 1000), NEVER_EXPIRES)
+                properties += encode_property(Property.MESSAGE_EXPIRY, left_s)
+            for at in range(0, len(identifiers), 4):
+                identifier = int.from_bytes(identifiers[at : at + 4])
+                properties += encode_property(Property.SUBSCRIPTION_ID, identifier)
+            if message.user_properties:
+                properties += encode_property(Property.USER, message.user_properties)
+            head += varint(len(properties)) + properties
+        first_byte = Event.PUBLISH << 4 | event.is_duplicate << 3 | qos << 1 | message.retain
+        return _packet(first_byte, head + message.payload)
+
+
+def _first_byte(kind: int) -> int:
+    return kind << 4 | (2 if kind in _WITH_FLAG else 0)
+
+
+def _packet(first_byte: int, body: bytes) -> bytes:
+    if len(body) < 0x80:
+        return bytes((first_byte, len(body))) + body
+    return bytes((first_byte,)) + varint(len(body)) + body
+
+
+def _check_end(data: Reader) -> None:
+    if data:
+        raise InvalidFrame("malformed packet: it has bytes after its last field")
+
+
+def _check_topic(topic: str) -> None:
+    if not is_topic(topic):
+        raise Refusal(
+            Reason.INVALID_TOPIC_NAME,
+            f"invalid topic {quoted(topic)}; use 1 to {MAX_TOPIC_BYTES:,} bytes in up to"
+            f" {MAX_LEVELS} levels, without + and #",
+        )
+
+
+def _fill(message: Message, topic: str, qos: int, retain: bool, properties: Properties) -> None:
+    _check_topic(topic)
+    message.topic, message.qos, message.retain = topic, qos, retain
+    if properties:
+        if Property.RESPONSE_TOPIC in properties:
+            _check_topic(properties[Property.RESPONSE_TOPIC])
+        if Property.MESSAGE_EXPIRY in properties:
+            message.ttl_ms = 1000 * properties[Property.MESSAGE_EXPIRY] or ZERO_EXPIRY_MS
+        message.user_properties.extend(properties.get(Property.USER, ()))
+        forwarded = {name: properties[name] for name in _FORWARDED if name in properties}
+        message.properties = encode_properties(forwarded)

@@ -1,0 +1,69 @@
+"""The WebSocket handshake and frames around a connection's packets."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+from urllib.parse import urlsplit
+
+from wsproto import ConnectionType, WSConnection, events
+from wsproto.connection import ConnectionState
+from wsproto.utilities import RemoteProtocolError
+
+from magnetar.errors import InvalidFrame
+
+SUBPROTOCOLS: Final = ("mqtt", "mqttv3.1")
+NORMAL_CLOSURE: Final = 1000
+
+
+class WebSocket:
+    """A page of another site is accepted only if `needs_login`, and cannot use a certificate."""
+
+    def __init__(self, write: Callable[[bytes], None], *, needs_login: bool) -> None:
+        self._connection = WSConnection(ConnectionType.SERVER)
+        self._write = write
+        self._needs_login = needs_login
+        self.is_from_other_site = False
+        self.is_closed = False
+
+    def unwrap(self, data: bytes) -> bytes:
+        """Return the bytes of packets that have arrived. Raises InvalidFrame."""
+        parts: list[bytes | bytearray] = []
+        try:
+            self._connection.receive_data(data)
+            for event in self._connection.events():
+                if isinstance(event, events.BytesMessage):
+                    parts.append(event.data)
+                elif isinstance(event, events.Request):
+                    self._shake_hands(event)
+                elif isinstance(event, events.Ping):
+                    self._write(self._connection.send(event.response()))
+                elif not isinstance(event, events.Pong):  # a close, or text
+                    self.is_closed = True
+                    break
+        except (RemoteProtocolError, ValueError) as error:
+            self._reject(400, f"this port serves MQTT, also over WebSocket: {error}")
+        return b"".join(parts)
+
+    def _shake_hands(self, request: events.Request) -> None:
+        origin = dict(request.extra_headers).get(b"origin", b"").decode("latin-1")
+        host = urlsplit(f"//{request.host}").hostname
+        self.is_from_other_site = bool(origin) and urlsplit(origin).hostname != host
+        if self.is_from_other_site and not self._needs_login:
+            self._reject(403, "pages of other hosts are refused while access control is off")
+        chosen = next((one for one in SUBPROTOCOLS if one in request.subprotocols), None)
+        self._write(self._connection.send(events.AcceptConnection(chosen)))
+
+    def _reject(self, status: int, text: str) -> None:
+        if self._connection.state is ConnectionState.CONNECTING:
+            head = f"HTTP/1.1 {status} Refused\r\nContent-Type: text/plain\r\nConnection: close"
+            self._write(f"{head}\r\n\r\n{text}\n".encode(errors="replace"))
+        raise InvalidFrame(text)
+
+    def send(self, data: bytes) -> None:
+        if self._connection.state is ConnectionState.OPEN:
+            self._write(self._connection.send(events.BytesMessage(data)))
+
+    def close(self) -> None:
+        if self._connection.state in (ConnectionState.OPEN, ConnectionState.REMOTE_CLOSING):
+            self._write(self._connection.send(events.CloseConnection(NORMAL_CLOSURE)))

@@ -1,0 +1,86 @@
+"""MQTT's topic filters, and the grants that confine a role to them."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+from urllib.parse import quote, unquote
+
+from magnetar.abridge import quoted
+from magnetar.errors import InvalidArgument
+from magnetar.topic import TopicName
+
+__all__ = ["filter_grant_topic"]
+
+DEFAULT_TOPIC: Final = "mqtt"
+MAX_TOPIC_BYTES: Final = 4_096
+MAX_LEVELS: Final = 200
+SHARE_PREFIX: Final = "$share/"
+_GRANT_MARK: Final = ":mqtt:"
+
+
+def _fits(text: str) -> bool:
+    is_short = 0 < len(text.encode()) <= MAX_TOPIC_BYTES and text.count("/") < MAX_LEVELS
+    return is_short and "\0" not in text
+
+
+def is_topic(text: str) -> bool:
+    return _fits(text) and "+" not in text and "#" not in text
+
+
+def is_filter(text: str) -> bool:
+    *first, last = text.split("/")
+    return _fits(text) and not any(
+        "#" in one or ("+" in one and one != "+") for one in [*first, "" if last == "#" else last]
+    )
+
+
+def without_share(text: str) -> str:
+    """Return the filter of a subscription, which is empty if a shared one is malformed."""
+    if not text.startswith(SHARE_PREFIX):
+        return text
+    group, _, rest = text.removeprefix(SHARE_PREFIX).partition("/")
+    return rest if is_topic(group) else ""
+
+
+def covers(outer: str, inner: str) -> bool:
+    """Return whether the filter `outer` matches all that the filter or topic `inner` matches."""
+    if inner.startswith("$") and outer.startswith(("+", "#")):
+        return False
+    allowed, levels = outer.split("/"), inner.split("/")
+    for at, one in enumerate(allowed):
+        if one == "#":
+            return True
+        if at == len(levels) or levels[at] == "#" or one not in ("+", levels[at]):
+            return False
+    return len(allowed) == len(levels)
+
+
+def filter_grant_topic(topic_filter: str, topic: str = DEFAULT_TOPIC) -> str:
+    """Return the topic on which a grant gives MQTT clients access to only one topic filter.
+
+    Args:
+        topic_filter: An MQTT topic filter. `{role}` stands for the client's role, and `{client}`
+            for its client id.
+        topic: The topic that stores the MQTT messages.
+
+    Returns:
+        The name to pass to `admin.permissions.grant` and `revoke`. No such topic has to exist.
+
+    Raises:
+        InvalidArgument: The filter is malformed, or makes the name longer than 255 bytes.
+    """
+    if not is_filter(topic_filter):
+        raise InvalidArgument(
+            f"invalid MQTT topic filter {quoted(topic_filter)}; + and # must be whole levels, and"
+            " # must be the last"
+        )
+    name = TopicName.parse(topic)
+    escaped = quote(topic_filter, safe="+#{}$").replace("-partition-", "%2Dpartition-")
+    return TopicName.parse(replace(name, local=name.local + _GRANT_MARK + escaped).full).full
+
+
+def granted_filter(grant_topic: str, topic: str) -> str:
+    """Reverse `filter_grant_topic`. Return "" if the grant is not for a filter of this topic."""
+    rest = grant_topic.removeprefix(topic + _GRANT_MARK)
+    return unquote(rest) if rest != grant_topic else ""

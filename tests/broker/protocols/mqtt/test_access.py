@@ -1,0 +1,115 @@
+"""Logins and permissions of MQTT clients."""
+
+from __future__ import annotations
+
+import ssl
+import time
+
+import pytest
+
+from magnetar.errors import Unauthorized
+from magnetar.mqtt_filters import filter_grant_topic
+from tests.broker.access.conftest import made
+from tests.broker.access.guarded import QUICK, access, client, prepare
+from tests.broker.protocols.amqp.test_access import token
+from tests.broker.protocols.mqtt.raw import PERSISTENT, Closed, Will, connected
+from tests.certificates import Authority
+
+__all__ = ["made"]
+
+TOPIC = "shop/sales/mqtt"
+OWN = filter_grant_topic("devices/{client}/#", TOPIC)
+
+
+def as_role(node, role: str, client_id="", claims=(), **options):
+    password = token(role, **dict(claims))
+    return connected(
+        node.mqtt_address, client_id, user="shop/sales/x", password=password, **options
+    )
+
+
+@pytest.fixture
+async def node(made):
+    """`app` may produce, and `device` may use the topics of its client id."""
+    async with made.broker("b1", access=access(limits=QUICK), mqtt_port=0) as first:
+        await prepare(first)
+        async with client(first, "boss") as boss:
+            await boss.admin.permissions.grant("device", ["produce", "consume"], topic=OWN)
+        yield first
+
+
+@pytest.mark.parametrize(("version", "wrong", "forbidden"), [(4, 4, 5), (5, 0x86, 0x87)])
+async def test_a_login_needs_credentials_and_a_grant(node, version, wrong, forbidden):
+    for attempt, reason in [
+        (connected(node.mqtt_address, version=version), wrong),
+        (connected(node.mqtt_address, version=version, user="a", password="token:x"), wrong),
+        (as_role(node, "stranger", version=version), forbidden),
+        (as_role(node, "device", "+", version=version), forbidden),
+        (as_role(node, "device", "a/b", version=version), forbidden),
+        (as_role(node, "device", "a", version=version, will=Will("devices/b", b"")), forbidden),
+    ]:
+        with pytest.raises(Closed) as refused:
+            async with attempt:
+                pass
+        assert refused.value.reason == reason
+    assert not len(node.broker.registry)
+
+
+async def test_a_grant_confines_a_device_to_its_own_topics(node):
+    async with as_role(node, "device", "7") as device, as_role(node, "app") as app:
+        filters = "devices/7/#", "devices/+/in", "#", "$share/g/devices/8/in"
+        assert await device.subscribe(*filters) == [1, 0x87, 0x87, 0x87]
+        assert await app.subscribe("devices/7/in") == [0x87]
+        assert await device.publish("devices/8/in", b"forged") == 0x87
+        await app.publish("devices/8/in", b"other")
+        await app.publish("devices/7/in", b"own")
+        assert await device.payloads() == [b"own"]
+    async with client(node, "device") as sdk:
+        with pytest.raises(Unauthorized):
+            await sdk.subscribe(TOPIC, "mqtt")
+
+
+async def test_a_session_belongs_to_its_role(node):
+    async with as_role(node, "device", "7", **PERSISTENT) as device:
+        with pytest.raises(Closed, match="another role"):
+            async with as_role(node, "app", "7"):
+                pass
+        assert await device.publish("devices/7", b"still here") == 0
+        async with as_role(node, "boss", "7") as boss:
+            assert not boss.session_present
+
+
+async def test_a_lost_grant_ends_the_connection_and_keeps_the_session(node):
+    async with client(node, "boss") as boss, as_role(node, "device", "7", **PERSISTENT) as device:
+        await device.subscribe("devices/7/in")
+        await boss.admin.permissions.grant("device", ["produce"], topic=OWN)
+        assert await device.closed() == 0x87
+        async with as_role(node, "app") as app:
+            await app.publish("devices/7/in", b"waiting")
+
+        with pytest.raises(Closed, match="may not read"):
+            async with as_role(node, "device", "7", **PERSISTENT):
+                pass
+        await boss.admin.permissions.grant("device", ["consume"], namespace="shop/sales")
+        async with as_role(node, "device", "7", **PERSISTENT) as again:
+            assert await again.payloads() == [b"waiting"]
+
+
+async def test_an_expired_token_ends_the_connection(node):
+    async with as_role(node, "app", claims={"exp": int(time.time()) + 3}) as app:
+        assert await app.closed() == 0xA0
+
+
+async def test_a_client_certificate_logs_in_over_tls(made, tmp_path):
+    authority = Authority(tmp_path)
+    files, context = authority.issue("root"), ssl.create_default_context(cafile=authority.path)
+    context.load_cert_chain(files.certificate, files.key)
+    options = {"access": access(certificate_role="cn"), "tls": authority.issue("b", mutual=True)}
+
+    async with (
+        made.broker("b1", mqtt_port=0, **options) as node,
+        connected(node.mqtt_address, tls=context) as one,
+    ):
+        await one.subscribe("a")
+        await one.publish("a", b"1")
+        assert await one.payloads() == [b"1"]

@@ -1,0 +1,89 @@
+"""The topic tree, `covers` and the codec, compared with references."""
+
+from __future__ import annotations
+
+import re
+from itertools import product
+
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from broker.mqtt.events_pb2 import Event, Message
+from broker.protocols.mqtt.fields import varint_at
+from broker.protocols.mqtt.packets import Codec
+from broker.routing.mqtt_tree import TopicTree
+from magnetar.mqtt_filters import covers, filter_grant_topic, granted_filter, is_filter, is_topic
+
+SEEDED = settings(derandomize=True, deadline=None, max_examples=200)
+
+
+def paths(levels, most):
+    return ["/".join(one) for size in range(1, most + 1) for one in product(levels, repeat=size)]
+
+
+TOPICS = [*filter(is_topic, paths(["a", "b", "", "$s"], 4))]
+FILTERS = [*filter(is_filter, paths(["a", "", "$s", "+", "#"], 3))]
+
+
+def matches(topic_filter: str, topic: str) -> bool:
+    pattern = re.escape(topic_filter).replace(r"\+", "[^/]*").replace(r"/\#", "(/.*)?")
+    is_hidden = topic[0] == "$" and topic_filter[0] in "+#"
+    return not is_hidden and bool(re.fullmatch(pattern.replace(r"\#", ".*"), topic))
+
+
+def tree_of(keys):
+    tree = TopicTree()
+    for key in keys:
+        tree.put(key, key)
+    return tree
+
+
+def test_the_tree_equals_a_regular_expression_in_both_directions():
+    filters, topics = tree_of(FILTERS), tree_of(TOPICS)
+
+    for topic in TOPICS:
+        assert sorted(filters.filters_for(topic)) == sorted(x for x in FILTERS if matches(x, topic))
+    for one in FILTERS:
+        assert sorted(topics.topics_for(one)) == sorted(x for x in TOPICS if matches(one, x))
+    for topic in TOPICS:
+        topics.remove(topic)
+    assert not topics
+
+
+def test_a_filter_never_covers_one_that_matches_more():
+    matched = {one: {topic for topic in TOPICS if matches(one, topic)} for one in FILTERS}
+
+    for outer in FILTERS:
+        assert covers(outer, outer)
+        assert all(matched[inner] <= matched[outer] for inner in FILTERS if covers(outer, inner))
+        assert {topic for topic in TOPICS if covers(outer, topic)} == matched[outer]
+
+
+@SEEDED
+@given(st.lists(st.sampled_from(["a b", "%2F", "é", "+", "{client}", "x-partition-1"]), max_size=5))
+def test_a_filter_survives_the_name_of_its_grant(levels):
+    topic_filter, topic = "/".join(["a", *levels]), "persistent://public/default/mqtt"
+
+    assert granted_filter(filter_grant_topic(topic_filter), topic) == topic_filter
+
+
+texts = st.text(st.characters(exclude_characters="\0+#", exclude_categories=["Cs"]), min_size=1)
+
+
+@SEEDED
+@given(
+    texts,
+    st.binary(max_size=300),
+    st.integers(0, 2),
+    st.lists(texts, max_size=3),
+    st.integers(0, 99),
+)
+def test_a_message_survives_the_codec(topic, payload, qos, names, ttl_s):
+    codec, message = Codec(), Message(topic=topic, payload=payload, qos=qos, ttl_ms=1000 * ttl_s)
+    message.user_properties.extend(names * 2)
+    codec.version, event = 5, Event(kind=Event.PUBLISH, packet_id=qos and 9, message=message)
+
+    data = codec.encode(event)
+
+    size, start = varint_at(data, 1)
+    assert (len(data), codec.decode(data[0], data[start:])) == (start + size, event)
