@@ -88,7 +88,10 @@ class QueueRoles:
                     f"{topic.name} cannot be a queue, because its subscription {SUBSCRIPTION!r} is"
                     " not a plain shared one; use another name"
                 )
-            is_unused = not (topic.log.next_ordinal or topic.in_use or topic.state.subscriptions)
+            if not (topic.log.next_ordinal or topic.in_use or topic.state.subscriptions):
+                # First, because the next owner could not tell once the subscription exists.
+                store.apply(QueueSet(wanted, owns_topic=True))
+                topic.write_state(store.own, lambda _error: None)
             subscription = await topic.obtain_subscription(
                 SUBSCRIPTION, SubscriptionKind.SHARED, topic.log.end_ordinal, SubscriptionSettings()
             )
@@ -97,7 +100,7 @@ class QueueRoles:
                 self._stop(ConnectionFailed("the queue was declared again"))
                 queue = replace(wanted, state=QueueState.ACTIVE)
                 was_used = existing is not None
-                store.apply(QueueSet(queue, is_unused or store.own.owns_topic, False, was_used))
+                store.apply(QueueSet(queue, store.own.owns_topic, False, was_used))
                 self._start(subscription)
                 subscription.policies_changed()
         await done(partial(topic.write_state, store.own))

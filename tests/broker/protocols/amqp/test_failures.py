@@ -13,6 +13,7 @@ from broker.protocols.amqp.methods import Method
 from broker.queues.owned_queue import OwnedQueue
 from broker.queues.queue_session import QueueSession
 from broker.settings import AmqpLimits, BrokerLimits
+from broker.topic.topic import Topic
 from magnetar import Client, ConsumerType
 from magnetar.errors import ConnectionFailed, ConsumerBusy, ResourceInUse
 from tests.broker.machine import machine
@@ -422,6 +423,23 @@ async def test_a_queue_whose_topic_was_replaced_by_a_partitioned_one_can_be_dele
 
     assert await raw.delete("q") == 0
     assert not (await router.topology("public/default")).queues
+
+
+async def test_an_interrupted_declaration_still_owns_its_new_topic(cluster, raw, monkeypatch):
+    obtain = Topic.obtain_subscription
+
+    async def obtain_and_fail(topic, *arguments):
+        monkeypatch.setattr(Topic, "obtain_subscription", obtain)
+        found = await obtain(topic, *arguments)
+        topic.abandon()
+        return found
+
+    monkeypatch.setattr(Topic, "obtain_subscription", obtain_and_fail)
+    await raw.declare("r")
+
+    await raw.delete("r")
+
+    assert cluster.nodes[0].broker.registry.get(f"{NAMESPACE}/r") is None
 
 
 async def test_a_rejected_message_without_a_dead_letter_exchange_is_counted(cluster, raw):
