@@ -123,23 +123,31 @@ def main() -> None:
         suppress(KeyboardInterrupt),
         tempfile.TemporaryDirectory(prefix="magnetar-playground-") as folder,
         ProcessCluster(
-            Path(folder), bookies=BOOKIES, pulsar=True, kafka=True, amqp=True
+            Path(folder),
+            bookies=BOOKIES,
+            pulsar=True,
+            kafka=True,
+            amqp=True,
+            mqtt=True,
+            rocketmq=True,
         ) as cluster,
     ):
-        bookie = cluster.bookie_names[-1]
+        bookie, broker = cluster.bookie_names[-1], cluster.broker_names[0]
         text = f"""
-The console is at http://{LOOPBACK}:{cluster.admin_ports[cluster.broker_names[0]]}/console
+The console is at http://{LOOPBACK}:{cluster.admin_ports[broker]}/console
 
 In another terminal, try:
 
     export MAGNETAR_SERVICE_URL={cluster.service_url}
+    .venv/bin/magnetar doctor
+    .venv/bin/magnetar search {ORDERS} --where "body.order.id = 42"
+    kill -9 {cluster.children[bookie].pid}    # {bookie}
 
 Pulsar's clients connect to {cluster.pulsar_url}
 Kafka's clients connect to {cluster.kafka_servers}
 RabbitMQ's clients connect to {cluster.amqp_url()}
-    .venv/bin/magnetar doctor
-    .venv/bin/magnetar search {ORDERS} --where "body.order.id = 42"
-    kill -9 {cluster.children[bookie].pid}    # {bookie}
+MQTT clients connect to mqtt://{LOOPBACK}:{cluster.mqtt_ports[broker]}
+RocketMQ's clients connect to {LOOPBACK}:{cluster.rocketmq_ports[broker]}
 
 Ctrl-C stops the cluster and deletes its data."""
         asyncio.run(play(cluster.service_url, lambda: print(text, flush=True)))

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from broker.administration.merging import group_of_members
 from broker.api import SubscriptionKind
 from broker.dispatch.subscription_stats import Block
+from broker.mqtt.stats import mqtt_stats
 from broker.state.subscription_name import group_of, member_of
 from broker.subscriptions.subscription import Subscription
 from broker.subscriptions.subscription_report import abbreviate_names, snapshot_of
@@ -79,6 +80,7 @@ async def topic_stats(topic: Topic, owner: str, now_s: float) -> TopicStats:
         origins=topic.replication.origins(),
         draining=_draining(topic),
         groups=tuple(GroupStats(*one) for one in sorted(topic.group_backlogs().items())),
+        mqtt=mqtt_stats(topic.mqtt, topic.state.mqtt) if topic.mqtt and topic.state.mqtt else None,
     )
 
 

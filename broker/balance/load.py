@@ -67,8 +67,11 @@ def _moves_without_loss(topic: Topic) -> bool:
 
     A move is also harmful while a producer waits for exclusive access. The move would disconnect
     the current producers, so the waiting producer could get access and lock them out.
+    MQTT clients would have to connect again, and their wills would be published.
     """
     state = topic.state
+    if topic.mqtt is not None and topic.mqtt.connections:
+        return False
     if state.access.waiting and state.access.state is AccessState.SHARED:
         return False
     return topic.memory is None and all(one.durable for one in state.subscriptions.values())

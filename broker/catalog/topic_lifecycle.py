@@ -142,6 +142,11 @@ def _refuse_if_used(topic: Topic) -> None:
             f"cannot delete {topic.name}: it has the offsets of {len(groups)} consumer groups, such"
             f" as {groups[0]!r}; delete them, or delete the topic by force"
         )
+    if (mqtt := topic.state.mqtt) is not None and (mqtt.sessions or mqtt.retained):
+        raise ResourceInUse(
+            f"cannot delete {topic.name}: it has {len(mqtt.sessions):,} MQTT sessions and"
+            f" {len(mqtt.retained_by_ordinal):,} retained messages; delete the topic by force"
+        )
     if (scheduled := topic.refusal_for_delayed_messages("delete by force")) is not None:
         raise scheduled
     for peer in topic.replication.peers():

@@ -22,6 +22,7 @@ from magnetar.admin.inspection_values import Finding
 from magnetar.admin.topic_values import Blocked, QuotaStats, SpaceReport, TopicStats
 
 UNLOADABLE: Final = "unloadable"
+MQTT_BACKLOG_MESSAGES: Final = 100_000
 _RATES: Final = ("publish_rate", "dispatch_rate", "subscribe_rate")
 
 
@@ -36,6 +37,7 @@ def of_topic(stats: TopicStats, now_ms: int, is_partial: bool) -> Iterator[Findi
             reasons.setdefault(blocked.reason, (blocked, part))
     found = [_of_blocked(stats, *reason) for reason in reasons.values()]
     found += _of_state(stats, now_ms)
+    found += _of_mqtt(stats)
     for subscription in stats.subscriptions:
         found += subscription_rules.of_subscription(stats, subscription, now_ms, is_partial)
     return (replace(one, topic=stats.topic) for one in found)
@@ -94,6 +96,8 @@ def _of_quota(stats: TopicStats, quota: QuotaStats) -> Finding:
     if slowest is not None and slowest.backlog_messages:
         state = "is too slow" if slowest.consumers else "has no consumer"
         cause = f"subscription {slowest.name!r} {state}"
+    elif stats.mqtt is not None and stats.mqtt.slowest_session:
+        cause = f"MQTT session {stats.mqtt.slowest_session!r} is behind"
     elif behind:
         cause = f"replication to {behind[0]} lags"
     else:
@@ -109,6 +113,29 @@ def _of_quota(stats: TopicStats, quota: QuotaStats) -> Finding:
         magnetar("admin policies set", f"backlog_quota_{limit}=-1", topic=name),
         subscription="" if slowest is None else slowest.name,
     )
+
+
+def _of_mqtt(stats: TopicStats) -> Iterator[Finding]:
+    name, state = short_name(stats.topic), stats.mqtt
+    if state is not None and state.problem:
+        yield Finding(
+            CRITICAL,
+            Code.MESSAGES_UNREADABLE,
+            f"{name}: {state.problem}",
+            "they get no messages until it can be read",
+            "start the bookies that are down",
+            magnetar("admin bookies list"),
+        )
+    if state is not None and state.backlog_messages >= MQTT_BACKLOG_MESSAGES:
+        yield Finding(
+            WARNING,
+            Code.CONSUMERS_SLOW,
+            f"MQTT session {state.slowest_session!r} of {name} is"
+            f" {counted(state.backlog_messages, 'message')} behind",
+            "the topic keeps them until the session has read them or expires",
+            "connect its client, or end the session by connecting with its id and a clean start",
+            magnetar("admin topics stats", name),
+        )
 
 
 def _of_state(stats: TopicStats, now_ms: int) -> Iterator[Finding]:

@@ -112,6 +112,17 @@ BROKER_METRICS: Final = MetricTable(
             " length limit, and that no queue took as dead letters.",
             "queue_dead_letter_problems": "Queues whose dead letters cannot be published now.",
         },
+        "MQTT": {
+            "mqtt_connections": "MQTT clients, at any broker, of the topics that this broker owns.",
+            "mqtt_sessions": "Sessions of those topics, including their shared subscriptions.",
+            "mqtt_queued_messages": "Messages in the queues of those sessions.",
+            "mqtt_retained_bytes": "Memory of those topics' retained messages.",
+            "mqtt_refused_messages_total": "Messages and wills that a topic or a limit refused.",
+            "mqtt_expired_messages_total": "Messages that expired in the queue of a session.",
+            "mqtt_deleted_messages_total": "Queued messages that were deleted from their topic, by"
+            " a truncation or a quota, before they were sent.",
+            "mqtt_expired_sessions_total": "Sessions that stayed offline beyond their expiry.",
+        },
         "Compaction": {
             "compacting_topics": "Topics whose compaction is running.",
             "compaction_failing_topics": "Topics whose last compaction failed. It is retried.",
@@ -167,6 +178,7 @@ class BrokerMetrics(Collector):
             **_totals(broker),
             **_of_topics(topics),
             **_of_compactions(topics),
+            **_of_mqtt(broker, topics),
             **_of_queues(broker, subscriptions),
             **_of_subscriptions(subscriptions),
             **dispatch_metrics(subscriptions),
@@ -243,6 +255,18 @@ def _of_queues(broker: Broker, subscriptions: Sequence[Subscription]) -> dict[st
         "queue_dead_letter_problems": sum(
             isinstance(one, ExchangeDeadLetters) and bool(one.problem) for one in letters
         ),
+    }
+
+
+def _of_mqtt(broker: Broker, topics: list[Topic]) -> dict[str, Value]:
+    stores = [one.state.mqtt for one in topics if one.state.mqtt is not None]
+    counters = asdict(broker.parts.mqtt_counters)
+    return {
+        "mqtt_connections": sum(one.mqtt.connections for one in topics if one.mqtt is not None),
+        "mqtt_sessions": sum(len(one.sessions) for one in stores),
+        "mqtt_queued_messages": sum(one.queued_messages for one in stores),
+        "mqtt_retained_bytes": sum(one.retained_bytes for one in stores),
+        **{f"mqtt_{name}_total": value for name, value in counters.items()},
     }
 
 

@@ -68,8 +68,14 @@ class Session:
         client_id = self.opened.client_id
         return client_id[1:] if client_id.startswith(GROUP_PREFIX) else ""
 
-    def pending(self) -> Iterator[Queued]:
-        return chain(filter(None, self.in_flight.values()), self.queue)
+    @property
+    def floor(self) -> int | None:
+        """The first ordinal that this session needs, if any."""
+        pending = chain(filter(None, self.in_flight.values()), self.queue)
+        ordinals = [one.ordinal for one in pending if not one.is_retained_copy]
+        if self.lagging_from is not None:
+            ordinals.append(self.lagging_from)
+        return min(ordinals, default=None)
 
     def snapshot(self) -> Iterator[MqttChange]:
         yield self.opened
@@ -108,14 +114,8 @@ class MqttStore:
     @property
     def floor(self) -> int:
         """The first ordinal that a session, or the next owner, may have to read."""
-        floor = self.durable_ordinal
-        for session in self.sessions.values():
-            if session.lagging_from is not None:
-                floor = min(floor, session.lagging_from)
-            if session.queue or session.in_flight:
-                ordinals = (one.ordinal for one in session.pending() if not one.is_retained_copy)
-                floor = min(floor, min(ordinals, default=floor))
-        return floor
+        floors = (floor for one in self.sessions.values() if (floor := one.floor) is not None)
+        return min([self.durable_ordinal, *floors])
 
     def restore(self, record: MqttChanged) -> None:
         if record.is_first:  # an earlier owner may have stopped between two parts

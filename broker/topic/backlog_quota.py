@@ -105,6 +105,8 @@ class BacklogQuota:
         self.evicted: dict[str, int] = {}
         """The number of unconsumed messages that were dropped, by subscription."""
         self.evicted_below = 0
+        self.mqtt_floor: int | None = None
+        """The first ordinal that MQTT sessions needed at the last maintenance."""
         """The ordinal (message number) below which the quota has evicted all messages.
 
         This value is used only if the topic has no subscriptions. Otherwise, eviction advances the
@@ -220,8 +222,11 @@ class BacklogQuota:
             if slowest is None or subscription.cursor.floor < slowest.cursor.floor:
                 slowest = subscription
         self._slowest = slowest
-        if slowest is not None:
-            return slowest.cursor.floor
+        floors = [] if slowest is None else [slowest.cursor.floor]
+        if self.mqtt_floor is not None:
+            floors.append(max(self.mqtt_floor, self.evicted_below))
+        if floors:
+            return min(floors)
         if self._host.policies.expires_unsubscribed:
             return self._log.end_ordinal  # retention limits the size instead
         return self.evicted_below
@@ -322,7 +327,7 @@ class BacklogQuota:
             return  # the policies changed during the reads, so another check will follow
         self._host.replication.give_up_below(keep_from)
         subscriptions = list(self._host.durable_subscriptions())
-        if not subscriptions:
+        if not subscriptions or self.mqtt_floor is not None:
             self.evicted_below = max(self.evicted_below, keep_from)
         for subscription in subscriptions:
             before = subscription.backlog_messages

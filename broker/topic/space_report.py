@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from enum import Enum
 from itertools import zip_longest
 
+from broker.mqtt.stats import slowest_session
 from broker.topic.retention import retained_until_ms
 from broker.topic.topic import Topic
 from ledger.position import Position
@@ -120,6 +121,7 @@ async def _messages(topic: Topic) -> list[LedgerSpace]:
     deletable = [] if consumed is None else await topic.retention.deletable(consumed)
     kept = {info.ledger_id for info in deletable[topic.retention.count_unretained(deletable) :]}
     consumed_ids = {info.ledger_id for info in deletable}
+    mqtt_floor, mqtt_session = slowest_session(topic.state.mqtt) if topic.state.mqtt else (0, "")
     ledgers = log.managed.record.ledgers
     for info, following in zip_longest(ledgers, ledgers[1:]):
         if info is None:
@@ -128,6 +130,9 @@ async def _messages(topic: Topic) -> list[LedgerSpace]:
         end = None if following is None else await log.first_ordinal_of(following.ledger_id)
         end = log.end_ordinal if end is None else end
         holders = [*_subscriptions(topic, end), *_groups(topic, end), *_peers(topic, end)]
+        if mqtt_session and mqtt_floor < end:
+            text = f"MQTT session {mqtt_session!r} needs message {mqtt_floor}"
+            holders.append(Holder(Hold.UNCONSUMED, text, "", mqtt_floor))
         if (needed := topic.compactor.needed_from) is not None and needed < end:
             holders.append(Holder(Hold.UNCOMPACTED, Hold.UNCOMPACTED.value))
         if not info.closed_ms:
@@ -172,7 +177,7 @@ def _subscriptions(topic: Topic, end: int) -> list[Holder]:
     durable = [*topic.durable_subscriptions()]
     if not durable:
         expires = topic.policies.expires_unsubscribed or topic.compactor.has_policy
-        if expires or topic.quota.evicted_below >= end:
+        if expires or topic.mqtt is not None or topic.quota.evicted_below >= end:
             return []
         return [Holder(Hold.NO_SUBSCRIPTION, Hold.NO_SUBSCRIPTION.value)]
     behind = sorted((one.durable_floor, one.name) for one in durable if one.durable_floor < end)

@@ -806,8 +806,9 @@ class Topic:
         self.state.forget_sources(self._clock.wall_ms())
         if self.queues.own is not None:
             self.queues.own.maintain()
-        if self.mqtt is not None:
+        if self.mqtt is not None and self.state.mqtt is not None:
             self.mqtt.maintain()
+            self.quota.mqtt_floor = self.state.mqtt.floor
         await self._expire_backlogs()
         self._expiry_timer.check_soon()
         if self.state.checkpoint_is_due:

@@ -368,6 +368,34 @@ class CompactionStats:
 
 
 @dataclass(frozen=True, slots=True)
+class MqttStats:
+    """The MQTT sessions that read a topic.
+
+    Attributes:
+        connections: The number of connected clients, at all brokers.
+        sessions: The number of sessions, connected or not.
+        subscriptions: The number of their topic filters.
+        queued_messages: The number of messages in their queues. A full queue leaves further
+            messages in the topic, and they are not counted.
+        retained_messages: The number of retained messages.
+        retained_bytes: The memory that they take.
+        slowest_session: The client id, or the shared subscription, that needs the oldest message.
+        backlog_messages: The number of the topic's messages from that one on.
+        problem: The reason why the clients wait for the topic's messages, or empty.
+    """
+
+    connections: int = 0
+    sessions: int = 0
+    subscriptions: int = 0
+    queued_messages: int = 0
+    retained_messages: int = 0
+    retained_bytes: int = 0
+    slowest_session: str = ""
+    backlog_messages: int = 0
+    problem: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class GroupStats:
     """The lag of a Kafka consumer group, as of its commits of about a second ago.
 
@@ -424,6 +452,7 @@ class TopicStats:
             Empty in any other topic.
         compaction: The state of compaction. None if the topic is not compacted.
         groups: The Kafka consumer groups that have committed an offset.
+        mqtt: The MQTT sessions. None if no MQTT client has used the topic.
     """
 
     topic: str
@@ -456,6 +485,7 @@ class TopicStats:
     draining: str = ""
     compaction: CompactionStats | None = None
     groups: tuple[GroupStats, ...] = ()
+    mqtt: MqttStats | None = None
 
 
 @dataclass(frozen=True, slots=True)

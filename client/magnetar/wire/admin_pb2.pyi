@@ -2241,6 +2241,7 @@ class TopicStats(_message.Message):
     DRAINING_FIELD_NUMBER: _builtins.int
     COMPACTION_FIELD_NUMBER: _builtins.int
     GROUPS_FIELD_NUMBER: _builtins.int
+    MQTT_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     owner: _builtins.str
     epoch: _builtins.int
@@ -2301,6 +2302,10 @@ class TopicStats(_message.Message):
     def groups(self) -> _containers.RepeatedCompositeFieldContainer[Global___GroupStats]:
         """The Kafka consumer groups that have committed an offset."""
 
+    @_builtins.property
+    def mqtt(self) -> Global___MqttStats:
+        """Absent if no MQTT client has used the topic."""
+
     def __init__(
         self,
         *,
@@ -2334,14 +2339,61 @@ class TopicStats(_message.Message):
         draining: _builtins.str = ...,
         compaction: Global___CompactionStats | None = ...,
         groups: _abc.Iterable[Global___GroupStats] | None = ...,
+        mqtt: Global___MqttStats | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["compaction", b"compaction", "incoming", b"incoming", "outgoing", b"outgoing", "quota", b"quota"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["compaction", b"compaction", "incoming", b"incoming", "mqtt", b"mqtt", "outgoing", b"outgoing", "quota", b"quota"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocked", b"blocked", "compaction", b"compaction", "created_ms", b"created_ms", "dead_lettered_messages", b"dead_lettered_messages", "draining", b"draining", "dropped_messages", b"dropped_messages", "entries", b"entries", "epoch", b"epoch", "expired_messages", b"expired_messages", "groups", b"groups", "incoming", b"incoming", "ledgers", b"ledgers", "messages", b"messages", "next_due_ms", b"next_due_ms", "origins", b"origins", "outgoing", b"outgoing", "owner", b"owner", "partitions", b"partitions", "pending_publish_bytes", b"pending_publish_bytes", "producers", b"producers", "quota", b"quota", "replication", b"replication", "scheduled_messages", b"scheduled_messages", "standby", b"standby", "state_bytes", b"state_bytes", "storage_bytes", b"storage_bytes", "subscriptions", b"subscriptions", "terminated", b"terminated", "topic", b"topic", "waiting_producers", b"waiting_producers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocked", b"blocked", "compaction", b"compaction", "created_ms", b"created_ms", "dead_lettered_messages", b"dead_lettered_messages", "draining", b"draining", "dropped_messages", b"dropped_messages", "entries", b"entries", "epoch", b"epoch", "expired_messages", b"expired_messages", "groups", b"groups", "incoming", b"incoming", "ledgers", b"ledgers", "messages", b"messages", "mqtt", b"mqtt", "next_due_ms", b"next_due_ms", "origins", b"origins", "outgoing", b"outgoing", "owner", b"owner", "partitions", b"partitions", "pending_publish_bytes", b"pending_publish_bytes", "producers", b"producers", "quota", b"quota", "replication", b"replication", "scheduled_messages", b"scheduled_messages", "standby", b"standby", "state_bytes", b"state_bytes", "storage_bytes", b"storage_bytes", "subscriptions", b"subscriptions", "terminated", b"terminated", "topic", b"topic", "waiting_producers", b"waiting_producers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___TopicStats: _TypeAlias = TopicStats  # noqa: Y015
+
+@_typing.final
+class MqttStats(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CONNECTIONS_FIELD_NUMBER: _builtins.int
+    SESSIONS_FIELD_NUMBER: _builtins.int
+    SUBSCRIPTIONS_FIELD_NUMBER: _builtins.int
+    QUEUED_MESSAGES_FIELD_NUMBER: _builtins.int
+    RETAINED_MESSAGES_FIELD_NUMBER: _builtins.int
+    RETAINED_BYTES_FIELD_NUMBER: _builtins.int
+    SLOWEST_SESSION_FIELD_NUMBER: _builtins.int
+    BACKLOG_MESSAGES_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    connections: _builtins.int
+    sessions: _builtins.int
+    subscriptions: _builtins.int
+    queued_messages: _builtins.int
+    retained_messages: _builtins.int
+    retained_bytes: _builtins.int
+    slowest_session: _builtins.str
+    """The client id or shared subscription with the oldest message."""
+    backlog_messages: _builtins.int
+    """The topic's messages from that one on."""
+    problem: _builtins.str
+    """Why the clients wait for the topic's messages."""
+    def __init__(
+        self,
+        *,
+        connections: _builtins.int = ...,
+        sessions: _builtins.int = ...,
+        subscriptions: _builtins.int = ...,
+        queued_messages: _builtins.int = ...,
+        retained_messages: _builtins.int = ...,
+        retained_bytes: _builtins.int = ...,
+        slowest_session: _builtins.str = ...,
+        backlog_messages: _builtins.int = ...,
+        problem: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_messages", b"backlog_messages", "connections", b"connections", "problem", b"problem", "queued_messages", b"queued_messages", "retained_bytes", b"retained_bytes", "retained_messages", b"retained_messages", "sessions", b"sessions", "slowest_session", b"slowest_session", "subscriptions", b"subscriptions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MqttStats: _TypeAlias = MqttStats  # noqa: Y015
 
 @_typing.final
 class GroupStats(_message.Message):

@@ -31,6 +31,7 @@ def report(stats: TopicStats) -> None:
             "kept messages": "unknown" if stats.messages < 0 else stats.messages,
             "storage": f"{size(stats.storage_bytes)} in {counted(len(stats.ledgers), 'ledger')}",
             "compaction": _compaction(stats),
+            "MQTT": _mqtt(stats),
             "waiting producers": stats.waiting_producers or "",
             "scheduled": _scheduled(stats),
             "expired": stats.expired_messages or "",
@@ -169,6 +170,20 @@ def report_subscription(stats: SubscriptionStats) -> None:
     if stats.members:
         _title("members")
         table(map(_subscription, stats.members), "")
+
+
+def _mqtt(stats: TopicStats) -> str:
+    if (state := stats.mqtt) is None:
+        return ""
+    text = (
+        f"{counted(state.sessions, 'session')}, {state.connections:,} connected;"
+        f" {counted(state.retained_messages, 'retained message')}"
+    )
+    if state.slowest_session:
+        text += (
+            f"; {state.slowest_session!r} is {counted(state.backlog_messages, 'message')} behind"
+        )
+    return text
 
 
 def _compaction(stats: TopicStats) -> str:

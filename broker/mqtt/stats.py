@@ -1,0 +1,33 @@
+"""Reports a topic's MQTT sessions."""
+
+from __future__ import annotations
+
+from broker.mqtt.coordinator import MqttCoordinator
+from broker.state.mqtt_store import MqttStore
+from magnetar.admin.topic_values import MqttStats
+
+
+def slowest_session(store: MqttStore) -> tuple[int, str]:
+    """Return the first ordinal that a session needs, and its client id or its shared filter."""
+    floors = (
+        (floor, one.share or one.opened.client_id)
+        for one in store.sessions.values()
+        if (floor := one.floor) is not None
+    )
+    return min(floors, default=(store.routed_ordinal, ""))
+
+
+def mqtt_stats(coordinator: MqttCoordinator, store: MqttStore) -> MqttStats:
+    sessions = [one for one in store.sessions.values() if not one.share]
+    floor, slowest = slowest_session(store)
+    return MqttStats(
+        connections=coordinator.connections,
+        sessions=len(sessions),
+        subscriptions=sum(len(one.subscriptions) for one in sessions),
+        queued_messages=store.queued_messages,
+        retained_messages=len(store.retained_by_ordinal),
+        retained_bytes=store.retained_bytes,
+        slowest_session=slowest,
+        backlog_messages=store.routed_ordinal - floor,
+        problem=coordinator.problem,
+    )

@@ -1,0 +1,61 @@
+"""What operators see of MQTT sessions, and how their tools treat them."""
+
+from __future__ import annotations
+
+import aiohttp
+import pytest
+
+from broker.balance.load import _moves_without_loss
+from magnetar.admin.topic_values import MqttStats
+from magnetar.errors import ResourceInUse
+from tests.broker.peers.sites import eventually
+from tests.broker.protocols.mqtt.raw import PERSISTENT
+from tests.broker.protocols.mqtt.test_failures import offline
+
+
+@pytest.fixture
+async def publisher(cluster):
+    """The offline session `<late>` has missed two messages."""
+    await offline(cluster, "<late>", "a", "b")
+    one = await cluster.client()
+    await one.publish("a", b"1", b"2", retain=True)
+    return one
+
+
+async def test_sessions_appear_in_stats_doctor_console_and_metrics(cluster, publisher, monkeypatch):
+    monkeypatch.setattr("broker.doctor.topic_rules.MQTT_BACKLOG_MESSAGES", 2)
+    admin, url = (await cluster.sdk()).admin, f"http://{cluster.nodes[0].admin_address}"
+
+    stats = (await admin.topics.stats("mqtt")).mqtt
+    assert stats == MqttStats(1, 2, 2, 2, 1, stats.retained_bytes, "<late>", 2)
+    assert "'<late>' of mqtt is 2 messages behind" in str(await admin.diagnose("mqtt"))
+    assert "MQTT session '<late>' needs message 0" in str(await admin.topics.why_space("mqtt"))
+    async with aiohttp.ClientSession() as http:
+        page = await (await http.get(f"{url}/console/topic", params={"topic": "mqtt"})).text()
+        metrics = await (await http.get(f"{url}/metrics")).text()
+    assert "&lt;late&gt;" in page and "magnetar_broker_mqtt_queued_messages 2" in metrics
+
+
+async def test_sessions_keep_their_topic_from_a_deletion_and_from_the_balancer(cluster, publisher):
+    assert not _moves_without_loss(cluster.topic)
+    await publisher.disconnect()
+    await eventually(lambda: _moves_without_loss(cluster.topic))
+    await cluster.reload("unload")
+
+    with pytest.raises(ResourceInUse, match="1 MQTT sessions"):
+        await (await cluster.sdk()).admin.topics.delete("mqtt")
+
+
+async def test_a_backlog_quota_counts_what_sessions_need(cluster, publisher):
+    admin = (await cluster.sdk()).admin
+    await publisher.publish("a", bytes(20_000))
+    policies = {"backlog_quota_bytes": 10_000, "backlog_quota_policy": "producer_reject"}
+    await admin.policies.set(policies, topic="mqtt")
+
+    async def reason_after_maintenance():
+        await cluster.topic.maintain()
+        return await publisher.publish("other", b"")
+
+    await eventually(reason_after_maintenance, 0x97)
+    await (await cluster.client("<late>", **PERSISTENT)).receive(3)
+    await eventually(reason_after_maintenance, 0)
