@@ -3,23 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import tempfile
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
-from pathlib import Path
 from typing import Final
 
 from bench.magnetar_rows import in_loop, resident_mb
+from bench.one_broker import count_nodes, one_broker
 from bench.percentiles import Figures
 from broker.protocols.amqp.methods import Method
 from demo.cluster import ProcessCluster
-from demo.ports import LOOPBACK
-from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address
-from magnetar.runtime.tcp import TcpNetwork
-from metadata.open import open_store
-from metadata.store import MetadataStore, child_names
 from tests.broker.protocols.amqp.raw import connected
 
 QUICK_SHARE: Final = 100
@@ -27,17 +19,6 @@ BACKLOG: Final = 10_000_000
 WINDOW: Final = 2_000
 QUEUES: Final = 10_000
 AT_ONCE: Final = 8
-
-
-@contextmanager
-def _broker(outer: ProcessCluster) -> Iterator[tuple[ProcessCluster, Address, int]]:
-    """Start a cluster with one broker. Yield it with the broker's AMQP address and pid."""
-    with (
-        tempfile.TemporaryDirectory(dir=outer.directory.parent) as folder,
-        ProcessCluster(Path(folder), brokers=1, amqp=True) as cluster,
-    ):
-        (name,) = cluster.broker_names
-        yield cluster, Address(LOOPBACK, cluster.amqp_ports[name]), cluster.children[name].pid
 
 
 def queue_backlog(outer: ProcessCluster, quick: bool) -> Figures:
@@ -62,7 +43,7 @@ def queue_backlog(outer: ProcessCluster, quick: bool) -> Figures:
                 "missing": count - 1 - await client.count("bench"),
             }
 
-    with _broker(outer) as (_, address, pid):
+    with one_broker(outer, "amqp") as (_, address, pid):
         return in_loop(run(address, pid))
 
 
@@ -83,11 +64,6 @@ async def _use_queues(address: Address, count: int) -> None:
     await asyncio.gather(*(work() for _ in range(AT_ONCE)))
 
 
-async def _nodes_below(store: MetadataStore, path: str) -> int:
-    names = await child_names(store, path or "/")
-    return len(names) + sum([await _nodes_below(store, f"{path}/{one}") for one in names])
-
-
 def temporary_queues(outer: ProcessCluster, quick: bool) -> Figures:
     """Each connection declares, binds and uses an exclusive queue, and closes.
 
@@ -97,24 +73,16 @@ def temporary_queues(outer: ProcessCluster, quick: bool) -> Figures:
 
     async def run(cluster: ProcessCluster, address: Address, pid: int) -> Figures:
         share = QUICK_SHARE if quick else 1
-        store = await open_store(cluster.metadata_url, network=TcpNetwork(), clock=SystemClock())
-        try:
-            cold_mb = resident_mb(pid)
-            await _use_queues(address, QUEUES // share)
-            before_mb, nodes, began_s = (
-                resident_mb(pid),
-                await _nodes_below(store, ""),
-                time.monotonic(),
-            )
-            await _use_queues(address, QUEUES // share)
-            return {
-                "queues_per_s": round(QUEUES // share / (time.monotonic() - began_s)),
-                "warm_up_mb": round(before_mb - cold_mb, 1),
-                "grown_mb": round(resident_mb(pid) - before_mb, 1),
-                "added_nodes": await _nodes_below(store, "") - nodes,
-            }
-        finally:
-            await store.close()
+        cold_mb = resident_mb(pid)
+        await _use_queues(address, QUEUES // share)
+        before_mb, nodes, began_s = resident_mb(pid), await count_nodes(cluster), time.monotonic()
+        await _use_queues(address, QUEUES // share)
+        return {
+            "queues_per_s": round(QUEUES // share / (time.monotonic() - began_s)),
+            "warm_up_mb": round(before_mb - cold_mb, 1),
+            "grown_mb": round(resident_mb(pid) - before_mb, 1),
+            "added_nodes": await count_nodes(cluster) - nodes,
+        }
 
-    with _broker(outer) as started:
+    with one_broker(outer, "amqp") as started:
         return in_loop(run(*started))

@@ -211,6 +211,18 @@ ROWS: Final = (
         Kind.FEATURE, (Target("grown_mb", maximum=10), Target("added_nodes", maximum=0)), runs=1,
     ),
     Row(
+        "mqtt-devices", "10,000 MQTT devices stay connected, each with a persistent session",
+        Kind.FEATURE, (Target("kb_per_device", maximum=30),), runs=1,
+    ),
+    Row(
+        "mqtt-topics", "a million MQTT topics get a message each",
+        Kind.FEATURE, (Target("added_nodes", maximum=0),), runs=1,
+    ),
+    Row(
+        "mqtt-rate", "100 MQTT devices publish with QoS 1 to a subscriber, beside Mosquitto",
+        Kind.FEATURE, (Target("of_mosquitto", minimum=0.5),), runs=1,
+    ),
+    Row(
         "takeover", "the owner of 1,000 active topics is killed; default timeouts", Kind.FEATURE,
         (Target("errors", maximum=0),), runs=1,
     ),

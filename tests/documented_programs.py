@@ -38,6 +38,8 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         "0",
         "--amqp-port",
         "0",
+        "--mqtt-port",
+        "0",
         "--data",
         str(tmp_path_factory.mktemp("standalone")),
     ]
@@ -50,6 +52,7 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
                 with pytest.MonkeyPatch.context() as patch:
                     patch.setenv("PULSAR_URL", re.findall(r"pulsar://\S+", "".join(lines))[0])
                     patch.setenv("AMQP_URL", re.findall(r"amqp://\S+", "".join(lines))[0])
+                    patch.setenv("MQTT_PORT", re.findall(r"mqtt://\S+:(\d+)", "".join(lines))[0])
                     servers = re.findall(r"Kafka's clients connect to (\S+)", "".join(lines))
                     patch.setenv("KAFKA_SERVERS", servers[0])
                     http = re.findall(r"(http://\S+)/console", "".join(lines))

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import closing
-from itertools import islice
+from itertools import chain, islice
 from typing import NamedTuple
 
 import pika
 from confluent_kafka import Consumer, Producer, TopicPartition
 
 from magnetar import InitialPosition
+from tests.broker.protocols.mqtt.raw import PERSISTENT, connected
 from tests.broker.protocols.pulsar.cluster import BATCHED, EARLIEST, WAIT_MS, Cluster, received
 
 
@@ -133,4 +135,46 @@ class Amqp:
             ]
 
 
-FAMILIES = (Sdk, Pulsar, Kafka, Amqp)
+class Mqtt:
+    """It has no event time. Its topic is the key, so each message has one."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+
+    def _connected(self, topic: str, client_id: str):
+        user = f"{topic.partition('://')[2]}/any"
+        return connected(self._cluster.nodes[1].mqtt_address, client_id, user=user, **PERSISTENT)
+
+    def subscribe(self, topic: str) -> None:
+        """Create the session that gets the messages from now on."""
+
+        async def run() -> None:
+            async with self._connected(topic, "reader") as raw:
+                await raw.subscribe("#")
+
+        asyncio.run(run())
+
+    def write(self, topic: str, records: list[Record]) -> None:
+        async def run() -> None:
+            async with self._connected(topic, "writer") as raw:
+                for one in records:
+                    assert not await raw.publish(
+                        one.key, one.payload, user=[*chain(*one.headers.items())]
+                    )
+
+        asyncio.run(run())
+
+    def read(self, topic: str, count: int) -> list[Record]:
+        async def run() -> list[Record]:
+            async with self._connected(topic, "reader") as raw:
+                messages = await raw.receive(count)
+            texts = [one.properties.get("user", []) for one in messages]
+            return [
+                Record(one.payload, one.topic, dict(zip(own[::2], own[1::2], strict=True)), 0)
+                for one, own in zip(messages, texts, strict=True)
+            ]
+
+        return asyncio.run(run())
+
+
+FAMILIES = (Sdk, Pulsar, Kafka, Amqp, Mqtt)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.broker.protocols.pulsar.cluster import new_topic, running_cluster
-from tests.interop.families import FAMILIES, Amqp, Kafka, Record
+from tests.interop.families import FAMILIES, Amqp, Kafka, Mqtt, Record
 
 RECORDS = [
     Record(b"", "", {}, 0),
@@ -17,7 +17,7 @@ RECORDS = [
 
 @pytest.fixture(scope="module")
 def clients():
-    with running_cluster(kafka_port=0, amqp_port=0) as cluster:
+    with running_cluster(kafka_port=0, amqp_port=0, mqtt_port=0) as cluster:
         yield {family: family(cluster) for family in FAMILIES}
 
 
@@ -30,7 +30,13 @@ def test_payloads_keys_headers_times_and_order_are_kept(clients, writer, reader)
     if Amqp in (writer, reader):
         records = [one._replace(event_time_ms=1000 * one.event_time_ms) for one in records]
         clients[Amqp].declare(topic)
+    if Mqtt in (writer, reader):
+        records = [one._replace(key=one.key or "k") for one in records]
+        clients[Mqtt].subscribe(topic)
 
     clients[writer].write(topic, records)
 
-    assert clients[reader].read(topic, len(records)) == records
+    found = clients[reader].read(topic, len(records))
+    if Mqtt in (writer, reader):
+        found, records = ([one[:3] for one in each] for each in (found, records))
+    assert found == records

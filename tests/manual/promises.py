@@ -36,6 +36,11 @@ PROMISES: dict[str, dict[str, str]] = {
             "broker/protocols/amqp/failures::a_dead_letter_waits_for_a_full_queue"
         ),
     },
+    "cookbook/mqtt_clients.md": {
+        "gets each message with QoS 2 exactly once": (
+            "chaos/mqtt_clients::nothing_is_lost_qos_2_is_not_repeated_and_wills_are_published"
+        ),
+    },
     "cookbook/celery.md": {
         "each task runs at least once": (
             "interop/rabbitmq_clients/celery::all_tasks_complete_while_processes_are_killed"

@@ -9,9 +9,11 @@ import pytest
 from broker.api import SubscriptionKind
 from broker.group_api import AssignedMember, Commit, MemberInfo, SubscribedTopic, Wanted
 from broker.routing.values import Binding, Change, Exchange, Queue, QueueState
+from broker.state import mqtt_records as mqtt
 from broker.state import offset_records as offsets
 from broker.state import transaction_records as transactions
 from broker.state.cursor import FULL_CHUNK
+from broker.state.mqtt_store import MqttStore
 from broker.state.origin_map import OriginLedger, Run
 from broker.state.priority_index import PrioritiesMarked
 from broker.state.queue_records import LeasesChanged, QueueSet
@@ -63,12 +65,26 @@ GOLDEN = Path(__file__).parents[1] / "golden"
 EAST = OriginLedger("east/1700000000000", 2**40)
 INFO = TransactionInfo(2**62, "persistent://t/n/c", "é", 60_000, 2**41, "id", ProducerEpoch(7, 3))
 QUEUE = Queue("q", False, True, b"\x01aV", "c", "b", 2**50, QueueState.DELETING)
+MQTT_CHANGES = [
+    mqtt.Opened(1, "é", "role", 60, b"will", 5, 2**41),
+    mqtt.Subscribed(1, "a/#", 2, True, False, 300, 2**40),
+    mqtt.Queued(1, 2**40, 2, True, b"\0\0\1,", False, 7),
+    mqtt.Sent(1, 65_535),
+    mqtt.Released(1, 2),
+    mqtt.Acknowledged(1, 3),
+    mqtt.Received(1, 4, True),
+    mqtt.Lagging(1, True, 9),
+    mqtt.Unsubscribed(1, "a/#"),
+    mqtt.Ended(1),
+    mqtt.Retained("a", 8, b"message", 2**41),
+]
 RECORDS: dict[str, StateRecord] = {
     "exchange_changed": Change(Exchange("é", "topic", True, False, True, b"\x01aV")),
     "queue_changed": Change(QUEUE, is_removal=True),
     "binding_changed": Change(Binding("x", "q", "k", b"\x01aV", to_exchange=True)),
     "leases_changed": LeasesChanged(has_leases=True),
     "queue_set": QueueSet(QUEUE, owns_topic=True, has_delivered=True),
+    "mqtt_changed": mqtt.records_of(2**40, MQTT_CHANGES)[0],
     "queue_unset": QueueSet(None),
     "transaction_joined": transactions.TransactionJoined(INFO),
     "ranges_written": transactions.RangesWritten(5, ((0, 3), (2**40, 2**40 + 1))),
@@ -211,6 +227,18 @@ def test_golden_records_are_read_and_written_as_ever(name: str) -> None:
 
     assert decode(stored) == RECORDS[name]
     assert encode(RECORDS[name]) == stored or name == "acknowledged"  # zlib may pack otherwise
+
+
+def test_mqtt_changes_take_effect_only_with_their_last_part() -> None:
+    decoded = mqtt.changes_in(RECORDS["mqtt_changed"].data)
+    assert [*map(repr, decoded)] == [*map(repr, MQTT_CHANGES)]
+    lost, kept = (mqtt.Retained(name, 1, bytes(mqtt.PART_BYTES)) for name in ("lost", "kept"))
+    store = MqttStore()
+
+    for record in [mqtt.records_of(5, [lost])[0], *mqtt.records_of(2, [kept])]:
+        store.restore(record)
+
+    assert ([*store.retained.topics_for("#")], store.routed_ordinal) == ([kept], 2)
 
 
 def test_large_bitmaps_are_compressed() -> None:

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import os
 import re
-import subprocess
 import sys
 import tomllib
 from pathlib import Path
@@ -15,6 +13,7 @@ import pytest
 from demo.cluster import ROOT
 from tests.interop.rabbitmq_clients import programs
 from tests.interop.rabbitmq_clients.programs import BUILT
+from tests.interop.suites import output_of, pytest_results
 
 pytestmark = pytest.mark.timeout(1_800)
 
@@ -26,23 +25,6 @@ PYTHON_SUITES = {
     "py-amqp": (programs.PY_AMQP, "t/integration/test_rmq.py", "-k", "not tls"),
     "aio-pika": (programs.AIO_PIKA, "tests/test_amqp.py", "tests/test_rpc.py"),
 }
-
-
-def output_of(command: list, log: str, folder: Path, **variables: str) -> str:
-    with (BUILT / log).open("w") as output:
-        environment = {**os.environ, **variables}
-        subprocess.run(
-            command, cwd=folder, env=environment, stdout=output, stderr=output, check=False
-        )
-    return (BUILT / log).read_text()
-
-
-def pytest_results(output: str) -> tuple[set[str], set[str]]:
-    passed, failed = (
-        set(re.findall(rf"^(?:{word}) \S+?\.py::(\S+)", output, re.M))
-        for word in ("PASSED", "FAILED|ERROR")
-    )
-    return passed - failed, failed
 
 
 def compare(suite: str, deployment: str, passed: set[str], failed: set[str]) -> None:
@@ -59,7 +41,7 @@ def test_amqp091_go(urls, deployment):
     names = {one for one in names if "Issue136" not in one}  # It opens 80,000 channels.
     output = output_of(
         [programs.AMQP091_GO, "-test.v", "-test.timeout=10m", f"-test.run=^({'|'.join(names)})$"],
-        f"amqp091-go-{deployment}.log",
+        BUILT / f"amqp091-go-{deployment}.log",
         BUILT,
         AMQP_URL=f"{urls[0]}/",
     )
@@ -73,7 +55,7 @@ def test_python_suite(urls, deployment, suite):
     (folder, *tests), address = PYTHON_SUITES[suite], urlsplit(urls[0])
     output = output_of(
         [sys.executable, "-m", "pytest", "-rA", "--timeout=60", "--timeout-method=signal", *tests],
-        f"{suite}-{deployment}.log",
+        BUILT / f"{suite}-{deployment}.log",
         folder,
         PYTHONPATH=str(programs.PYTHON_PACKAGES) if suite == "aio-pika" else "",
         AMQP_URL=urls[0],
@@ -89,7 +71,7 @@ def test_our_own_tests_describe_rabbitmq(urls, deployment):
         pytest.skip("`make test` runs them against Magnetar")
     files = [f"tests/broker/protocols/amqp/test_{one}.py" for one in ("exchanges", "queues")]
     command = [sys.executable, "-m", "pytest", "-rA", *files]
-    output = output_of(command, "own-rabbitmq.log", ROOT, REAL_RABBITMQ=urls[0])
+    output = output_of(command, BUILT / "own-rabbitmq.log", ROOT, REAL_RABBITMQ=urls[0])
 
     passed, failed = pytest_results(output)
     print(f"our own tests against RabbitMQ: {len(passed)} passed; failed: {sorted(failed)}")

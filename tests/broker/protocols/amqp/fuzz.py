@@ -6,11 +6,7 @@ A connection may be closed, but no request may fail unexpectedly, and others mus
 from __future__ import annotations
 
 import asyncio
-import logging
-import sys
-import time
 from contextlib import suppress
-from itertools import count, takewhile
 from random import Random
 
 from broker.protocols.amqp import methods
@@ -19,6 +15,7 @@ from broker.routing.message import Message, properties_of
 from broker.routing.table import encode_table
 from tests.broker.machine import machine
 from tests.broker.protocols.amqp.raw import connected
+from tests.broker.protocols.fuzzing import logged_errors, main
 
 NAMES = ["", "a", "b", "amq.topic", "#", "a.*", "topic", "fanout", "headers", "x-delayed-message"]
 KEYS = [
@@ -79,18 +76,8 @@ def random_frames(random: Random) -> bytes:
     return bytes(data)
 
 
-class _Failures(logging.Handler):
-    def __init__(self) -> None:
-        super().__init__(logging.ERROR)
-        self.texts = []
-
-    def emit(self, record: logging.LogRecord) -> None:
-        self.texts.append(self.format(record))
-
-
 async def fuzz(seeds) -> None:
-    logging.getLogger().addHandler(failures := _Failures())
-    try:
+    with logged_errors() as errors:
         async with (
             machine() as made,
             made.broker("b1", amqp_port=0) as node,
@@ -106,12 +93,8 @@ async def fuzz(seeds) -> None:
                         await asyncio.wait_for(raw.reader.read(), 0.3)
                 await witness.publish("witness", b"a")
                 assert await witness.drained("witness") == [b"a"], seed
-                assert not failures.texts, f"seed {seed}: {failures.texts[0]}"
-    finally:
-        logging.getLogger().removeHandler(failures)
+                assert not errors, f"seed {seed}: {errors[0]}"
 
 
 if __name__ == "__main__":
-    end_s, numbers = time.monotonic() + float(sys.argv[1]), count(first := time.time_ns())
-    asyncio.run(fuzz(takewhile(lambda _: time.monotonic() < end_s, numbers)))
-    print(f"{next(numbers) - first - 1} connections from seed {first} on were handled cleanly")
+    main(fuzz)

@@ -1,0 +1,59 @@
+"""A paho client with a persistent session, which goes to the next broker when it loses one."""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from itertools import cycle
+
+from paho.mqtt import client as paho
+
+from demo.ports import LOOPBACK
+
+POLL_S = 0.05
+
+
+class Device:
+    """It works only inside `poll`, which one thread must keep calling."""
+
+    def __init__(self, ports, client_id: str) -> None:
+        self.client = paho.Client(paho.CallbackAPIVersion.VERSION2, client_id, clean_session=False)
+        self.client.on_message = lambda _client, _data, one: self.messages.append(one)
+        self.client.on_connect = self._connected
+        self.client.on_subscribe = lambda *_: setattr(self, "is_subscribed", True)
+        self.messages, self.is_subscribed = [], False
+        self.sessions: list[tuple[int, bool]] = []
+        """The port of each accepted connection, and whether the session was present."""
+        self._ports = cycle(ports)
+
+    def _connected(self, client, _data, flags, reason, _properties) -> None:
+        if not reason.is_failure:
+            self.sessions.append((client.port, flags.session_present))
+
+    def poll(self) -> None:
+        if self.client.socket() is None or self.client.loop(POLL_S):
+            time.sleep(POLL_S)
+            with suppress(OSError):
+                self.client.connect(LOOPBACK, next(self._ports))
+
+    def until(self, condition, limit_s: float = 180) -> None:
+        deadline_s = time.monotonic() + limit_s
+        while not condition():
+            assert time.monotonic() < deadline_s, "the MQTT client is stuck"
+            self.poll()
+
+    def subscribe(self, topic_filter: str, qos: int) -> None:
+        self.until(lambda: self.sessions)
+        self.client.subscribe(topic_filter, qos)
+        self.until(lambda: self.is_subscribed)
+
+    def publish(self, topic: str, *payloads: bytes, qos: int) -> None:
+        """Wait until all are acknowledged. paho repeats them after a reconnection."""
+        self.until(self.client.is_connected)
+        waiting = set()
+        self.client.on_publish = lambda _client, _data, mid, *_: waiting.discard(mid)
+        waiting.update(self.client.publish(topic, one, qos).mid for one in payloads)
+        self.until(lambda: not waiting)
+
+    def close(self) -> None:
+        self.client.disconnect()

@@ -1,0 +1,169 @@
+"""A writer and a reader for each protocol that go on through failures, logged in with tokens.
+
+`write` returns once the message is acknowledged. If it raises one of `ERRORS`, it is called again.
+"""
+
+from __future__ import annotations
+
+from contextlib import ExitStack, closing, suppress
+from itertools import cycle, islice
+
+import confluent_kafka
+import pika
+import pulsar
+
+import magnetar
+from demo.cluster import ProcessCluster
+from demo.ports import LOOPBACK
+from magnetar import sync
+from magnetar.errors import MagnetarError
+from tests.broker.protocols.pulsar.cluster import SILENT
+from tests.chaos.mqtt_device import Device
+
+TOPIC = "events"
+POLL_MS = 200
+ERRORS = (MagnetarError, pulsar.PulsarException, pika.exceptions.AMQPError, OSError)
+
+
+class Family:
+    stores_once = True
+    """Whether the protocol lets the broker recognise a repeated write."""
+    reads_in_order = True
+
+    def __init__(self, cluster: ProcessCluster, stack: ExitStack, writer: str, reader: str) -> None:
+        """`writer` and `reader` are the tokens of roles that may only produce, or only consume."""
+        self.cluster, self.stack, self.writer, self.reader = cluster, stack, writer, reader
+        self.open()
+
+
+class Sdk(Family):
+    def open(self) -> None:
+        writer, reader = (
+            self.stack.enter_context(
+                sync.Client(
+                    self.cluster.service_url, authentication=magnetar.AuthenticationToken(x)
+                )
+            )
+            for x in (self.writer, self.reader)
+        )
+        self._producer = writer.create_producer(TOPIC, send_timeout_millis=0)
+        self._consumer = reader.subscribe(TOPIC, "sdk")
+
+    def write(self, payload: bytes) -> None:
+        self._producer.send(payload)
+
+    def read(self) -> list[bytes]:
+        self._consumer.acknowledge(message := self._consumer.receive(POLL_MS))
+        return [message.data]
+
+
+class Pulsar(Family):
+    def open(self) -> None:
+        writer, reader = (
+            pulsar.Client(self.cluster.pulsar_url, pulsar.AuthenticationToken(x), logger=SILENT)
+            for x in (self.writer, self.reader)
+        )
+        for one in (writer, reader):
+            self.stack.callback(one.shutdown)
+        self._producer = writer.create_producer(TOPIC, send_timeout_millis=0)
+        self._consumer = reader.subscribe(TOPIC, "pulsar")
+
+    def write(self, payload: bytes) -> None:
+        self._producer.send(payload)
+
+    def read(self) -> list[bytes]:
+        self._consumer.acknowledge(message := self._consumer.receive(POLL_MS))
+        return [message.data()]
+
+
+class Kafka(Family):
+    def _settings(self, token: str) -> dict:
+        return {
+            "bootstrap.servers": self.cluster.kafka_servers,
+            "security.protocol": "SASL_PLAINTEXT",
+            "sasl.mechanism": "PLAIN",
+            "sasl.username": "any",
+            "sasl.password": f"token:{token}",
+            "log_level": 0,
+        }
+
+    def open(self) -> None:
+        options = {"enable.idempotence": True, "message.timeout.ms": 0, "linger.ms": 0}
+        self._producer = confluent_kafka.Producer(self._settings(self.writer) | options)
+        options = {"group.id": "kafka", "auto.offset.reset": "earliest"}
+        consumer = confluent_kafka.Consumer(self._settings(self.reader) | options)
+        self._consumer = self.stack.enter_context(closing(consumer))
+        consumer.subscribe([TOPIC])
+        self.log: dict[int, bytes] = {}
+        """What the reader has seen, by offset."""
+
+    def write(self, payload: bytes) -> None:
+        errors = []
+        self._producer.produce(TOPIC, payload, on_delivery=lambda error, _: errors.append(error))
+        self._producer.flush(300)
+        assert errors == [None]
+
+    def read(self) -> list[bytes]:
+        found = [one for one in self._consumer.consume(100, POLL_MS / 1000) if not one.error()]
+        assert all(self.log.setdefault(one.offset(), one.value()) == one.value() for one in found)
+        return [one.value() for one in found]
+
+
+class Amqp(Family):
+    stores_once = reads_in_order = False
+
+    def open(self) -> None:
+        self._ports, self._channels = cycle([*self.cluster.amqp_ports.values()]), {}
+        self._channel(self.reader).queue_declare(TOPIC, durable=True)
+        self.stack.callback(lambda: [self._close(one) for one in self._channels.values()])
+
+    def _close(self, channel) -> None:
+        with suppress(*ERRORS):
+            channel.connection.close()
+
+    def _channel(self, token: str):
+        if (channel := self._channels.get(token)) is None or not channel.is_open:
+            channel is None or self._close(channel)
+            login = pika.PlainCredentials("any", f"token:{token}")
+            parameters = pika.ConnectionParameters(LOOPBACK, next(self._ports), credentials=login)
+            channel = pika.BlockingConnection(parameters).channel()
+            channel.confirm_delivery()
+            channel.basic_qos(prefetch_count=100)
+            self._channels[token] = channel
+        return channel
+
+    def write(self, payload: bytes) -> None:
+        self._channel(self.writer).basic_publish("", TOPIC, payload, mandatory=True)
+
+    def read(self) -> list[bytes]:
+        channel = self._channel(self.reader)
+        for method, _, body in islice(channel.consume(TOPIC, inactivity_timeout=POLL_MS / 1000), 1):
+            if method is not None:
+                with suppress(*ERRORS):
+                    channel.basic_ack(method.delivery_tag)
+                return [body]
+        return []
+
+
+class Mqtt(Family):
+    def _device(self, client_id: str, token: str, ports: list[int]) -> Device:
+        device = self.stack.enter_context(closing(Device(ports, client_id)))
+        device.client.username_pw_set(f"public/default/{TOPIC}/any", f"token:{token}")
+        return device
+
+    def open(self) -> None:
+        ports = [*self.cluster.mqtt_ports.values()]
+        self._writing = self._device("writer", self.writer, ports)
+        self._reading = self._device("reader", self.reader, ports[::-1])
+        self._reading.subscribe("#", 2)
+
+    def write(self, payload: bytes) -> None:
+        self._writing.publish("devices/1", payload, qos=2)
+
+    def read(self) -> list[bytes]:
+        self._reading.poll()
+        found, self._reading.messages = self._reading.messages, []
+        return [one.payload for one in found]
+
+
+FAMILIES = (Sdk, Pulsar, Kafka, Amqp, Mqtt)
