@@ -8,13 +8,12 @@ from random import Random
 from typing import NoReturn
 
 from broker.access.control import AccessControl
-from broker.api import OnEnded
 from broker.balance.peer import Connect, unreachable
 from broker.forwarding.port import Forwarder, NoForwarder
 from broker.group_api import MirroredOffset
 from broker.ownership.ownership import Probe
 from broker.peers.directory import PeerDirectory
-from broker.queues.session import Respond, Stream
+from broker.queues.session import OpenLink
 from broker.replication.link import Dialer, NoDialer
 from broker.settings import BrokerSettings
 from broker.transaction_api import Step, StepResult
@@ -32,8 +31,6 @@ SendStep = Callable[
     [BrokerRegistration, Step, Sequence[str]], Awaitable[Mapping[str, StepResult | MagnetarError]]
 ]
 """Calls `TransactionRouter.receive` at another broker."""
-OpenLink = Callable[[str, Respond, OnEnded], Stream]
-"""Opens a stream to `LinkServer.accept` at the broker with this address."""
 
 
 def _cannot_link(address: str, *_callbacks: object) -> NoReturn:

@@ -15,7 +15,7 @@ from typing import Final
 
 from broker.access.control import AccessControl
 from broker.access.reauthorization import Session
-from broker.access.rules import CONSUME, PRODUCE, Resource
+from broker.access.rules import CONSUME, PRODUCE, Resource, namespace_resource
 from broker.api import NotPermitted, Principal
 from broker.context import BrokerContext
 from broker.exchanges.appender import QueueDeleted
@@ -47,7 +47,6 @@ from magnetar.errors import (
     ResourceNotFound,
     TopicNotFound,
 )
-from magnetar.topic import check_name
 from tenants.errors import NamespaceNotFound
 
 MAX_ARGUMENTS_BYTES: Final = 16 << 10
@@ -84,9 +83,7 @@ class ExchangeRequests:
 
     async def open_namespace(self, principal: Principal, namespace: str) -> int:
         """Return the namespace's limit on the size of a message. Raises TopicNotFound."""
-        tenant, _, local = namespace.partition("/")
-        check_name(tenant, "tenant")
-        check_name(local, "namespace")
+        namespace_resource(namespace)
         await self._access.check(principal, "cluster.get", Resource())
         return (await self._resolver.resolve(topology_topic(namespace))).max_message_size_bytes
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass, fields
 from enum import Enum
 from typing import Final, Self
 
-from magnetar.topic import TopicName
+from magnetar.topic import TopicName, check_name
 from tenants.policies import TopicPolicies
 
 
@@ -204,3 +204,11 @@ class Resource:
         if self.namespace:
             return f"namespace {self.tenant}/{self.namespace}"
         return f"tenant {self.tenant}" if self.tenant else "the cluster"
+
+
+def namespace_resource(name: str) -> Resource:
+    """Parse the tenant/namespace that a client has logged in to. Raises InvalidTopicName."""
+    tenant, _, local = name.partition("/")
+    check_name(tenant, "tenant")
+    check_name(local, "namespace")
+    return Resource(tenant, local)

@@ -10,9 +10,8 @@ from dataclasses import dataclass
 from random import Random
 from typing import Final
 
-from broker.api import OnEnded
 from broker.queues.link_pb2 import Empty, Open, Request, Response
-from broker.queues.session import Respond, Stream
+from broker.queues.session import OpenLink, Stream
 from broker.settings import ExchangeLimits
 from magnetar.errors import (
     AlreadyClosed,
@@ -34,9 +33,6 @@ MAX_MISSED_PINGS: Final = 3
 _IDLE: Final = "the link was not used for a while; try again"
 _FINAL: Final = (TopicNotFound, ResourceNotFound, ResourceInUse, InvalidArgument, NotSupported)
 
-Connect = Callable[[str, Respond, OnEnded], Stream]
-"""Opens a stream to the broker at an address. The last argument is called if it breaks."""
-
 _log = logging.getLogger(__name__)
 
 
@@ -45,7 +41,7 @@ class LinkContext:
     limits: ExchangeLimits
     clock: Clock
     random: Random
-    connect: Connect
+    connect: OpenLink
     """The empty address means this broker."""
 
 

@@ -3,7 +3,7 @@
 A handler is a codec without I/O, and sessions that translate to `broker.broker`. Handlers do not
 import each other.
 
-- `tcp_port`: the port that each handler listens on.
+- `tcp_port`: the port that each handler listens on, and what its connections share.
 - `credentials`: the identity of a connection, which its client can renew.
 - `pulsar`: Pulsar's binary protocol.
 - `kafka`: Kafka's protocol.

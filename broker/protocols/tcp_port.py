@@ -33,6 +33,28 @@ def too_many_connections(protocol: str, limit: int) -> str:
     )
 
 
+class WriteBuffer:
+    """Joins what is written in one turn of the event loop, and then passes it to `send`."""
+
+    __slots__ = ("_parts", "_send", "size_bytes")
+
+    def __init__(self, send: Callable[[bytes], None]) -> None:
+        self._send = send
+        self._parts: list[bytes | memoryview] = []
+        self.size_bytes = 0
+
+    def write(self, data: bytes | memoryview) -> None:
+        if not self._parts:
+            asyncio.get_running_loop().call_soon(self.flush)
+        self._parts.append(data)
+        self.size_bytes += len(data)
+
+    def flush(self) -> None:
+        parts, self._parts, self.size_bytes = self._parts, [], 0
+        if data := b"".join(parts):
+            self._send(data)
+
+
 class OpenConnection(Protocol):
     @property
     def streams(self) -> int:

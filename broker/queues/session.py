@@ -8,6 +8,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import NoReturn, Protocol
 
+from broker.api import OnEnded
 from broker.queues.link_pb2 import Open, Request, Response
 from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import ConnectionFailed, MagnetarError
@@ -35,6 +36,10 @@ class Stream(Protocol):
     def send(self, request: Request) -> None: ...
 
     def close(self) -> None: ...
+
+
+OpenLink = Callable[[str, Respond, OnEnded], Stream]
+"""Opens a stream to the broker at an address. The last argument is called if it breaks."""
 
 
 def failure(error: MagnetarError, request_id: int = 0) -> Response:

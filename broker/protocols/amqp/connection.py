@@ -15,11 +15,12 @@ from broker.protocols.amqp.errors import Code, Refusal, described
 from broker.protocols.amqp.link import Link
 from broker.protocols.amqp.login import shake_hands, update_secret
 from broker.protocols.amqp.methods import FRAME_HEADER, Method, decode_method
-from broker.protocols.tcp_port import OpenConnection
+from broker.protocols.tcp_port import OpenConnection, too_many_connections
 from broker.queues.context import future_of
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import yield_to_loop
 from magnetar.runtime.log_throttle import LogThrottle
+from metadata.brokers import AMQP
 
 READ_AHEAD_BYTES: Final = 1 << 20
 MAX_LOGIN_FRAME_BYTES: Final = 32 << 10
@@ -157,9 +158,7 @@ class Connection(asyncio.Protocol):
         del self._received[:size]
         if len(self._connections) > link.limits.max_connections:
             raise Refusal(
-                Code.RESOURCE_ERROR,
-                f"limit of connections reached ({link.limits.max_connections:,} per broker; setting"
-                " amqp.max_connections)",
+                Code.RESOURCE_ERROR, too_many_connections(AMQP, link.limits.max_connections)
             )
         await shake_hands(link, self._context.cluster_id, self._expect)
         self._is_open = True

@@ -9,11 +9,11 @@ from typing import Any, Final
 from broker.broker import Broker
 from broker.protocols.amqp.methods import Method, content_frames, method_frame
 from broker.protocols.credentials import ConnectionCredentials
+from broker.protocols.tcp_port import WriteBuffer, certificate_of, peer_of
 from broker.routing.message import Message
 from broker.routing.table import Table
 from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import MagnetarError
-from magnetar.runtime.network import Address
 from metadata.brokers import AMQP
 
 SPARE_NAMES: Final = 100
@@ -33,10 +33,10 @@ class Link:
         self.limits = broker.settings.amqp
         self.fail = fail
         """Closes the connection with an error."""
-        self.address = Address(*(transport.get_extra_info("peername") or ("", 0))[:2])
-        tls = transport.get_extra_info("ssl_object")
-        certificate = (tls and tls.getpeercert(True)) or b""
-        self.credentials = ConnectionCredentials(broker, AMQP, self.address, certificate)
+        self.address = peer_of(transport)
+        self.credentials = ConnectionCredentials(
+            broker, AMQP, self.address, certificate_of(transport)
+        )
         self.principal = self.credentials.principal
         self.connection_id = f"{broker.random.getrandbits(96):x}"
         self.user = self.namespace = ""
@@ -54,7 +54,7 @@ class Link:
         """Woken when a message is stored, and when the socket has data or room."""
         self.is_write_paused = False
         self._transport = transport
-        self._outgoing: list[bytes] = []
+        self._outgoing = WriteBuffer(self._send)
 
     def supports(self, capability: str) -> bool:
         found = self.client_properties.get("capabilities")
@@ -70,14 +70,15 @@ class Link:
 
     def write(self, *parts: bytes) -> None:
         """Send frames at the end of this turn of the event loop."""
-        if not self._outgoing:
-            asyncio.get_running_loop().call_soon(self.flush)
-        self._outgoing += parts
+        for part in parts:
+            self._outgoing.write(part)
 
     def flush(self) -> None:
-        parts, self._outgoing = self._outgoing, []
-        if parts and not self._transport.is_closing():
-            self._transport.write(b"".join(parts))
+        self._outgoing.flush()
+
+    def _send(self, data: bytes) -> None:
+        if not self._transport.is_closing():
+            self._transport.write(data)
 
     def send(self, channel: int, method: Method, *values: Any) -> None:
         self.write(method_frame(channel, method, *values))

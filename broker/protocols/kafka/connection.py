@@ -33,11 +33,11 @@ from broker.protocols.kafka.messages import transactions as txn
 from broker.protocols.kafka.produce import Producers
 from broker.protocols.kafka.topics import Topics
 from broker.protocols.kafka.transactions import Transactions
-from broker.protocols.tcp_port import OpenConnection
+from broker.protocols.tcp_port import OpenConnection, certificate_of, peer_of, too_many_connections
 from magnetar.errors import AlreadyClosed, ConnectionFailed, InvalidFrame, Unauthorized
 from magnetar.runtime.clock import yield_to_loop
 from magnetar.runtime.log_throttle import LogThrottle
-from magnetar.runtime.network import Address
+from metadata.brokers import KAFKA
 
 MAX_LOGIN_FRAME_BYTES: Final = 64 << 10
 READ_AHEAD_BYTES: Final = 1 << 20
@@ -71,9 +71,8 @@ class Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
-        address = Address(*(transport.get_extra_info("peername") or ("", 0))[:2])
-        tls = transport.get_extra_info("ssl_object")
-        self._client = Client(self._context, address, (tls and tls.getpeercert(True)) or b"")
+        address = peer_of(transport)
+        self._client = Client(self._context, address, certificate_of(transport))
         self._login = Login(self._client)
         self._producers = Producers(self._client)
         self._handlers = _handlers(self._client, self._login, self._producers)
@@ -135,10 +134,7 @@ class Connection(asyncio.Protocol):
         limits = self._limits
         try:
             if len(self._connections) > limits.max_connections:
-                raise ConnectionFailed(
-                    f"limit of connections reached ({limits.max_connections:,} per broker; setting"
-                    " kafka.max_connections)"
-                )
+                raise ConnectionFailed(too_many_connections(KAFKA, limits.max_connections))
             self._must_finish = True
             async with asyncio.timeout(limits.login_timeout_s):
                 await self._login.start()

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from broker.access.rules import Resource
+from broker.access.rules import Resource, namespace_resource
 from broker.protocols.credentials import password_header
 from broker.protocols.kafka.client import Client
 from broker.protocols.kafka.errors import Code
@@ -19,7 +19,7 @@ from broker.protocols.kafka.messages.cluster import (
 )
 from broker.request_limits import shortened
 from magnetar.errors import InvalidArgument, Unauthorized
-from magnetar.topic import DEFAULT_NAMESPACE, DEFAULT_TENANT, check_name
+from magnetar.topic import DEFAULT_NAMESPACE, DEFAULT_TENANT
 
 PLAIN: Final = "PLAIN"
 MECHANISMS: Final = (PLAIN, "OAUTHBEARER")
@@ -65,7 +65,7 @@ class Login:
             return SaslAuthenticateResponse(Code.ILLEGAL_SASL_STATE, "send SaslHandshake first")
         try:
             header, named = (_plain if mechanism == PLAIN else _bearer)(request.token.decode())
-            namespace = _namespace(named)
+            namespace = namespace_resource(named or f"{DEFAULT_TENANT}/{DEFAULT_NAMESPACE}")
             if self.is_in_use and namespace != client.namespace:
                 raise Unauthorized("the new credentials name another namespace; connect again")
             await client.credentials.log_in(header, again=self.is_in_use)
@@ -104,10 +104,3 @@ def _bearer(message: str) -> tuple[str, str]:
     if scheme.lower() != "bearer":
         raise InvalidArgument("invalid OAUTHBEARER message; it must have auth=Bearer TOKEN")
     return f"Bearer {token.strip()}", pairs.get("namespace", "")
-
-
-def _namespace(text: str) -> Resource:
-    tenant, _, local = (text or f"{DEFAULT_TENANT}/{DEFAULT_NAMESPACE}").partition("/")
-    check_name(tenant, "tenant")
-    check_name(local, "namespace")
-    return Resource(tenant, local)

@@ -16,7 +16,13 @@ from broker.protocols.mqtt.fields import Properties, Property, varint_at
 from broker.protocols.mqtt.login import Accepted, log_in
 from broker.protocols.mqtt.packets import V5, Codec, Login
 from broker.protocols.mqtt.websocket import WebSocket
-from broker.protocols.tcp_port import OpenConnection, certificate_of, peer_of, too_many_connections
+from broker.protocols.tcp_port import (
+    OpenConnection,
+    WriteBuffer,
+    certificate_of,
+    peer_of,
+    too_many_connections,
+)
 from magnetar.errors import InvalidFrame, MagnetarError, OperationTimeout
 from magnetar.mqtt_filters import without_share
 from magnetar.runtime.log_throttle import LogThrottle
@@ -47,7 +53,7 @@ class Connection(asyncio.Protocol):
         self._connections = connections
         self._codec = Codec()
         self._received = bytearray()
-        self._outgoing: list[bytes] = []
+        self._outgoing = WriteBuffer(self._send_packets)
         self._websocket: WebSocket | None = None
         self._logging_in: asyncio.Task[None] | None = None
         self._link: MqttLink | None = None
@@ -103,7 +109,7 @@ class Connection(asyncio.Protocol):
             self._logging_in.cancel()
         if self._link is not None:
             self._link.submit(self._number, disconnect)
-        self._flush()
+        self._outgoing.flush()
         if self._websocket is not None:
             self._websocket.close()
         self._transport.close()
@@ -234,7 +240,7 @@ class Connection(asyncio.Protocol):
     def _accept(self, event: Event) -> None:
         if self._connack.pop(Property.SESSION_EXPIRY) != event.expiry_s:
             self._connack[Property.SESSION_EXPIRY] = event.expiry_s
-        self._write(self._codec.encode(event, self._connack))
+        self._outgoing.write(self._codec.encode(event, self._connack))
         self._is_accepted, self._logging_in, self._connack = True, None, {}
         self._timer.cancel()
         self._handle_packets()
@@ -273,7 +279,7 @@ class Connection(asyncio.Protocol):
         packet = self._codec.encode(event)
         self._taken_bytes += event.credit_bytes
         if len(packet) <= self._codec.max_packet_bytes:
-            self._write(packet)
+            self._outgoing.write(packet)
             return
         if _closings.should_log(self._address.host):
             _log.warning("MQTT client %s skips a message above its maximum size", self._address)
@@ -294,19 +300,11 @@ class Connection(asyncio.Protocol):
         self._return_credit()
 
     def _send(self, event: Event) -> None:
-        self._write(self._codec.encode(event))
+        self._outgoing.write(self._codec.encode(event))
 
-    def _write(self, packet: bytes) -> None:
-        """Send a packet at the end of this turn of the event loop."""
-        if not self._outgoing:
-            self._loop.call_soon(self._flush)
-        self._outgoing.append(packet)
-
-    def _flush(self) -> None:
-        if data := b"".join(self._outgoing):
-            self._write_now(data) if self._websocket is None else self._websocket.send(data)
-            self._return_credit()
-        self._outgoing.clear()
+    def _send_packets(self, data: bytes) -> None:
+        self._write_now(data) if self._websocket is None else self._websocket.send(data)
+        self._return_credit()
 
     def _write_now(self, data: bytes) -> None:
         if self._is_write_paused and self._transport.get_write_buffer_size() > MAX_UNREAD_BYTES:

@@ -18,9 +18,10 @@ from broker.protocols.pulsar.lookups import Lookups
 from broker.protocols.pulsar.producers import Producers
 from broker.protocols.pulsar.schemas import Schemas
 from broker.protocols.pulsar.transactions import Transactions
-from broker.protocols.tcp_port import OpenConnection
+from broker.protocols.tcp_port import OpenConnection, certificate_of, too_many_connections
 from magnetar import __version__
 from magnetar.errors import ConnectionFailed, InvalidFrame, MagnetarError, NotSupported
+from metadata.brokers import PULSAR
 
 PROTOCOL_VERSION: Final = 20
 MIN_PROTOCOL_VERSION: Final = 12
@@ -47,18 +48,14 @@ class Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.link = link = Link(self._context, transport)  # type: ignore[arg-type]
-        tls = transport.get_extra_info("ssl_object")
-        self._login = login = ConnectionLogin(link, (tls and tls.getpeercert(True)) or b"")
+        self._login = login = ConnectionLogin(link, certificate_of(transport))
         self._schemas = Schemas(link, login)
         self._producers = Producers(link, login)
         self._consumers = Consumers(link, login, self._schemas, self._seeks)
         link.on_drained = self._consumers.resume
         self._connections.add(link)
         if len(self._connections) > link.limits.max_connections:
-            link.abort(
-                f"limit of connections reached ({link.limits.max_connections:,} per broker; setting"
-                " pulsar.max_connections)"
-            )
+            link.abort(too_many_connections(PULSAR, link.limits.max_connections))
         else:
             link.spawn(self._keep_alive())
 

@@ -10,8 +10,8 @@ from typing import Any, Final
 from broker.protocol_handler import HandlerContext
 from broker.protocols.pulsar.errors import error_fields
 from broker.protocols.pulsar.frames import encode
+from broker.protocols.tcp_port import WriteBuffer, peer_of
 from magnetar.errors import InvalidArgument
-from magnetar.runtime.network import Address
 
 NO_REQUEST: Final = (1 << 64) - 1
 """The request id of a command that the broker sends on its own."""
@@ -30,7 +30,7 @@ class Link:
         self.context = context
         self.broker = broker = context.broker
         self.limits = broker.settings.pulsar
-        self.address = Address(*(transport.get_extra_info("peername") or ("", 0))[:2])
+        self.address = peer_of(transport)
         self.max_message_bytes = 0
         self.is_go_client = False
         """Go's client hangs up at `end_of_topic`, and forgets a producer at most `send_error`s."""
@@ -45,8 +45,8 @@ class Link:
         self._transport = transport
         self._loop = asyncio.get_running_loop()
         self._backlog_limit = broker.settings.limits.consumer_backlog_bytes
-        self._frames: list[bytes | memoryview] = []
-        self._frames_bytes = 0
+        self._frames = WriteBuffer(self._send)
+        self.write = self._frames.write
         self._tasks: set[asyncio.Task[None]] = set()
         self._requests = 0
         self._pauses: set[str] = set()
@@ -57,23 +57,16 @@ class Link:
     def send(self, name: str, **fields: Any) -> None:
         self.write(encode(name, **fields))
 
-    def write(self, data: bytes | memoryview) -> None:
-        if not self._frames:
-            self._loop.call_soon(self._flush)
-        self._frames.append(data)
-        self._frames_bytes += len(data)
-
     def unsent_bytes(self) -> int:
-        return self._frames_bytes + (
+        return self._frames.size_bytes + (
             0 if self.is_closed else self._transport.get_write_buffer_size()
         )
 
-    def _flush(self) -> None:
-        before_bytes = self.unsent_bytes()
-        frames, self._frames, self._frames_bytes = self._frames, [], 0
-        if self.is_closed or not frames or self._transport.is_closing():
+    def _send(self, data: bytes) -> None:
+        before_bytes = self.unsent_bytes() + len(data)
+        if self.is_closed or self._transport.is_closing():
             return
-        self._transport.write(b"".join(frames))
+        self._transport.write(data)
         after_bytes = self.unsent_bytes()
         if after_bytes > self._backlog_limit + MAX_UNSENT_BYTES:
             self.abort("it does not read its responses")
@@ -137,7 +130,7 @@ class Link:
 
     def close(self) -> None:
         """Send what was written, and close the connection."""
-        self._flush()
+        self._frames.flush()
         self._transport.close()
 
     def abort(self, reason: str = "") -> None:
