@@ -93,7 +93,7 @@ class Session:
 
 
 def retained_size(topic: str, message_bytes: int) -> int:
-    return message_bytes + RETAINED_OVERHEAD_BYTES * (topic.count("/") + 1)
+    return message_bytes + 2 * len(topic) + RETAINED_OVERHEAD_BYTES * (topic.count("/") + 1)
 
 
 class MqttStore:

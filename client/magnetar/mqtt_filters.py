@@ -13,24 +13,25 @@ from magnetar.topic import TopicName
 __all__ = ["filter_grant_topic"]
 
 DEFAULT_TOPIC: Final = "mqtt"
-MAX_TOPIC_BYTES: Final = 4_096
+MAX_TOPIC_BYTES: Final = 65_535
+MAX_FILTER_BYTES: Final = 4_096
 MAX_LEVELS: Final = 200
 SHARE_PREFIX: Final = "$share/"
 _GRANT_MARK: Final = ":mqtt:"
 
 
-def _fits(text: str) -> bool:
-    is_short = 0 < len(text.encode()) <= MAX_TOPIC_BYTES and text.count("/") < MAX_LEVELS
+def _fits(text: str, max_bytes: int) -> bool:
+    is_short = 0 < len(text.encode()) <= max_bytes and text.count("/") < MAX_LEVELS
     return is_short and "\0" not in text
 
 
 def is_topic(text: str) -> bool:
-    return _fits(text) and "+" not in text and "#" not in text
+    return _fits(text, MAX_TOPIC_BYTES) and "+" not in text and "#" not in text
 
 
 def is_filter(text: str) -> bool:
     *first, last = text.split("/")
-    return _fits(text) and not any(
+    return _fits(text, MAX_FILTER_BYTES) and not any(
         "#" in one or ("+" in one and one != "+") for one in [*first, "" if last == "#" else last]
     )
 

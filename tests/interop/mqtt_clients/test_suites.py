@@ -28,7 +28,12 @@ def compare(suite: str, deployment: str, passed: set[str], failed: set[str]) -> 
 def test_paho_go(ports, deployment):
     source = (programs.GO_SOURCE / "fvt_client_test.go").read_text()
     names = set(re.findall(r"^func (Test\w+)\(t ", re.sub(r"(?s)/\*.*?\*/", "", source), re.M))
-    command = [programs.PAHO_TESTS, "-test.v", f"-test.run=^({'|'.join(names)})$"]
+    command = [
+        programs.PAHO_TESTS,
+        "-test.v",
+        "-test.timeout=5m",
+        f"-test.run=^({'|'.join(names)})$",
+    ]
 
     output = output_of(command, BUILT / f"paho-{deployment}.log", BUILT, TEST_FVT_ADDR="127.0.0.1")
 
