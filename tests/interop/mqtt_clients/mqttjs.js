@@ -11,7 +11,9 @@ async function main([first, second, version]) {
     subscriber.on("message", (_topic, payload) => received.push(String(payload)) === sent.length && resolve()),
   );
   await subscriber.subscribeAsync("js/+", { qos: 2 });
-  await Promise.all(sent.map((payload) => publisher.publishAsync("js/a", payload, { qos: 2 })));
+  for (let at = 0; at < sent.length; at += 10) {  // Mosquitto drops what exceeds 20 in flight
+    await Promise.all(sent.slice(at, at + 10).map((payload) => publisher.publishAsync("js/a", payload, { qos: 2 })));
+  }
   await complete;
   assert.deepStrictEqual(received, sent);
   await Promise.all([publisher.endAsync(), subscriber.endAsync()]);

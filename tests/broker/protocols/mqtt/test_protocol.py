@@ -134,9 +134,10 @@ async def test_a_retained_message_is_replaced_and_removed(client, t):
 
 async def test_subscription_options(client, t):
     one, other = await client(), await client()
+    options = NO_LOCAL | KEEPS_RETAIN
     await other.publish(t, b"retained", retain=True)
-    await one.subscribe(t, options=NEVER_RETAINED)
-    await one.subscribe(t, options=ONLY_IF_NEW | NO_LOCAL | KEEPS_RETAIN, subscription_id=300)
+    await one.subscribe(t, options=NEVER_RETAINED | options)
+    await one.subscribe(t, options=ONLY_IF_NEW | options, subscription_id=300)
 
     await one.publish(t, b"own")
     await other.publish(t, b"live", retain=True)
@@ -355,7 +356,10 @@ async def test_packets_may_follow_connect_at_once_and_arrive_in_pieces(addresses
         packet(0x32, b"\0\1a\0\0\0x"),
         packet(0x80, b"\0\1\0\0\1a\0"),
         packet(0x82, b"\0\1\0\0\1a\3"),
-        packet(0x10, b"\0\4MQTT\5\2\0\0\0\0\0"),
+        pytest.param(
+            packet(0x10, b"\0\4MQTT\5\2\0\0\0\0\0"),
+            marks=pytest.mark.skipif(bool(REAL), reason="Mosquitto 2.0 drops the will here"),
+        ),
         b"\x30\xff\xff\xff\xff\1",
     ],
 )
