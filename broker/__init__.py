@@ -6,7 +6,8 @@ one. It never lets a client read a ledger of another topic.
 
 Modules, in reading order:
 
-- `api`, `group_api`, `transaction_api`: the requests and responses, independent of any protocol.
+- `api`, `group_api`, `transaction_api`, `half_message_api`: the requests and responses,
+  independent of any protocol.
 - `broker`: the methods that protocol handlers call.
 - `offset_requests`: those for clients that read by offset and form consumer groups.
 - `transaction_requests`: those for transactions.
@@ -24,6 +25,7 @@ Modules, in reading order:
 - `redrives`: republishes dead letters at a client's request.
 - `node`: a complete broker process.
 - `protocol_handler`: the interface of a protocol handler.
+- `grpc_tls`: TLS for the handlers that serve gRPC.
 - `settings`: every limit and timeout.
 - `request_limits`: limits on names, properties and error texts.
 - `health`, `lag_report`: the broker's health and its replication lag.

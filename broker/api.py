@@ -153,6 +153,8 @@ class HoldFailedKeys(IntEnum):
     DEFAULT = 0
     HOLD = 1
     PASS = 2
+    FIFO = 3
+    """A message in flight holds them back too. Only shared subscriptions have this mode."""
 
 
 class ConsumerEvent(Enum):
@@ -463,6 +465,8 @@ class Failed:
     positions: Sequence[MessagePosition]
     delay_ms: int = 0
     reason: str = ""
+    is_final: bool = False
+    """If true, they are dead-lettered now, provided that the subscription limits deliveries."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -486,7 +490,7 @@ class Settlement:
     append_times_ms: Mapping[tuple[int, int], int] = field(default_factory=dict)
     """When the entries to acknowledge were stored, if the client knows, by ledger and entry id."""
     lease_id: int = 0
-    """If not 0, only leases with this `PullRequest.lease_id` fail or are extended."""
+    """If not 0, only leases with this `PullRequest.lease_id` end early or are extended."""
 
 
 @dataclass(frozen=True, slots=True)

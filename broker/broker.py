@@ -17,6 +17,7 @@ from broker.access.rules import CONSUME, GET_SCHEMA, LOOKUP, PRODUCE, REPLICATE,
 from broker.api import (
     SHARED_ACCESS,
     Access,
+    HoldFailedKeys,
     Joining,
     LookupResult,
     NotPermitted,
@@ -53,6 +54,7 @@ from broker.transaction_requests import TransactionRequests
 from magnetar.errors import (
     InvalidArgument,
     NotOwner,
+    NotSupported,
     SubscriptionNotFound,
     TopicNotFound,
     Unauthorized,
@@ -61,6 +63,7 @@ from magnetar.runtime.network import Address
 from magnetar.schema_info import SchemaInfo, SchemaVersion
 from magnetar.topic import TopicName
 from magnetar.wire.broker_pb2 import OpenReplication
+from metadata.levels import FIFO_SUBSCRIPTIONS
 from metadata.store import Cancel, SessionState
 
 Result = TypeVar("Result")
@@ -396,6 +399,9 @@ class Broker:
         """
         name = await self._authorize(principal, CONSUME, request.topic, request.subscription)
         check_consumer_name(request.consumer_name)
+        is_fifo = request.hold_failed_keys is HoldFailedKeys.FIFO
+        if is_fifo and self.format_level() < FIFO_SUBSCRIPTIONS:
+            raise NotSupported("FIFO delivery needs this release on all servers; upgrade them")
         if request.schema is not None and request.joining is Joining.NEW:
             await self.schemas.check_reader(name, request.schema)
         if request.dead_letter_topic:

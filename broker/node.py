@@ -67,7 +67,7 @@ _OPTIONAL_HANDLERS: Final = {
     ROCKETMQ: "RocketMqHandler",
 }
 """Each is imported only if its port is given."""
-_WITHOUT_LOOKUP: Final = (AMQP, MQTT)
+_WITHOUT_LOOKUP: Final = (AMQP, MQTT, ROCKETMQ)
 """A client of these stays at one broker, which must finish its publishes before it stops."""
 
 _log = logging.getLogger(__name__)

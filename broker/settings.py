@@ -223,6 +223,46 @@ class KafkaLimits:
 
 
 @dataclass(frozen=True, slots=True)
+class RocketMqLimits:
+    """Limits and timeouts for RocketMQ's clients. The gateway's limits apply to them too."""
+
+    max_clients: int = setting(
+        10_000,
+        1,
+        1_000_000,
+        "Maximum number of telemetry streams per broker. Each client has one.",
+        section="RocketMQ clients",
+    )
+    max_attempts: int = setting(
+        17, 1, 10_000, "Deliveries before a message is dead-lettered, for new consumer groups."
+    )
+    retry_delay_s: int = setting(
+        10, 1, 7_200, "A push consumer's delay after the first failure. It doubles, up to 2 hours."
+    )
+    lease_s: float = setting(
+        30.0, 0.1, 3_600, "The lease of a push consumer's messages, which the broker renews."
+    )
+    client_timeout_s: float = setting(
+        30.0, 0.1, 3_600, "How long a push consumer may be silent before its renewals end."
+    )
+    max_processing_s: float = setting(
+        3_600.0, 0.1, 86_400, "How long the lease of one delivery to a push consumer is renewed."
+    )
+    max_leases: int = setting(
+        200_000,
+        10,
+        10_000_000,
+        "Maximum number of leases that a broker renews, of which one client may have a tenth.",
+    )
+    check_after_s: float = setting(
+        30.0, 0, 86_400, "The age from which producers are asked about an undecided half message."
+    )
+    check_interval_s: float = setting(
+        10.0, 0.01, 3_600, "How often a broker asks its producers about those half messages."
+    )
+
+
+@dataclass(frozen=True, slots=True)
 class AmqpLimits:
     """Limits for the connections of RabbitMQ's clients."""
 
@@ -1085,3 +1125,4 @@ class BrokerSettings:
     transactions: TransactionLimits = group(TransactionLimits, "transactions")
     amqp: AmqpLimits = group(AmqpLimits, "amqp")
     exchanges: ExchangeLimits = group(ExchangeLimits, "exchanges")
+    rocketmq: RocketMqLimits = group(RocketMqLimits, "rocketmq")

@@ -71,6 +71,10 @@ PRIORITIES: Final = 12
 """The format version from which topics index the priorities of their messages."""
 QUEUES: Final = 12
 """The format version that adds exchanges, queues and bindings."""
+FIFO_SUBSCRIPTIONS: Final = 12
+"""The format version from which a subscription can deliver one message per key at a time."""
+HALF_MESSAGES: Final = 12
+"""The format version from which brokers hide and decide half messages."""
 LEVEL: Final = KAFKA_DATA
 """The newest format version that this release can read."""
 

@@ -21,6 +21,7 @@ from broker.administration.cluster_view import ClusterView
 from broker.administration.diagnosis import Diagnosis
 from broker.administration.exchanges import ExchangeAdministration
 from broker.administration.failover import Failover
+from broker.administration.half_messages import RoutedHalfMessages
 from broker.administration.local import LocalAdministration
 from broker.administration.operation_values import PeerAdministration
 from broker.administration.partitioned_operations import PartitionedOperations
@@ -125,6 +126,7 @@ def administration_of(
         broker.offset_mirror,
         broker.transaction_router,
         ExchangeAdministration(broker.exchanges, catalog),
+        RoutedHalfMessages(routing),
         clock,
     )
     return AssembledAdministration(Administration(broker, api), resume_deletion)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from broker.administration.half_messages import LocalHalfMessages
 from broker.administration.listing import page_of
 from broker.administration.local_inspection import LocalInspection
 from broker.administration.local_operations import LocalOperations
@@ -44,6 +45,7 @@ class LocalAdministration:
         self.subscriptions = LocalSubscriptions(broker, clock)
         self.messages = LocalMessages(broker)
         self.schedule = LocalSchedule(broker)
+        self.half_messages = LocalHalfMessages(broker)
         self.operations = LocalOperations(broker, store, clock)
         self.inspection = LocalInspection(broker, store, clock)
 

@@ -15,6 +15,7 @@ from broker.administration.stored_messages import (
 )
 from broker.dispatch.waiting import Wait
 from broker.forwarding.copies import view_of
+from broker.half_message_api import is_held
 from broker.log.stored_entry import StoredEntry
 from broker.schedule.core import State
 from broker.state.subscription_name import group_of
@@ -70,6 +71,8 @@ class LocalTrace:
             scheduled_id.ledger_id, scheduled_id.entry_id, scheduled_id.batch_index
         )
         known, due = await topic.schedule.find(place)
+        if known is not None and is_held(known.mark.due_ms):
+            return MessageTrace("delayed", warnings=("a half message is hidden until its commit",))
         if known is not None and due is not None:
             is_in_place = place.ledger_id in topic.log.managed.record.schedule_ledgers
             return MessageTrace(

@@ -11,7 +11,9 @@ from typing import Protocol
 
 from broker.administration.inspection import Inspection
 from broker.api import InitialPosition, Joining, SubscriptionKind
+from broker.half_message_api import Decide, OverduePage
 from magnetar.admin.admin import Admin
+from magnetar.admin.schedule_values import ScheduleOutcome
 from magnetar.admin.transport import Transport
 from metadata.operations import OperationKind, Targets
 from metadata.subscriptions import SubscriptionSettings
@@ -100,12 +102,25 @@ class PartitionOperations(Protocol):
         """Return the layout epoch that a subscription or else a peer has reached in a partition."""
 
 
+class HalfMessageOperations(Protocol):
+    """The requests for half messages, at one partition's owner."""
+
+    async def decide(self, topic: str, request: Decide) -> ScheduleOutcome: ...
+
+    async def overdue(self, topic: str, page: str) -> OverduePage: ...
+
+
 class PeerAdministration(Admin):
     """The admin calls that this broker can make to another broker, including broker-only calls."""
 
     def __init__(
-        self, transport: Transport, operations: PartitionOperations, inspection: Inspection
+        self,
+        transport: Transport,
+        operations: PartitionOperations,
+        inspection: Inspection,
+        half_messages: HalfMessageOperations,
     ) -> None:
         super().__init__(transport)
         self.operations = operations
         self.inspection = inspection
+        self.half_messages = half_messages

@@ -16,6 +16,7 @@ from broker.administration.cluster_view import ClusterView
 from broker.administration.diagnosis import Diagnosis
 from broker.administration.exchanges import ExchangeAdministration
 from broker.administration.failover import Failover
+from broker.administration.half_messages import RoutedHalfMessages
 from broker.administration.local import LocalAdministration
 from broker.administration.patterns import Patterns
 from broker.administration.routed import RoutedAdministration
@@ -73,6 +74,7 @@ class AdministrationApi:
     offset_mirror: OffsetMirror
     transaction_router: TransactionRouter
     exchanges: ExchangeAdministration
+    half_messages: RoutedHalfMessages
     clock: Clock
 
     if not TYPE_CHECKING:  # mypy would accept any attribute name

@@ -19,7 +19,7 @@ from broker.administration.limits import (
     OWNER_BACKOFF_MAX_S,
     OWNER_BACKOFF_S,
 )
-from broker.administration.operation_values import PartitionOperations
+from broker.administration.operation_values import HalfMessageOperations, PartitionOperations
 from broker.api import SYSTEM, NotServing
 from broker.broker import Broker
 from magnetar.admin.topic_values import SpaceReport, TopicPage, TopicStats
@@ -92,6 +92,9 @@ class Owner(OwnerAdministration, Protocol):
 
     @property
     def inspection(self) -> Inspection: ...
+
+    @property
+    def half_messages(self) -> HalfMessageOperations: ...
 
 
 class Silent(NamedTuple):

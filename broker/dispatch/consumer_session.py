@@ -66,6 +66,7 @@ class ConsumerHost(Protocol):
         delay_ms: int = 0,
         reason: str = "",
         counted: bool = True,
+        is_final: bool = False,
     ) -> None: ...
 
     async def seek(
@@ -257,15 +258,21 @@ class ConsumerSession:
         reason: str = "",
         *,
         counted: bool = True,
+        is_final: bool = False,
     ) -> None:
         """Negatively acknowledge messages, so that they are redelivered after `delay_ms`.
 
         If `counted` is true, their redelivery count is incremented. Pass false for messages that
-        the application never processed.
+        the application never processed. If `is_final` is true, they have no deliveries left.
         """
         if positions and not self.closed:
             self._subscription.negative(
-                self, positions, delay_ms=delay_ms, reason=reason, counted=counted
+                self,
+                positions,
+                delay_ms=delay_ms,
+                reason=reason,
+                counted=counted,
+                is_final=is_final,
             )
 
     def begin(self, positions: Sequence[MessagePosition]) -> None:

@@ -114,7 +114,7 @@ class Dispatcher:
         )
         self.order: Order | None = None
         if mode.ordered:
-            self.order = KeyOrder(sticky=mode.sticky, hold=mode.hold)
+            self.order = KeyOrder(sticky=mode.sticky, hold=mode.hold, fifo=mode.fifo)
         self.outcomes.order = self.order
         self.reader.close()
         priorities = None

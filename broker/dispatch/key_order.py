@@ -1,10 +1,11 @@
 """Keeps messages with the same key in order.
 
-There are two independent options:
+There are three options:
 
 - `sticky`: each key is hashed to a slot, and its messages go to the consumer that owns the slot.
   When the owner changes, they wait until the former owner has finished its messages with that key.
 - `hold`: after a message fails, later messages with the same key wait until it is acknowledged.
+- `fifo`: with `hold` and without `sticky`, they also wait for a message that is in flight.
 
 State is kept per key, so two keys in the same slot never block each other. This module does no I/O:
 the caller reports events, and asks which consumer may get a message.
@@ -86,9 +87,10 @@ class KeyOrder(Generic[C, T]):
     attaches to each waiting message.
     """
 
-    def __init__(self, *, sticky: bool, hold: bool) -> None:
+    def __init__(self, *, sticky: bool, hold: bool, fifo: bool = False) -> None:
         self.sticky = sticky
         self.hold = hold
+        self.fifo = fifo
         self._slots: StickySlots[C] = StickySlots()
         self._states: dict[str, KeyState[C, T]] = {}
         self._ready: dict[C | None, list[tuple[bool, int, KeyState[C, T]]]] = {}
@@ -137,7 +139,9 @@ class KeyOrder(Generic[C, T]):
 
     def _route_held(self, keys: Keys, mask: int) -> Routed[C]:
         aside, states = 0, self._states
-        if states:
+        if self.fifo:  # only `send` counts them as in flight
+            aside = sum(1 << index for index in set_bits(mask) if keys[index] is not None)
+        elif states:
             for index in set_bits(mask):
                 if keys[index] in states:
                     aside |= 1 << index
@@ -239,6 +243,8 @@ class KeyOrder(Generic[C, T]):
             state.version = self._slots.version
             state.consumer = consumer
             state.in_flight += 1
+        elif self.fifo:
+            state.in_flight += 1
         self._refresh(state)
         return ordinal
 
@@ -253,7 +259,7 @@ class KeyOrder(Generic[C, T]):
             if state is None:
                 continue
             freed = False
-            if self.sticky:
+            if self.sticky or self.fifo:
                 freed = self._decrement_in_flight(state)
             if state.failed:
                 self._clear_failure(state, first + index)
@@ -275,7 +281,7 @@ class KeyOrder(Generic[C, T]):
             if key is None:
                 continue
             state = self._state(key)
-            if self.sticky:
+            if self.sticky or self.fifo:
                 self._decrement_in_flight(state)
             self._put_back(state, first + index, token, failed=failed, now=now)
 
@@ -359,7 +365,8 @@ class KeyOrder(Generic[C, T]):
         assert state.in_flight >= 0, f"negative in-flight count for key {state.key!r}"
         if state.in_flight:
             return False
-        state.phase = TRANSITIONS[state.phase, Step.LAST_SETTLED]
+        if self.sticky:
+            state.phase = TRANSITIONS[state.phase, Step.LAST_SETTLED]
         return True
 
     def _clear_failure(self, state: KeyState[C, T], ordinal: int) -> None:
@@ -398,7 +405,7 @@ class KeyOrder(Generic[C, T]):
         if failed is not None and failed < state.waiting[0][0]:
             return NOWHERE
         if not self.sticky:
-            return None
+            return NOWHERE if state.in_flight else None
         self._update_phase(state)
         if state.phase is Phase.DRAINING:
             return NOWHERE

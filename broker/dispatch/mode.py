@@ -26,6 +26,8 @@ class Mode:
     partition: int = -1
     prioritized: bool = False
     """Whether messages of a higher priority go first. It needs a mode that promises no order."""
+    fifo: bool = False
+    """Whether a shared subscription has at most one message per key in flight."""
 
     @property
     def sharing(self) -> bool:
@@ -67,6 +69,6 @@ class Mode:
         """Whether dispatch must pause while another broker may still be delivering the topic.
 
         Two brokers could deliver at the same time while the topic moves between them. Only shared
-        subscriptions tolerate that.
+        subscriptions without `fifo` tolerate that.
         """
-        return self.kind is not SubscriptionKind.SHARED
+        return self.kind is not SubscriptionKind.SHARED or self.fifo

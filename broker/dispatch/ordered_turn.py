@@ -242,6 +242,7 @@ class OrderedTurn:
             sender.unsent.append(Piece(entry, found.unrestricted, 0, "", keys, True))
         if found.aside:
             self._set_aside(entry, keys, found.aside, NEVER_FAILED)
+            self._recheck_waiting |= order.fifo
 
     def _keys_of(self, entry: StoredEntry) -> Keys | None:
         """Return the key of each message in the entry, or None if it has no keys.

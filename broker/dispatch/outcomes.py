@@ -36,7 +36,7 @@ class Failure:
     If `counted` is true, the messages' redelivery count is incremented. If `holds` is true and the
     option `hold_failed_keys` is on, each message blocks later messages with the same key. If
     `suspect` is true, one of the messages may have crashed its consumer (see
-    `broker.state.suspects`).
+    `broker.state.suspects`). If `is_final` is true, the count is raised to `max_deliveries`.
     """
 
     counted: bool = True
@@ -44,6 +44,7 @@ class Failure:
     reason: str = ""
     holds: bool = True
     suspect: bool = False
+    is_final: bool = False
 
 
 LEFT = Failure(holds=False)
@@ -250,6 +251,8 @@ class OutcomeHandler:
     ) -> None:
         reason = first_bytes(failure.reason, MAX_REASON_BYTES) or reason
         holds = failure.holds and (failure.counted or failure.delay_s > 0)
+        if failure.is_final:
+            redelivered = max(redelivered, self._host.max_deliveries - 1)
         if failure.suspect:
             self._host.counts.suspects.add(first, mask)
         if failure.counted or failure.delay_s > 0:

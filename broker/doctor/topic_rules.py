@@ -177,7 +177,9 @@ def _of_state(stats: TopicStats, now_ms: int) -> Iterator[Finding]:
             NOTE,
             Code.DELAYED_MESSAGES,
             f"{name} has only delayed messages: {stats.scheduled_messages:,}",
-            f"the next is due in {duration((stats.next_due_ms - now_ms) / 1000)}",
+            f"the next is due in {duration((stats.next_due_ms - now_ms) / 1000)}"
+            if stats.next_due_ms
+            else "they are half messages, which wait for a producer to commit or roll them back",
             "wait, or move them to an earlier time",
             magnetar("admin schedule list", name),
         )

@@ -156,6 +156,7 @@ class Consumers:
             dead_letter_policy=policy,
             filter=wanted.filter,
             tags=wanted.tags or "*",
+            fifo=wanted.fifo,
         )
         partitions = partial(connections.count_partitions, topic)
         puller: PullConsumer = PullConsumer(connections, topic, partitions, options, 0)

@@ -225,6 +225,26 @@ class GatewayRequest:
             ack_ids, lambda ids: Settlement(negative={delay: ids}, reason=short_reason(reason))
         )
 
+    async def fail_leased(self, ack_ids: Sequence[str], delay_ms: int | None, reason: str) -> None:
+        """Like `negative_acknowledge`, but raise InvalidArgument if a lease has ended.
+
+        A delay of None dead-letters the messages now.
+        """
+        check_range("the delay in milliseconds", delay_ms or 0, 0, MAX_UINT32)
+        await self._settle(
+            ack_ids,
+            lambda ids: Settlement(
+                extend=ids,  # it fails without the leases
+                negative={delay_ms or 0: ids},
+                reason=short_reason(reason),
+                is_final=delay_ms is None,
+            ),
+        )
+
+    async def give_back(self, ack_ids: Sequence[str]) -> None:
+        """Redeliver messages that are still leased, without counting a failure."""
+        await self._settle(ack_ids, lambda ids: Settlement(unused=ids))
+
     async def extend_lease(self, ack_ids: Sequence[str], lease_ms: int) -> None:
         """Restart the leases of messages. A lease of 0 means the default."""
         self._check_lease(lease_ms)

@@ -126,6 +126,8 @@ class ReceiveOptions:
     tags: str = ""
     max_deliveries: int = 0
     dead_letter_topic: str = ""
+    fifo: bool = False
+    """Whether at most one message per key is leased at a time."""
 
     def __post_init__(self) -> None:
         check_range("the max number of messages", self.max_messages, 0, MAX_MESSAGES)

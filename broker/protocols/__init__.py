@@ -8,4 +8,5 @@ import each other.
 - `pulsar`: Pulsar's binary protocol.
 - `kafka`: Kafka's protocol.
 - `amqp`: AMQP 0-9-1, for RabbitMQ's clients.
+- `rocketmq`: RocketMQ 5's gRPC protocol.
 """

@@ -234,9 +234,9 @@ class PullSession:
         for position in positions:
             self._end_leases((position.ledger_id, position.entry_id), bits_of(position))
 
-    def give_back(self, positions: Sequence[MessagePosition]) -> None:
+    def give_back(self, positions: Sequence[MessagePosition], lease_id: int = 0) -> None:
         """Redeliver these messages if they are leased, without counting a failure."""
-        given = self._end_leases_at(positions)
+        given = self._end_leases_at(positions, lease_id)
         if given:
             self._attached().give_back(given)
 
@@ -246,11 +246,13 @@ class PullSession:
         delay_ms: int = 0,
         reason: str = "",
         lease_id: int = 0,
+        *,
+        is_final: bool = False,
     ) -> None:
         """Redeliver these messages after a delay if they are leased, and count a failure."""
         failed = self._end_leases_at(positions, lease_id)
         if failed:
-            self._attached().negative(failed, delay_ms, reason)
+            self._attached().negative(failed, delay_ms, reason, is_final=is_final)
 
     def _end_leases_at(
         self, positions: Sequence[MessagePosition], lease_id: int = 0

@@ -181,8 +181,14 @@ class PullSessions:
             session.extend(settlement.extend, lease_s, settlement.lease_id)
         if session is not None:
             for failed in settlement.negative:
-                session.fail(failed.positions, failed.delay_ms, failed.reason, settlement.lease_id)
-            session.give_back(settlement.unused)
+                session.fail(
+                    failed.positions,
+                    failed.delay_ms,
+                    failed.reason,
+                    settlement.lease_id,
+                    is_final=failed.is_final,
+                )
+            session.give_back(settlement.unused, settlement.lease_id)
         if settlement.individual or settlement.cumulative is not None:
             await done(
                 partial(subscription.acknowledge, settlement.individual, settlement.cumulative)

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import ssl
 from typing import Final
 
 from broker.access.control import AccessControl
 from broker.api import Principal
+from broker.grpc_tls import client_certificate
 from broker.rpc.stream_writer import Context
 from magnetar import request_id
 
@@ -33,8 +33,7 @@ def presented(context: Context) -> tuple[str, bytes]:
     for name, value in context.invocation_metadata() or ():
         if name == AUTHORIZATION and isinstance(value, str):
             return value, b""
-    pem = b"".join(context.auth_context().get("x509_pem_cert", ()))
-    return "", pem and ssl.PEM_cert_to_DER_cert(pem.decode())
+    return "", client_certificate(context)
 
 
 def forwarding_metadata(access: AccessControl, principal: Principal) -> Metadata:

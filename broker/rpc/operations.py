@@ -124,6 +124,8 @@ OPERATIONS: Final[Mapping[str, str]] = {
     "CountScheduled": "schedule.count",
     "CancelScheduled": "schedule.cancel",
     "MoveScheduled": "schedule.move",
+    "DecideScheduled": "topics.operate",
+    "ListOverdue": "topics.operate",
     "ListBrokers": "cluster.get",
     "GetBrokerLoad": "cluster.state",
     "DrainBroker": "brokers.drain",

@@ -113,7 +113,8 @@ def _settlement(request: pb.SettleRequest) -> Settlement:
         if given.uncounted:
             unused += positions_of(given.positions)
         else:
-            negative.append(Failed(positions_of(given.positions), given.delay_ms, given.reason))
+            positions = positions_of(given.positions)
+            negative.append(Failed(positions, given.delay_ms, given.reason, given.is_final))
     return Settlement(
         request.subscription,
         request.consumer_name,

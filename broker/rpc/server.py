@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 import grpc
 
+from broker.grpc_tls import server_credentials
 from broker.protocol_handler import HandlerContext, HandlerCounters
 from broker.rpc.administration.service import AdminService
 from broker.rpc.messaging_service import messaging_handlers
@@ -73,7 +74,7 @@ class GrpcHandler:
             port = (
                 self._server.add_insecure_port(str(address))
                 if tls is None
-                else self._server.add_secure_port(str(address), _credentials(tls))
+                else self._server.add_secure_port(str(address), server_credentials(tls))
             )
         except RuntimeError as error:
             raise cannot_listen(address, option) from error
@@ -104,23 +105,3 @@ class GrpcHandler:
             self._service.stop()
         if self._server is not None:
             await self._server.stop(grace_s)
-
-
-def _credentials(tls: Tls) -> grpc.ServerCredentials:
-    used = tls.current()
-
-    def configuration() -> grpc.ServerCertificateConfiguration:
-        return grpc.ssl_server_certificate_configuration([used.key_and_chain], used.client_ca)
-
-    def renewed() -> Any:
-        """Return the new certificate configuration, or None if it is unchanged.
-
-        gRPC calls this from one of its own threads before each handshake.
-        """
-        nonlocal used
-        previous, used = used, tls.current()
-        return None if used is previous else configuration()
-
-    return grpc.dynamic_ssl_server_credentials(
-        configuration(), renewed, require_client_authentication=used.client_ca is not None
-    )

@@ -26,6 +26,7 @@ bookies. docs/adr/0022-delayed-messages-are-sorted-runs.md gives the reasons.
 - `compaction`: writes, merges and deletes sorted runs.
 - `memory`: limits the total memory of a broker's schedules.
 - `requests`: handles requests to cancel, reschedule and list messages.
+- `half_messages`: commits, rolls back and lists messages that wait for a decision.
 - `interface`: the result types of those requests.
 - `history`: remembers which messages were cancelled or rescheduled.
 - `late`: keeps messages on time after the clock jumps backwards.

@@ -44,7 +44,10 @@ class Requests:
     def __init__(self, schedule: Schedule) -> None:
         self._schedule = schedule
 
-    async def cancel(self, places: Sequence[SchedulePlace]) -> list[ScheduleResult]:
+    async def cancel(
+        self, places: Sequence[SchedulePlace], *, only_from: ScheduleMark | None = None
+    ) -> list[ScheduleResult]:
+        """Cancel delayed messages. `only_from` is a condition, as in `move`."""
         results: dict[SchedulePlace, ScheduleResult] = {}
         left = list(dict.fromkeys(places))
         while left:
@@ -60,7 +63,9 @@ class Requests:
                 known = self._look_up(place, in_runs.get(place))
                 if known is None and place not in in_runs:
                     continue  # it was flushed to a run meanwhile, so look it up again
-                if known is not None and known.state is State.WAITING:
+                if only_from is not None and (known is None or known.mark != only_from):
+                    others[place] = None
+                elif known is not None and known.state is State.WAITING:
                     targets.append(Target(known.mark, place))
                 else:
                     others[place] = known
@@ -205,14 +210,14 @@ class Requests:
             raise InvalidArgument(f"the page size must be at least one, got {limit}")
         limit = min(limit, PAGE_MAX)
         self._schedule.refuse_if_closing()
-        after = max(ScheduleMark(from_ms, -1), _parse_cursor(cursor))
+        after = max(ScheduleMark(from_ms, -1), parse_cursor(cursor))
         found = await self._schedule.waiting(after, limit + 1, _described)
         if until_ms is not None:
             found = list(takewhile(lambda one: one[0].due_ms < until_ms, found))
         page = found[:limit]
         return SchedulePage(
             tuple(message for _, message in page),
-            _cursor_at(page[-1][0]) if len(found) > limit else "",
+            cursor_at(page[-1][0]) if len(found) > limit else "",
         )
 
 
@@ -230,11 +235,11 @@ def _described(mark: ScheduleMark, due: Due) -> ScheduledMessage:
     )
 
 
-def _cursor_at(mark: ScheduleMark) -> str:
+def cursor_at(mark: ScheduleMark) -> str:
     return f"{mark.due_ms}.{mark.sequence}"
 
 
-def _parse_cursor(cursor: str) -> ScheduleMark:
+def parse_cursor(cursor: str) -> ScheduleMark:
     if not cursor:
         return ScheduleMark(-1, -1)
     due_ms, point, sequence = cursor.partition(".")

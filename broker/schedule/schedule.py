@@ -16,10 +16,12 @@ from itertools import islice
 from math import ceil
 from typing import Protocol, TypeVar
 
+from broker.half_message_api import is_held
 from broker.log.stored_entry import StoredEntry
 from broker.log.topic_log import TopicLog
 from broker.schedule.compaction import Compactor
 from broker.schedule.core import NOTHING, Known, ScheduleCore, Taken
+from broker.schedule.half_messages import HalfMessages
 from broker.schedule.interface import SchedulePage, ScheduleResult
 from broker.schedule.late import LateMessageMover
 from broker.schedule.loading import BlockLoader
@@ -128,6 +130,7 @@ class Schedule:
         self._stopped = False
         self._something_stored = Waiters()
         self._requests = Requests(self)
+        self.half_messages = HalfMessages(self, self._requests, clock)
         self._late_mover = LateMessageMover(self.core.late, self._requests, self.fire)
         self._pauses = 0
         """Number of active `_firing_paused` blocks.
@@ -244,8 +247,9 @@ class Schedule:
 
     @property
     def next_due_ms(self) -> int | None:
-        """The due time of the first pending message, or None."""
-        return self.core.next_due_ms
+        """The due time of the first pending message, or None if there are only half messages."""
+        due_ms = self.core.next_due_ms
+        return None if due_ms is None or is_held(due_ms) else due_ms
 
     @property
     def pending_bytes(self) -> int:

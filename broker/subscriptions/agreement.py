@@ -2,7 +2,8 @@
 
 A new consumer's settings replace the stored settings if no other consumer is connected or expected
 to reconnect. Otherwise the consumer's filter must match the stored filter, and any options that it
-sets must match the stored options. A reconnecting consumer never changes the settings.
+sets must match the stored options. A reconnecting consumer never changes the settings, and a FIFO
+consumer never changes an existing dead-letter policy.
 """
 
 from __future__ import annotations
@@ -41,6 +42,10 @@ def settings_of(request: OpenConsumer, topic: str) -> SubscriptionSettings:
     target = request.dead_letter_topic and dead_letter_name(request.dead_letter_topic).full
     if target in (topic, TopicName.parse(topic).base.full):
         raise InvalidArgument("the dead-letter topic must differ from the subscription's topic")
+    if request.hold_failed_keys is HoldFailedKeys.FIFO and request.kind != SubscriptionKind.SHARED:
+        raise InvalidArgument(
+            f"FIFO delivery needs a shared subscription, not a {request.kind.name.lower()} one"
+        )
     wanted = request.filter
     settings = SubscriptionSettings(
         wanted.tags_text if wanted else "",
@@ -88,6 +93,8 @@ def agreed_settings(
     """
     if _same_filter(current, wanted):
         wanted = replace(wanted, tags=current.tags, expression=current.expression)
+    if wanted.hold_failed_keys == HoldFailedKeys.FIFO and current.max_deliveries:
+        wanted = _with_omitted(replace(wanted, max_deliveries=0, dead_letter_topic=""), current)
     if not subscription.in_use and joining is Joining.NEW:
         return wanted
     if joining is Joining.MOVED:
@@ -152,7 +159,9 @@ def _conflict(
     if (wanted.tags, wanted.expression) != (current.tags, current.expression):
         return f"with {_filter_text(current)}", f"with {_filter_text(wanted)}"
     now = holds(HoldFailedKeys(current.hold_failed_keys), kind)
-    if wanted.hold_failed_keys and now is not (wanted.hold_failed_keys == HoldFailedKeys.HOLD):
+    if wanted.hold_failed_keys == HoldFailedKeys.FIFO != current.hold_failed_keys:
+        return "without FIFO delivery", "with it"
+    if wanted.hold_failed_keys and now is (wanted.hold_failed_keys == HoldFailedKeys.PASS):
         return f"with hold_failed_keys {'hold' if now else 'pass'}", "pass" if now else "hold"
     if wanted.max_deliveries and wanted.max_deliveries != current.max_deliveries:
         limit = current.max_deliveries or "unlimited"

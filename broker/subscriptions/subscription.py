@@ -14,6 +14,7 @@ from typing import NamedTuple, Protocol
 
 from broker.api import (
     ConsumerEvent,
+    HoldFailedKeys,
     InitialPosition,
     Joining,
     MessagePosition,
@@ -244,7 +245,9 @@ class Subscription:
     def _mode(self, kind: SubscriptionKind) -> Mode:
         hold = holds(self.options.hold, kind) and bool(self.name)
         has_no_order = kind is SubscriptionKind.SHARED and not hold
-        return Mode(kind, hold, self._partition, has_no_order and self.policies.priority_dispatch)
+        prioritized = has_no_order and self.policies.priority_dispatch
+        fifo = hold and kind is SubscriptionKind.SHARED and self.options.hold is HoldFailedKeys.FIFO
+        return Mode(kind, hold, self._partition, prioritized, fifo)
 
     @property
     def topic_name(self) -> str:
@@ -870,6 +873,7 @@ class Subscription:
         delay_ms: int = 0,
         reason: str = "",
         counted: bool = True,
+        is_final: bool = False,
     ) -> None:
         """Negatively acknowledge a consumer's messages, to redeliver them after `delay_ms`.
 
@@ -878,7 +882,7 @@ class Subscription:
         if not self.name:
             return
         session.end_notified = False  # announce the end again after these redeliveries
-        failure = Failure(counted, delay_ms / 1000, reason)
+        failure = Failure(counted, delay_ms / 1000, reason, is_final=is_final)
         limit = self._limits.acknowledge_positions
         self._fail_positions(session, positions[:limit], failure)
         if len(positions) > limit:

@@ -27,7 +27,7 @@ def holds(hold: HoldFailedKeys, kind: SubscriptionKind) -> bool:
     """Return whether a failed message blocks later messages with the same key."""
     if hold is HoldFailedKeys.DEFAULT:
         return kind is SubscriptionKind.KEY_SHARED
-    return hold is HoldFailedKeys.HOLD
+    return hold is not HoldFailedKeys.PASS
 
 
 class SubscriptionOptions:

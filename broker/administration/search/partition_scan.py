@@ -15,6 +15,7 @@ from broker.administration.search.criteria import Criteria
 from broker.administration.search.pace import SLICE_S, SearchPace
 from broker.administration.search.values import PartitionMatches, SearchPosition, SearchQuery
 from broker.administration.stored_messages import delayed_message_of, message_of, size_of
+from broker.half_message_api import is_held
 from broker.log.holes import LOST
 from broker.log.stored_entry import StoredEntry
 from broker.schedule.runs.due import Due
@@ -145,7 +146,8 @@ class PartitionScan:
             for mark, due in some:
                 self._scanned += 1
                 await self._decoder.load(due.view.schema_version(due.batch_index))
-                if self._criteria.matches_delayed(due.view, due.batch_index):
+                is_visible = not is_held(mark.due_ms)
+                if is_visible and self._criteria.matches_delayed(due.view, due.batch_index):
                     self._keep(
                         delayed_message_of(due, mark.due_ms, self._name, self._max_data_bytes),
                         due.view,

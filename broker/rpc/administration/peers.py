@@ -15,6 +15,7 @@ from broker.access.control import AccessControl
 from broker.administration.limits import CONNECT_TIMEOUT_S
 from broker.administration.operation_values import PeerAdministration
 from broker.administration.routing import OwnerUnreachable
+from broker.rpc.administration.half_message_calls import RemoteHalfMessages
 from broker.rpc.administration.inspection_calls import RemoteInspection
 from broker.rpc.administration.operation_calls import RemoteOperations
 from broker.rpc.credentials import Metadata, forwarding_metadata
@@ -48,7 +49,10 @@ class Peers:
     def __call__(self, address: str) -> PeerAdministration:
         transport = self.transport(address)
         return PeerAdministration(
-            transport, RemoteOperations(transport), RemoteInspection(transport)
+            transport,
+            RemoteOperations(transport),
+            RemoteInspection(transport),
+            RemoteHalfMessages(transport),
         )
 
     def transport(self, address: str) -> Transport:

@@ -23,6 +23,7 @@ from broker.rpc.administration.balance_calls import BalanceCalls
 from broker.rpc.administration.cluster_calls import ClusterCalls
 from broker.rpc.administration.exchange_calls import ExchangeCalls
 from broker.rpc.administration.group_calls import GroupCalls
+from broker.rpc.administration.half_message_calls import HalfMessageCalls
 from broker.rpc.administration.inspection_calls import InspectionCalls
 from broker.rpc.administration.operation_calls import OperationCalls
 from broker.rpc.administration.permission_calls import PermissionCalls
@@ -53,6 +54,7 @@ CALL_GROUPS = (
     ExchangeCalls,
     GroupCalls,
     TransactionCalls,
+    HalfMessageCalls,
 )
 """Each RPC is handled by the method of the same name in one of these classes."""
 
@@ -67,6 +69,7 @@ UNAUDITED = frozenset(
         "TakeOverTopic",
         "MirrorOffsets",
         "StepTransaction",
+        "DecideScheduled",
         "PublishToExchange",
     }
 )
@@ -74,7 +77,7 @@ UNAUDITED = frozenset(
 
 ShareSettings logs its changes itself. PrepareOperation and ApplyOperation are steps of calls that
 are already audited. TakeOverTopic is a step of a lookup. MirrorOffsets and StepTransaction are
-steps of a commit. PublishToExchange is left out like every publish.
+steps of a commit. PublishToExchange and DecideScheduled are left out like every publish.
 """
 SECRET_FIELDS = frozenset({"magnetar.v1.PeerRequest.token"})
 """Not marked with `debug_redact`, which the `protoc` of Debian 12 and Ubuntu 24.04 refuses."""

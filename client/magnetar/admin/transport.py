@@ -20,6 +20,7 @@ READS = frozenset(
         "GetNamespace",
         "GetPolicies",
         "GetReachedEpoch",
+        "ListOverdue",
         "EffectivePolicies",
         "ListTopics",
         "GetTopic",

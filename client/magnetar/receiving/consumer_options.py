@@ -70,6 +70,8 @@ class ConsumerOptions:
 
     Topics that were created after this time are consumed from their first message.
     """
+    fifo: bool = False
+    """Whether a shared subscription has at most one message per key in flight."""
     paused: bool = False
     """Whether the consumer starts paused."""
     schema: Schema | None = None
@@ -146,7 +148,7 @@ class ConsumerOptions:
             consumer_name=self.consumer_name,
             filter=self.filter,
             tags=self.tags,
-            hold_failed_keys=_HOLDS[self.hold_failed_keys],
+            hold_failed_keys=pb.FIFO if self.fifo else _HOLDS[self.hold_failed_keys],
             replicate_subscription=self.replicated,
             whole_topic=self.whole_topic,
             reconnecting=self.reconnecting,

@@ -55,6 +55,8 @@ class Settlement:
     negative: dict[int, list[MessageId]] = field(default_factory=dict)
     """The messages to negatively acknowledge, grouped by redelivery delay in milliseconds."""
     reason: str = ""
+    is_final: bool = False
+    """Whether the messages in `negative` are dead-lettered without further deliveries."""
     unused: list[MessageId] = field(default_factory=list)
     extend: list[MessageId] = field(default_factory=list)
     lease_ms: int = 0
@@ -273,7 +275,10 @@ class PullLog:
             request.cumulative.append_time_ms = appended_ms_of(last)
         for delay_ms, failed in settlement.negative.items():
             request.negative.add(
-                positions=positions(failed), delay_ms=delay_ms, reason=settlement.reason
+                positions=positions(failed),
+                delay_ms=delay_ms,
+                reason=settlement.reason,
+                is_final=settlement.is_final,
             )
         if settlement.unused:
             request.negative.add(positions=positions(settlement.unused), uncounted=True)

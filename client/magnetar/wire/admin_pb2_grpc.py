@@ -474,6 +474,16 @@ class AdminStub:
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.MoveScheduledRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.ScheduleOutcomeReply.FromString,
                 _registered_method=True)
+        self.DecideScheduled = channel.unary_unary(
+                '/magnetar.v1.Admin/DecideScheduled',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.DecideScheduledRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.ScheduleOutcomeReply.FromString,
+                _registered_method=True)
+        self.ListOverdue = channel.unary_unary(
+                '/magnetar.v1.Admin/ListOverdue',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.ListOverdueRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.ListOverdueReply.FromString,
+                _registered_method=True)
         self.ListBrokers = channel.unary_unary(
                 '/magnetar.v1.Admin/ListBrokers',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.ListBrokersRequest.SerializeToString,
@@ -1108,6 +1118,20 @@ class AdminServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def DecideScheduled(self, request, context):
+        """Between brokers. Commits or rolls back a half message, or recalls a delayed one.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListOverdue(self, request, context):
+        """Between brokers. Returns a partition's half messages whose decision is overdue.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ListBrokers(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -1630,6 +1654,16 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.MoveScheduled,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.MoveScheduledRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.ScheduleOutcomeReply.SerializeToString,
+            ),
+            'DecideScheduled': grpc.unary_unary_rpc_method_handler(
+                    servicer.DecideScheduled,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.DecideScheduledRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.ScheduleOutcomeReply.SerializeToString,
+            ),
+            'ListOverdue': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListOverdue,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.ListOverdueRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.ListOverdueReply.SerializeToString,
             ),
             'ListBrokers': grpc.unary_unary_rpc_method_handler(
                     servicer.ListBrokers,
@@ -4068,6 +4102,60 @@ class Admin:
             '/magnetar.v1.Admin/MoveScheduled',
             magnetar_dot_wire_dot_admin__pb2.MoveScheduledRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.ScheduleOutcomeReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DecideScheduled(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/DecideScheduled',
+            magnetar_dot_wire_dot_admin__pb2.DecideScheduledRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.ScheduleOutcomeReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListOverdue(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ListOverdue',
+            magnetar_dot_wire_dot_admin__pb2.ListOverdueRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.ListOverdueReply.FromString,
             options,
             channel_credentials,
             insecure,

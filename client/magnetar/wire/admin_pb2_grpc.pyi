@@ -166,6 +166,10 @@ class AdminStub:
     CountScheduled: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.CountReply]
     CancelScheduled: _grpc.UnaryUnaryMultiCallable[_admin_pb2.CancelScheduledRequest, _admin_pb2.ScheduleOutcomeReply]
     MoveScheduled: _grpc.UnaryUnaryMultiCallable[_admin_pb2.MoveScheduledRequest, _admin_pb2.ScheduleOutcomeReply]
+    DecideScheduled: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DecideScheduledRequest, _admin_pb2.ScheduleOutcomeReply]
+    """Between brokers. Commits or rolls back a half message, or recalls a delayed one."""
+    ListOverdue: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListOverdueRequest, _admin_pb2.ListOverdueReply]
+    """Between brokers. Returns a partition's half messages whose decision is overdue."""
     ListBrokers: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListBrokersRequest, _admin_pb2.ListBrokersReply]
     GetBrokerLoad: _grpc.UnaryUnaryMultiCallable[_admin_pb2.BrokerRequest, _admin_pb2.BrokerLoadReply]
     DrainBroker: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DrainBrokerRequest, _admin_pb2.CountReply]
@@ -322,6 +326,10 @@ class AdminAsyncStub(AdminStub):
     CountScheduled: _aio.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.CountReply]  # type: ignore[assignment]
     CancelScheduled: _aio.UnaryUnaryMultiCallable[_admin_pb2.CancelScheduledRequest, _admin_pb2.ScheduleOutcomeReply]  # type: ignore[assignment]
     MoveScheduled: _aio.UnaryUnaryMultiCallable[_admin_pb2.MoveScheduledRequest, _admin_pb2.ScheduleOutcomeReply]  # type: ignore[assignment]
+    DecideScheduled: _aio.UnaryUnaryMultiCallable[_admin_pb2.DecideScheduledRequest, _admin_pb2.ScheduleOutcomeReply]  # type: ignore[assignment]
+    """Between brokers. Commits or rolls back a half message, or recalls a delayed one."""
+    ListOverdue: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListOverdueRequest, _admin_pb2.ListOverdueReply]  # type: ignore[assignment]
+    """Between brokers. Returns a partition's half messages whose decision is overdue."""
     ListBrokers: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListBrokersRequest, _admin_pb2.ListBrokersReply]  # type: ignore[assignment]
     GetBrokerLoad: _aio.UnaryUnaryMultiCallable[_admin_pb2.BrokerRequest, _admin_pb2.BrokerLoadReply]  # type: ignore[assignment]
     DrainBroker: _aio.UnaryUnaryMultiCallable[_admin_pb2.DrainBrokerRequest, _admin_pb2.CountReply]  # type: ignore[assignment]
@@ -1003,6 +1011,22 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         request: _admin_pb2.MoveScheduledRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.ScheduleOutcomeReply, _abc.Awaitable[_admin_pb2.ScheduleOutcomeReply]]: ...
+
+    @_abc_1.abstractmethod
+    def DecideScheduled(
+        self,
+        request: _admin_pb2.DecideScheduledRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.ScheduleOutcomeReply, _abc.Awaitable[_admin_pb2.ScheduleOutcomeReply]]:
+        """Between brokers. Commits or rolls back a half message, or recalls a delayed one."""
+
+    @_abc_1.abstractmethod
+    def ListOverdue(
+        self,
+        request: _admin_pb2.ListOverdueRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.ListOverdueReply, _abc.Awaitable[_admin_pb2.ListOverdueReply]]:
+        """Between brokers. Returns a partition's half messages whose decision is overdue."""
 
     @_abc_1.abstractmethod
     def ListBrokers(

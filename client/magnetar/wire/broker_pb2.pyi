@@ -174,6 +174,10 @@ class _HoldFailedKeysEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_HoldFa
     """HOLD for KEY_SHARED, and PASS for the other types."""
     HOLD: _HoldFailedKeys.ValueType  # 1
     PASS: _HoldFailedKeys.ValueType  # 2
+    FIFO: _HoldFailedKeys.ValueType  # 3
+    """For SHARED. Later messages of a key also wait for one that is in flight. The consumer's
+    dead-letter policy applies only if the subscription has none.
+    """
 
 class HoldFailedKeys(_HoldFailedKeys, metaclass=_HoldFailedKeysEnumTypeWrapper):
     """Whether later messages of a key wait for one that failed."""
@@ -182,6 +186,10 @@ HOLD_DEFAULT: HoldFailedKeys.ValueType  # 0
 """HOLD for KEY_SHARED, and PASS for the other types."""
 HOLD: HoldFailedKeys.ValueType  # 1
 PASS: HoldFailedKeys.ValueType  # 2
+FIFO: HoldFailedKeys.ValueType  # 3
+"""For SHARED. Later messages of a key also wait for one that is in flight. The consumer's
+dead-letter policy applies only if the subscription has none.
+"""
 Global___HoldFailedKeys: _TypeAlias = HoldFailedKeys  # noqa: Y015
 
 class _InitialPosition:
@@ -1434,6 +1442,7 @@ class NegativeAcknowledge(_message.Message):
     REASON_FIELD_NUMBER: _builtins.int
     UNCOUNTED_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
+    IS_FINAL_FIELD_NUMBER: _builtins.int
     delay_ms: _builtins.int
     """The delay before redelivery."""
     reason: _builtins.str
@@ -1444,6 +1453,8 @@ class NegativeAcknowledge(_message.Message):
     """
     request_id: _builtins.int
     """If not 0, a RequestDone confirms this and everything sent before it."""
+    is_final: _builtins.bool
+    """Only in Settle. The messages are dead-lettered now, if the subscription limits deliveries."""
     @_builtins.property
     def positions(self) -> _containers.RepeatedCompositeFieldContainer[Global___Position]: ...
     def __init__(
@@ -1454,10 +1465,11 @@ class NegativeAcknowledge(_message.Message):
         reason: _builtins.str = ...,
         uncounted: _builtins.bool = ...,
         request_id: _builtins.int = ...,
+        is_final: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["delay_ms", b"delay_ms", "positions", b"positions", "reason", b"reason", "request_id", b"request_id", "uncounted", b"uncounted"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["delay_ms", b"delay_ms", "is_final", b"is_final", "positions", b"positions", "reason", b"reason", "request_id", b"request_id", "uncounted", b"uncounted"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,0 +1,98 @@
+"""The identity of a call, and the names of its topic and consumer group."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from typing import Any, Final, NamedTuple
+
+from broker.access.rules import Resource
+from broker.api import Principal
+from broker.broker import Broker
+from broker.grpc_tls import client_certificate
+from broker.protocols.credentials import TOKEN_PREFIX, password_header
+from broker.protocols.rocketmq import service_pb2 as pb
+from broker.protocols.rocketmq.errors import Refusal
+from magnetar.abridge import quoted
+from magnetar.topic import DEFAULT_NAMESPACE, DEFAULT_TENANT, TopicName
+from metadata.brokers import ROCKETMQ
+
+SCHEME: Final = "MQv2-HMAC-SHA1 "
+MAX_NAME_CHARACTERS: Final = 255
+
+
+class Group(NamedTuple):
+    """A consumer group's subscription to one topic."""
+
+    topic: str
+    name: str
+
+
+@dataclass(frozen=True, slots=True)
+class Caller:
+    principal: Principal
+    client_id: str
+    namespace: str
+    """The namespace of the resources that name none."""
+    timeout_s: float | None = None
+
+    @property
+    def key(self) -> tuple[str, str]:
+        """Identifies the client. A client with another role cannot act in its name."""
+        return self.principal.role, self.client_id
+
+    def topic(self, resource: pb.Resource) -> TopicName:
+        """Raises InvalidTopicName or Refusal."""
+        namespace = resource.resource_namespace or self.namespace or DEFAULT_NAMESPACE
+        if "/" not in namespace:
+            namespace = f"{DEFAULT_TENANT}/{namespace}"
+        name = TopicName.parse(f"persistent://{namespace}/{resource.name}")
+        if name.partition >= 0:
+            raise Refusal(
+                pb.ILLEGAL_TOPIC, f"{name.local} is the name of a partition; use {name.base.local}"
+            )
+        return name
+
+    def group(self, topic: pb.Resource, group: pb.Resource) -> Group:
+        if not (0 < len(group.name) <= MAX_NAME_CHARACTERS and group.name.isprintable()):
+            raise Refusal(
+                pb.ILLEGAL_CONSUMER_GROUP,
+                f"invalid consumer group {quoted(group.name)}; use 1 to {MAX_NAME_CHARACTERS}"
+                " printable characters",
+            )
+        return Group(self.topic(topic).full, group.name)
+
+
+async def authenticate(broker: Broker, context: Any) -> Caller:
+    """Return the caller of a gRPC call. Raises Unauthorized, ConnectionFailed or Refusal."""
+    headers = {
+        name: value for name, value in context.invocation_metadata() or () if isinstance(value, str)
+    }
+    principal = Principal(context.peer())
+    if broker.access.on:
+        header = authorization_of(headers.get("authorization", ""))
+        certificate = b"" if header else client_certificate(context)
+        principal = await broker.access.principal(context.peer(), header, certificate)
+    principal = replace(principal, protocol=ROCKETMQ)
+    await broker.permit(principal, "cluster.get", Resource())
+    if len(client_id := headers.get("x-mq-client-id", "")) > MAX_NAME_CHARACTERS:
+        raise Refusal(
+            pb.BAD_REQUEST,
+            f"the client id has {len(client_id):,} characters; use at most {MAX_NAME_CHARACTERS}",
+        )
+    return Caller(principal, client_id, headers.get("x-mq-namespace", ""), context.time_remaining())
+
+
+def authorization_of(header: str) -> str:
+    """Convert RocketMQ's `authorization` header, whose access key is a token or USER:PASSWORD.
+
+    The signature is not checked: it covers only a date, so it proves no more than the key.
+    """
+    if not header.startswith(SCHEME):
+        return header
+    key = header.partition("Credential=")[2].rpartition(", SignedHeaders=")[0]
+    if not key:
+        return ""
+    if key.startswith(TOKEN_PREFIX) or ":" not in key:
+        return f"Bearer {key.removeprefix(TOKEN_PREFIX)}"
+    user, _, password = key.partition(":")
+    return password_header(user, password)

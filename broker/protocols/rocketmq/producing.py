@@ -1,0 +1,120 @@
+"""Sends and recalls messages, and ends transactions."""
+
+from __future__ import annotations
+
+from broker.access.rules import PRODUCE, Resource
+from broker.gateway.values import PublishRequest, check_count
+from broker.half_message_api import Decide, Decision
+from broker.protocol_handler import HandlerContext
+from broker.protocols.rocketmq import conversion
+from broker.protocols.rocketmq import service_pb2 as pb
+from broker.protocols.rocketmq.caller import Caller
+from broker.protocols.rocketmq.errors import OK, Refusal, refusing
+from broker.protocols.rocketmq.handles import Handles
+from broker.protocols.rocketmq.telemetry import Telemetry
+from magnetar.admin.schedule_values import ScheduleOutcome
+from magnetar.errors import ConnectionFailed, InvalidArgument, NotSupported
+from magnetar.outgoing_message import OutgoingMessage
+from magnetar.scheduled_id import ScheduledId, parse_any_id
+from magnetar.topic import TopicName
+from metadata.levels import HALF_MESSAGES
+
+_DECISIONS = {pb.COMMIT: Decision.COMMIT, pb.ROLLBACK: Decision.ROLLBACK}
+
+
+class Producing:
+    def __init__(self, context: HandlerContext, telemetry: Telemetry) -> None:
+        self._context = context
+        self._broker = context.broker
+        self._telemetry = telemetry
+
+    async def send(self, caller: Caller, request: pb.SendMessageRequest) -> pb.SendMessageResponse:
+        check_count("messages", len(request.messages))
+        first = request.messages[0]
+        topic, kind = caller.topic(first.topic), conversion.type_of(first.system_properties)
+        for one in request.messages[1:]:
+            if (one.topic, conversion.type_of(one.system_properties)) != (first.topic, kind):
+                raise InvalidArgument("the messages differ in topic or type; send them separately")
+        async with self._context.gateway.request(caller.principal, PRODUCE, topic.full) as allowed:
+            messages = self._converted(request)
+            if kind == pb.TRANSACTION:
+                if self._broker.format_level() < HALF_MESSAGES:
+                    raise NotSupported("half messages need this release on all servers; upgrade")
+                self._telemetry.add_topic(caller, topic, first.topic)
+            results = await allowed.publish(PublishRequest(messages))
+        response = pb.SendMessageResponse(status=OK)
+        for one, result in zip(request.messages, results, strict=True):
+            entry = response.entries.add(status=OK, message_id=one.system_properties.message_id)
+            if kind == pb.DELAY:
+                entry.recall_handle = self._handle(topic, result.message_id, entry.message_id)
+            elif kind == pb.TRANSACTION:
+                entry.transaction_id = self._handle(topic, result.message_id, entry.message_id)
+                if not entry.transaction_id:
+                    raise ConnectionFailed(
+                        "the half message is stored, but its id was lost when the topic moved; a"
+                        " check-back will decide it"
+                    )
+        return response
+
+    def _converted(self, request: pb.SendMessageRequest) -> list[OutgoingMessage]:
+        settings, now_ms = self._broker.settings, self._broker.clock.wall_ms()
+        check_after_ms = round(settings.rocketmq.check_after_s * 1000)
+        messages, left_bytes = [], settings.gateway.max_body_bytes
+        for one in request.messages:
+            messages.append(conversion.outgoing(one, now_ms, check_after_ms, left_bytes))
+            left_bytes -= len(messages[-1].content)
+        return messages
+
+    def _handle(self, topic: TopicName, stored_id: str, message_id: str) -> str:
+        if stored_id and isinstance(found := parse_any_id(stored_id), ScheduledId):
+            return Handles(self._context.cluster_id, topic).encode(found, message_id)
+        return ""
+
+    async def recall(
+        self, caller: Caller, request: pb.RecallMessageRequest
+    ) -> pb.RecallMessageResponse:
+        topic = caller.topic(request.topic)
+        message_id, outcome = await self._decide(
+            caller, topic, request.recall_handle, Decision.RECALL
+        )
+        if outcome is not ScheduleOutcome.CANCELLED:
+            is_known = outcome is ScheduleOutcome.DELIVERED
+            raise InvalidArgument(
+                f"cannot recall message {message_id}: it was already delivered"
+                f"{'' if is_known else ' or recalled, or does not exist'}"
+            )
+        return pb.RecallMessageResponse(status=OK, message_id=message_id)
+
+    async def end_transaction(
+        self, caller: Caller, request: pb.EndTransactionRequest
+    ) -> pb.StatusResponse:
+        topic = caller.topic(request.topic)
+        if (decision := _DECISIONS.get(request.resolution)) is None:
+            # The checker does not know the outcome yet, and will be asked again.
+            await self._broker.permit(caller.principal, PRODUCE, Resource.of(topic))
+            return pb.StatusResponse(status=OK)
+        with refusing(pb.INVALID_TRANSACTION_ID):
+            message_id, outcome = await self._decide(
+                caller, topic, request.transaction_id, decision
+            )
+        is_rolled_back = outcome is ScheduleOutcome.CANCELLED
+        if outcome is ScheduleOutcome.UNKNOWN:
+            problem = "was decided some time ago, or does not exist"
+        elif is_rolled_back != (decision is Decision.ROLLBACK):
+            problem = f"is already {'rolled back' if is_rolled_back else 'committed'}"
+        else:
+            return pb.StatusResponse(status=OK)
+        raise Refusal(
+            pb.INVALID_TRANSACTION_ID,
+            f"the {decision} has no effect: half message {message_id} {problem}",
+        )
+
+    async def _decide(
+        self, caller: Caller, topic: TopicName, handle: str, decision: Decision
+    ) -> tuple[str, ScheduleOutcome]:
+        async with self._context.administration.request(
+            caller.principal, PRODUCE, Resource.of(topic), audit=None
+        ) as api:
+            scheduled_id, message_id = Handles(self._context.cluster_id, topic).decode(handle)
+            decide = Decide(scheduled_id, decision, {conversion.ID: message_id})
+            return message_id, await api.half_messages.decide(topic, decide)

@@ -1,0 +1,159 @@
+"""Renews the leases of push consumers, for as long as their clients send requests or heartbeats."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Final
+
+from broker.access.rules import CONSUME
+from broker.gateway.gateway import Gateway
+from broker.gateway.values import MAX_MESSAGES, Overloaded
+from broker.protocols.rocketmq.caller import Caller, Group
+from magnetar.concurrency.together import all_done
+from magnetar.errors import InvalidArgument, MagnetarError, SubscriptionNotFound
+
+CLIENT_SHARE: Final = 10
+RENEWALS_PER_LEASE: Final = 3
+
+
+@dataclass(slots=True)
+class _Leases:
+    """One client's leases in one subscription."""
+
+    received_s: dict[str, float] = field(default_factory=dict)
+    """The time of each delivery, by ack id."""
+    attempt: int = 0
+    """The hash of the id of the last receive request that got messages."""
+    of_attempt: Sequence[str] = ()
+
+
+@dataclass(slots=True)
+class _Client:
+    caller: Caller
+    seen_s: float
+    groups: dict[Group, _Leases] = field(default_factory=dict)
+    count: int = 0
+
+
+class Renewals:
+    def __init__(self, gateway: Gateway) -> None:
+        self._gateway = gateway
+        self._clock = gateway.broker.clock
+        self._limits = gateway.broker.settings.rocketmq
+        self._clients: dict[tuple[str, str], _Client] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+        self.lease_ms = round(self._limits.lease_s * 1000)
+        self.count = 0
+
+    def seen(self, caller: Caller) -> None:
+        if (client := self._clients.get(caller.key)) is not None:
+            client.caller, client.seen_s = caller, self._clock.monotonic_s()
+
+    def room_for(self, caller: Caller) -> int:
+        """Return how many more messages the client may get. Raises Overloaded if none."""
+        limit, client = self._limits.max_leases, self._clients.get(caller.key)
+        room = min(limit - self.count, limit // CLIENT_SHARE - (client.count if client else 0))
+        if room <= 0:
+            raise Overloaded(
+                f"too many messages are unacknowledged ({limit:,} per broker, and a tenth of that"
+                " per client; setting rocketmq.max_leases); acknowledge some first"
+            )
+        return room
+
+    def add(self, caller: Caller, group: Group, attempt_id: str, ack_ids: Sequence[str]) -> None:
+        now_s = self._clock.monotonic_s()
+        if (client := self._clients.get(caller.key)) is None:
+            client = self._clients[caller.key] = _Client(caller, now_s)
+            task = asyncio.create_task(self._run(client), name="leases of a push consumer")
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
+        client.seen_s = now_s
+        leases = client.groups.setdefault(group, _Leases())
+        before = len(leases.received_s)
+        leases.received_s |= dict.fromkeys(ack_ids, now_s)
+        leases.attempt, leases.of_attempt = hash(attempt_id), ack_ids
+        self._count(client, len(leases.received_s) - before)
+
+    def forget(self, caller: Caller, group: Group, ack_ids: Iterable[str]) -> None:
+        client = self._clients.get(caller.key)
+        if client is None or (leases := client.groups.get(group)) is None:
+            return
+        self._count(client, -sum(leases.received_s.pop(one, None) is not None for one in ack_ids))
+        if not leases.received_s:
+            del client.groups[group]
+
+    async def give_back_attempt(self, caller: Caller, group: Group, attempt_id: str) -> None:
+        """A client repeats an attempt id if it got no response, so release that response."""
+        client = self._clients.get(caller.key)
+        leases = client and client.groups.get(group)
+        if leases and attempt_id and leases.attempt == hash(attempt_id):
+            await self._give_back(caller, group, leases.of_attempt)
+
+    async def give_back_all(self, caller: Caller) -> None:
+        if (client := self._clients.get(caller.key)) is not None:
+            await all_done(
+                self._give_back(caller, group, [*leases.received_s])
+                for group, leases in [*client.groups.items()]
+            )
+
+    async def close(self) -> None:
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    def _count(self, client: _Client, change: int) -> None:
+        client.count += change
+        self.count += change
+
+    async def _give_back(self, caller: Caller, group: Group, ack_ids: Sequence[str]) -> None:
+        self.forget(caller, group, ack_ids)
+        with suppress(SubscriptionNotFound):
+            async with self._gateway.request(caller.principal, CONSUME, *group) as request:
+                for at in range(0, len(ack_ids), MAX_MESSAGES):
+                    await request.give_back(ack_ids[at : at + MAX_MESSAGES])
+
+    async def _run(self, client: _Client) -> None:
+        limits, clock = self._limits, self._clock
+        period_s, next_s = limits.lease_s / RENEWALS_PER_LEASE, clock.monotonic_s()
+        try:
+            while client.groups:
+                next_s = max(next_s + period_s, clock.monotonic_s())
+                await clock.sleep(max(next_s - clock.monotonic_s(), 0))
+                if clock.monotonic_s() - client.seen_s > limits.client_timeout_s:
+                    return
+                with suppress(TimeoutError):  # one unreachable owner must not hold up the others
+                    async with asyncio.timeout(period_s):
+                        await all_done(self._renew(client, group) for group in [*client.groups])
+        finally:
+            self.count -= client.count
+            del self._clients[client.caller.key]
+
+    async def _renew(self, client: _Client, group: Group) -> None:
+        if (leases := client.groups.get(group)) is None:
+            return
+        now_s, limits = self._clock.monotonic_s(), self._limits
+        ages_s = {ack_id: now_s - at_s for ack_id, at_s in leases.received_s.items()}
+        stuck = {ack_id for ack_id, age_s in ages_s.items() if age_s > limits.max_processing_s}
+        self.forget(client.caller, group, stuck)
+        min_age_s = limits.lease_s / RENEWALS_PER_LEASE / 2
+        due = [one for one, age_s in ages_s.items() if age_s >= min_age_s and one not in stuck]
+        with suppress(MagnetarError):  # the next round tries again
+            for at in range(0, len(due), MAX_MESSAGES):
+                await self._extend(client, group, due[at : at + MAX_MESSAGES])
+
+    async def _extend(self, client: _Client, group: Group, ack_ids: Sequence[str]) -> None:
+        """Extend leases. One that has ended fails the request, so find it by bisection."""
+        try:
+            async with self._gateway.request(client.caller.principal, CONSUME, *group) as request:
+                await request.extend_lease(ack_ids, self.lease_ms)
+        except SubscriptionNotFound:
+            self.forget(client.caller, group, ack_ids)
+        except InvalidArgument:
+            if half := len(ack_ids) // 2:
+                await self._extend(client, group, ack_ids[half:])
+                await self._extend(client, group, ack_ids[:half])
+            else:
+                self.forget(client.caller, group, ack_ids)

@@ -1,0 +1,142 @@
+"""Each client's telemetry stream, which carries its settings and the questions of check-backs."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from typing import Final
+
+from broker.broker import Broker
+from broker.gateway.values import Overloaded
+from broker.protocols.rocketmq import service_pb2 as pb
+from broker.protocols.rocketmq.caller import Caller
+from broker.protocols.rocketmq.conversion import time_of
+from broker.protocols.rocketmq.errors import OK, Refusal
+from broker.settings import BrokerSettings
+from magnetar.errors import InvalidArgument
+from magnetar.topic import TopicName
+
+MAX_TOPICS: Final = 1_000
+"""The limit of one producer's topics."""
+MAX_BODY_BYTES: Final = 15 << 20
+"""A request with such a body stays within the size limit of the port."""
+SEND_ATTEMPTS: Final = 3
+RECEIVE_BATCH: Final = 32
+LONG_POLL_MS: Final = 5_000
+"""Java's push consumer waits for its poll to end before it closes."""
+MAX_RETRY_DELAY_S: Final = 7_200
+WRITE_TIMEOUT_S: Final = 5.0
+"""How long to wait for a client that reads nothing."""
+
+Read = Callable[[], Awaitable[pb.TelemetryCommand | None]]
+Write = Callable[[pb.TelemetryCommand], Awaitable[None]]
+
+
+@dataclass(eq=False, slots=True)
+class Stream:
+    caller: Caller
+    topics: dict[TopicName, pb.Resource] = field(default_factory=dict)
+    """A producer's topics, each with the name by which the producer knows it."""
+    outbox: asyncio.Queue[pb.TelemetryCommand | None] = field(
+        default_factory=lambda: asyncio.Queue(1)
+    )
+    ended: asyncio.Event = field(default_factory=asyncio.Event)
+
+    def add_topic(self, topic: TopicName, name: pb.Resource) -> None:
+        if topic not in self.topics and len(self.topics) >= MAX_TOPICS:
+            raise InvalidArgument(f"a producer can have {MAX_TOPICS:,} topics; use more producers")
+        # A copy, because a part of a request keeps all of it in memory.
+        self.topics[topic] = pb.Resource(resource_namespace=name.resource_namespace, name=name.name)
+
+
+class Telemetry:
+    def __init__(self, broker: Broker) -> None:
+        self._broker = broker
+        self.streams: dict[Stream, None] = {}
+        self._newest: dict[tuple[str, str], Stream] = {}
+
+    def add_topic(self, caller: Caller, topic: TopicName, name: pb.Resource) -> None:
+        """Note a producer's topic, which its settings may not list until minutes later."""
+        if (stream := self._newest.get(caller.key)) is not None:
+            stream.add_topic(topic, name)
+
+    async def serve(self, caller: Caller, read: Read, write: Write) -> None:
+        """Serve a stream until its client, its credentials or this broker end."""
+        if len(self.streams) >= (limit := self._broker.settings.rocketmq.max_clients):
+            raise Overloaded(
+                f"limit of clients reached ({limit:,} per broker; setting rocketmq.max_clients);"
+                " use another broker"
+            )
+        stream = self._newest[caller.key] = Stream(caller)
+        self.streams[stream] = None
+        read_all = self._broker.while_authenticated(caller.principal, self._read_all(stream, read))
+        parts = (read_all, _write_all(stream, write), stream.ended.wait())
+        reading, writing, _ = tasks = [asyncio.create_task(one, name="telemetry") for one in parts]
+        try:
+            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            if not writing.done():  # gRPC cannot finish a call whose write was cancelled
+                async with asyncio.timeout(WRITE_TIMEOUT_S):
+                    await stream.outbox.put(None)
+                    await writing
+            if reading.done():
+                reading.result()
+        finally:
+            del self.streams[stream]
+            if self._newest.get(caller.key) is stream:
+                del self._newest[caller.key]
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+
+    def close(self) -> None:
+        for stream in self.streams:
+            stream.ended.set()
+
+    async def _read_all(self, stream: Stream, read: Read) -> None:
+        while (command := await read()) is not None:
+            if command.HasField("settings"):
+                settings = settings_for(command.settings, self._broker.settings)
+                for name in command.settings.publishing.topics:
+                    stream.add_topic(stream.caller.topic(name), name)
+                await stream.outbox.put(pb.TelemetryCommand(status=OK, settings=settings))
+
+
+async def _write_all(stream: Stream, write: Write) -> None:
+    while (command := await stream.outbox.get()) is not None:
+        await write(command)
+
+
+def settings_for(asked: pb.Settings, own: BrokerSettings) -> pb.Settings:
+    """Return the settings that a client must use. It takes a missing value for 0."""
+    settings = pb.Settings(client_type=asked.client_type, metric=pb.Metric(on=False))
+    policy = settings.backoff_policy
+    if asked.client_type == pb.PRODUCER:
+        settings.publishing.max_body_size = min(own.gateway.max_body_bytes, MAX_BODY_BYTES)
+        settings.publishing.validate_message_type = True
+        policy.max_attempts = asked.backoff_policy.max_attempts or SEND_ATTEMPTS
+        policy.exponential_backoff.CopyFrom(
+            pb.ExponentialBackoff(initial=time_of(100), max=time_of(1_000), multiplier=2)
+        )
+    elif asked.client_type in (pb.PUSH_CONSUMER, pb.SIMPLE_CONSUMER):
+        # The broker keeps each message group in order, so the client need not.
+        settings.subscription.CopyFrom(
+            pb.Subscription(
+                group=asked.subscription.group,
+                fifo=False,
+                receive_batch_size=RECEIVE_BATCH,
+                long_polling_timeout=time_of(LONG_POLL_MS),
+            )
+        )
+        policy.max_attempts, delay_s = own.rocketmq.max_attempts, own.rocketmq.retry_delay_s
+        while delay_s < MAX_RETRY_DELAY_S:
+            policy.customized_backoff.next.add(seconds=delay_s)
+            delay_s *= 2
+        policy.customized_backoff.next.add(seconds=MAX_RETRY_DELAY_S)
+    else:
+        raise Refusal(
+            pb.UNRECOGNIZED_CLIENT_TYPE,
+            f"client type {asked.client_type} is not supported; use a producer, a simple consumer"
+            " or a push consumer",
+        )
+    return settings
