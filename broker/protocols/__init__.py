@@ -9,4 +9,5 @@ import each other.
 - `kafka`: Kafka's protocol.
 - `amqp`: AMQP 0-9-1, for RabbitMQ's clients.
 - `mqtt`: MQTT 3.1, 3.1.1 and 5.
+- `rocketmq`: RocketMQ 5's gRPC protocol.
 """
