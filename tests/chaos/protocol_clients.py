@@ -5,10 +5,13 @@
 
 from __future__ import annotations
 
-from contextlib import ExitStack, closing, suppress
+import asyncio
+from contextlib import AsyncExitStack, ExitStack, closing, suppress
 from itertools import cycle, islice
+from threading import Thread
 
 import confluent_kafka
+import grpc
 import pika
 import pulsar
 
@@ -18,11 +21,19 @@ from demo.ports import LOOPBACK
 from magnetar import sync
 from magnetar.errors import MagnetarError
 from tests.broker.protocols.pulsar.cluster import SILENT
+from tests.broker.protocols.rocketmq.raw import Refused, connected
 from tests.chaos.mqtt_device import Device
 
 TOPIC = "events"
 POLL_MS = 200
-ERRORS = (MagnetarError, pulsar.PulsarException, pika.exceptions.AMQPError, OSError)
+ERRORS = (
+    MagnetarError,
+    pulsar.PulsarException,
+    pika.exceptions.AMQPError,
+    grpc.RpcError,
+    Refused,
+    OSError,
+)
 
 
 class Family:
@@ -166,4 +177,46 @@ class Mqtt(Family):
         return [one.payload for one in found]
 
 
-FAMILIES = (Sdk, Pulsar, Kafka, Amqp, Mqtt)
+class RocketMq(Family):
+    """The real clients run only in a network namespace, so this uses the tests' own client."""
+
+    stores_once = reads_in_order = False
+
+    def open(self) -> None:
+        loop, connections = asyncio.new_event_loop(), AsyncExitStack()
+        (thread := Thread(target=loop.run_forever, daemon=True)).start()
+        self._call = lambda work: asyncio.run_coroutine_threadsafe(work, loop).result()
+        self.stack.callback(loop.close)
+        self.stack.callback(thread.join)
+        self.stack.callback(loop.call_soon_threadsafe, loop.stop)
+        self.stack.callback(lambda: self._call(connections.aclose()))
+        addresses = [f"{LOOPBACK}:{port}" for port in self.cluster.rocketmq_ports.values()]
+        self._clients = {
+            token: cycle(
+                [
+                    self._call(connections.enter_async_context(connected(x, token)))
+                    for x in addresses
+                ]
+            )
+            for token in (self.writer, self.reader)
+        }
+        self.read()  # creates the group
+
+    def _run(self, token: str, work):
+        """Each request goes to the next broker."""
+        return self._call(work(next(self._clients[token])))
+
+    def write(self, payload: bytes) -> None:
+        self._run(self.writer, lambda raw: raw.send(TOPIC, payload))
+
+    def read(self) -> list[bytes]:
+        async def receive(raw) -> list[bytes]:
+            found = await raw.receive(TOPIC, count=500, wait_ms=POLL_MS, invisible_ms=10_000)
+            with suppress(*ERRORS):
+                found and await raw.ack(*found)
+            return [one.body for one in found]
+
+        return self._run(self.reader, receive)
+
+
+FAMILIES = (Sdk, Pulsar, Kafka, Amqp, Mqtt, RocketMq)
