@@ -1,0 +1,85 @@
+"""Rare situations, most of which another MQTT broker once got wrong."""
+
+from __future__ import annotations
+
+import pytest
+from wsproto import ConnectionType, WSConnection, events
+
+from broker.mqtt.events_pb2 import Event
+from tests.broker.protocols.mqtt.raw import PERSISTENT, Will, packet
+from tests.broker.protocols.mqtt.test_failures import numbers, offline
+
+
+@pytest.mark.parametrize(
+    ("delay_s", "first", "second", "is_present"),
+    [(0, PERSISTENT, PERSISTENT, True), (600, {}, PERSISTENT, False), (600, PERSISTENT, {}, False)],
+)
+async def test_a_takeover_publishes_a_will_that_is_due(cluster, delay_s, first, second, is_present):
+    watcher = await cluster.client()
+    await watcher.subscribe("wills")
+    await cluster.client("a", will=Will("wills", b"a", delay_s), **first)
+
+    taker = await cluster.client("a", **second)
+
+    await taker.publish("wills", b"end")
+    assert taker.session_present == is_present
+    assert await watcher.payloads(2) == [b"a", b"end"]
+
+
+async def test_the_end_of_a_session_publishes_its_delayed_will(cluster):
+    watcher = await cluster.client()
+    await watcher.subscribe("wills")
+
+    (await cluster.client("a", will=Will("wills", b"a", 3_600), session_expiry=1)).drop()
+
+    assert await watcher.payloads() == [b"a"]
+
+
+async def test_all_retained_messages_arrive_beyond_the_queue_limit(cluster):
+    one = await cluster.client(receive_maximum=20)
+    ids = [one.start_publishing(f"a/{n}/b/c", b"%d" % n, retain=True) for n in range(1_500)]
+    await one.response(Event.PUBACK, ids[-1])
+
+    await one.subscribe("a/+/b/#")
+
+    assert await one.payloads(len(ids)) == numbers(0, len(ids))
+
+
+@pytest.mark.parametrize(("before", "after"), [(1, 4), (4, 1)])
+async def test_each_connection_has_its_own_receive_maximum(cluster, before, after):
+    first = await cluster.client("s", **PERSISTENT, receive_maximum=before)
+    await first.subscribe("a")
+    await first.publish("a", *numbers(0, 6))
+    await first.disconnect()
+
+    second = await cluster.client("s", **PERSISTENT, receive_maximum=after)
+
+    await second.sync()
+    assert len(second.messages) == after
+    assert await second.payloads(6) == numbers(0, 6)
+
+
+async def test_an_offline_member_is_given_no_messages(cluster):
+    await offline(cluster, "away", "$share/g/a")
+    one = await cluster.client()
+    await one.subscribe("$share/g/a")
+
+    await one.publish("a", *numbers(0, 6))
+
+    assert await one.payloads(6) == numbers(0, 6)
+
+
+async def test_websocket_frames_need_not_end_with_packets(cluster):
+    raw, client = await cluster.client(None, version=4), WSConnection(ConnectionType.CLIENT)
+    raw.writer.write(client.send(events.Request("h", "/mqtt", subprotocols=["mqtt"])))
+    client.receive_data(await raw.reader.readuntil(b"\r\n\r\n"))
+    assert isinstance(next(client.events()), events.AcceptConnection)
+    data, received = raw.connect_packet("a") + 2 * packet(Event.PINGREQ << 4, b""), b""
+
+    for part in (data[:1], data[1:-1], data[-1:]):
+        raw.writer.write(client.send(events.BytesMessage(part)) + client.send(events.Ping()))
+
+    while len(received) < 8:
+        client.receive_data(await raw.reader.read(100) or None)
+        received += b"".join(x.data for x in client.events() if not isinstance(x, events.Pong))
+    assert received == b"\x20\x02\0\0\xd0\0\xd0\0"
