@@ -21,6 +21,7 @@ from tenants.policies import TopicPolicies
 class MqttHost(Protocol):
     """The members of `Topic` that this package uses."""
 
+    closing: bool
     log: TopicLog
     policies: TopicPolicies
     publishing: Publishing

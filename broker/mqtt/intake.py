@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import deque
 from collections.abc import Callable
 from functools import partial
@@ -84,6 +85,8 @@ class Intake:
                 await self._store([one.message for one in taken])
             except MagnetarError as failure:  # the batch may have reached the log all the same
                 error, self._end_ordinal = failure, self._host.log.next_ordinal
+                if self._host.closing:  # clients repeat their messages, and the next owner a will
+                    await asyncio.Event().wait()
             self._written.append(_Written(self._end_ordinal, taken, error))
             self._on_written()
 

@@ -259,7 +259,8 @@ class Connection(asyncio.Protocol):
             self._deliver(event)
             return
         self._pending_bytes -= event.credit_bytes
-        if event.problem and not (self._is_v5 and event.packet_id):  # it has no negative response
+        can_refuse = self._is_v5 and event.packet_id and event.reason != Reason.SERVER_UNAVAILABLE
+        if event.problem and not can_refuse:
             self.end(Refusal(Reason(event.reason), event.problem))
         elif kind == Event.CONNACK:
             self._accept(event)

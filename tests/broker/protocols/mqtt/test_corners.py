@@ -6,7 +6,9 @@ import pytest
 from wsproto import ConnectionType, WSConnection, events
 
 from broker.mqtt.events_pb2 import Event
-from tests.broker.protocols.mqtt.raw import PERSISTENT, Will, packet
+from magnetar.errors import ConnectionFailed
+from tests.broker.peers.sites import eventually
+from tests.broker.protocols.mqtt.raw import PERSISTENT, Closed, Will, packet
 from tests.broker.protocols.mqtt.test_failures import numbers, offline
 
 
@@ -83,3 +85,32 @@ async def test_websocket_frames_need_not_end_with_packets(cluster):
         client.receive_data(await raw.reader.read(100) or None)
         received += b"".join(x.data for x in client.events() if not isinstance(x, events.Pong))
     assert received == b"\x20\x02\0\0\xd0\0\xd0\0"
+
+
+async def test_a_closing_topic_leaves_a_will_to_the_next_owner(cluster):
+    await offline(cluster, "watcher", "wills")
+    one, topic = await cluster.client("a", will=Will("wills", b"a")), cluster.topic
+    witness = await cluster.client()
+    topic.closing = True
+
+    one.drop()
+    await eventually(lambda: topic.mqtt.connections == 1)
+    await witness.sync()
+    await witness.sync()
+    topic.abandon()
+
+    watcher = await cluster.client("watcher", **PERSISTENT)
+    await watcher.publish("wills", b"end")
+    assert await watcher.payloads() == [b"a"]
+
+
+async def test_a_passing_failure_ends_the_connection_instead_of_refusing_the_message(cluster):
+    one = await cluster.client()
+
+    async def fail(_messages):
+        raise ConnectionFailed("try again")
+
+    cluster.topic.mqtt.intake._store = fail
+
+    with pytest.raises(Closed, match="try again"):
+        await one.publish("a", b"1")
