@@ -62,7 +62,7 @@ class Delivery:
         self._changed[session] = None
 
     def queue(self, session: Session, queued: Queued) -> None:
-        self._journal.change(queued, session.is_persistent and queued.qos > 0)
+        self._journal.change(queued, session.keeps(queued))
         self._changed[session] = None
 
     # --- the cache
@@ -153,7 +153,7 @@ class Delivery:
             packet_id = session.last_packet_id % MAX_PACKET_ID + 1
             while packet_id in session.in_flight:
                 packet_id = packet_id % MAX_PACKET_ID + 1
-        self._journal.change(Sent(session.id, packet_id), session.is_persistent and queued.qos > 0)
+        self._journal.change(Sent(session.id, packet_id), session.keeps(queued))
         if stored is not None:
             self._publish(connection, queued, stored, packet_id)
 
@@ -164,7 +164,7 @@ class Delivery:
         if queued and stored:
             self._publish(connection, queued, stored, packet_id).is_duplicate = True
         elif queued and queued.qos == 1:
-            self._journal.change(Acknowledged(session.id, packet_id), session.is_persistent)
+            self._journal.change(Acknowledged(session.id, packet_id), session.keeps(queued))
         else:  # also without a message, because the client may hold the packet id
             self._release(connection, session, packet_id)
 
@@ -209,7 +209,7 @@ class Delivery:
                 group=group.id,
             )
             self._journal.change(Sent(group.id), queued.qos > 0)
-            self._journal.change(copy, member.is_persistent and copy.qos > 0)
+            self._journal.change(copy, member.keeps(copy))
             if self._drain(self.online[member], member):
                 ready.append(member)
 
@@ -227,10 +227,12 @@ class Delivery:
                     connection, kind=Event.PUBREL, packet_id=packet_id, reason=reason
                 )
         elif is_known:
-            self._journal.change(Acknowledged(session.id, packet_id), session.is_persistent)
+            is_kept = session.keeps(session.in_flight[packet_id])
+            self._journal.change(Acknowledged(session.id, packet_id), is_kept)
         connection.resend.pop(packet_id, None)
         self._changed[session] = None
 
     def _release(self, connection: Connection, session: Session, packet_id: int) -> None:
-        self._journal.change(Released(session.id, packet_id), session.is_persistent)
+        is_kept = session.keeps(session.in_flight[packet_id])
+        self._journal.change(Released(session.id, packet_id), is_kept)
         self._journal.send(connection, kind=Event.PUBREL, packet_id=packet_id)

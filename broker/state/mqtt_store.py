@@ -68,19 +68,26 @@ class Session:
         client_id = self.opened.client_id
         return client_id[1:] if client_id.startswith(GROUP_PREFIX) else ""
 
+    def keeps(self, queued: Queued | None) -> bool:
+        """Return whether the next owner must know a message, if only to give it to its group."""
+        if queued is None:
+            return self.is_persistent
+        return queued.qos > 0 and (self.is_persistent or queued.group > 0)
+
     def pending(self) -> Iterator[Queued]:
         return chain(filter(None, self.in_flight.values()), self.queue)
 
     def snapshot(self) -> Iterator[MqttChange]:
         yield self.opened
+        for packet_id, queued in self.in_flight.items():
+            if self.keeps(queued):
+                yield from (
+                    (queued, Sent(self.id, packet_id)) if queued else [Released(self.id, packet_id)]
+                )
+        yield from filter(self.keeps, self.queue)
         if not self.is_persistent:
             return
         yield from self.subscriptions.values()
-        for packet_id, queued in self.in_flight.items():
-            yield from (
-                (queued, Sent(self.id, packet_id)) if queued else [Released(self.id, packet_id)]
-            )
-        yield from (one for one in self.queue if one.qos)
         yield from (Received(self.id, one, True) for one in sorted(self.received))
         if self.lagging_from is not None:
             yield Lagging(self.id, True, self.lagging_from)
@@ -91,7 +98,7 @@ def retained_size(topic: str, message_bytes: int) -> int:
 
 
 class MqttStore:
-    """It also holds what is never written: messages with QoS 0, and those of clean sessions."""
+    """It also holds the messages that are never written; see `Session.keeps`."""
 
     def __init__(self, routed_ordinal: int = 0) -> None:
         self.routed_ordinal = self.durable_ordinal = routed_ordinal

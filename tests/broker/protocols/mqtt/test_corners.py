@@ -9,7 +9,7 @@ from broker.mqtt.events_pb2 import Event
 from magnetar.errors import ConnectionFailed
 from tests.broker.peers.sites import eventually
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Closed, Will, packet
-from tests.broker.protocols.mqtt.test_failures import numbers, offline
+from tests.broker.protocols.mqtt.test_failures import HOW, numbers, offline
 
 
 @pytest.mark.parametrize(
@@ -114,3 +114,19 @@ async def test_a_passing_failure_ends_the_connection_instead_of_refusing_the_mes
 
     with pytest.raises(Closed, match="try again"):
         await one.publish("a", b"1")
+
+
+@HOW
+async def test_the_next_owner_gives_back_what_a_clean_member_held(cluster, how):
+    await offline(cluster, "staying", "$share/g/a")
+    leaving = await cluster.client()
+    await leaving.subscribe("$share/g/a")
+    await leaving.publish("a", b"done", b"held")
+    await leaving.receive()
+    await leaving.sync()
+
+    await cluster.reload(how)
+
+    staying = await cluster.client("staying", **PERSISTENT)
+    await staying.publish("a", b"end")
+    assert await staying.payloads() == [b"held"]
