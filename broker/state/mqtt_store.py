@@ -136,7 +136,10 @@ class MqttStore:
 
     def snapshot(self) -> list[MqttChanged]:
         sessions = chain.from_iterable(one.snapshot() for one in self.sessions.values())
-        return records_of(self.routed_ordinal, chain(sessions, self.retained_by_ordinal.values()))
+        changes = chain(sessions, self.retained_by_ordinal.values())
+        if (last := self.last_session_id) and last not in self.sessions:  # no id is used twice
+            changes = chain(changes, (Opened(last, GROUP_PREFIX, "", 0), Ended(last)))
+        return records_of(self.routed_ordinal, changes)
 
     def apply(self, change: MqttChange) -> None:
         if isinstance(change, Retained):

@@ -130,3 +130,18 @@ async def test_the_next_owner_gives_back_what_a_clean_member_held(cluster, how):
     staying = await cluster.client("staying", **PERSISTENT)
     await staying.publish("a", b"end")
     assert await staying.payloads() == [b"held"]
+
+
+async def test_a_message_does_not_return_to_a_later_shared_subscription(cluster):
+    other, first = [await cluster.client(name, **PERSISTENT) for name in ("other", "first")]
+    await first.subscribe("$share/g/secret")
+    await first.publish("secret", b"secret")
+    await first.peek()
+    await first.unsubscribe("$share/g/secret")
+    await cluster.reload("snapshot")
+    other = await cluster.client("other", **PERSISTENT)
+    await other.subscribe("$share/g/public")
+
+    await (await cluster.client("first")).publish("public", b"public")
+
+    assert await other.payloads() == [b"public"]
