@@ -202,6 +202,9 @@ class Clients:
         elif opened.will:
             will = Message.FromString(opened.will)
             will.is_will = True
+            if (refusal := self._retain_refusal(will)) is not None:
+                client_id, will.retain = quoted(opened.client_id), False
+                _log.warning("the will of MQTT client %s is not retained: %s", client_id, refusal)
             self._store_message(session, will, partial(self._will_stored, session))
         else:
             self._counters.expired_sessions += session.is_persistent

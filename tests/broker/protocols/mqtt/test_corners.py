@@ -6,6 +6,7 @@ import pytest
 from wsproto import ConnectionType, WSConnection, events
 
 from broker.mqtt.events_pb2 import Event
+from broker.settings import MqttLimits
 from magnetar.errors import ConnectionFailed
 from tests.broker.peers.sites import eventually
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Closed, Will, packet
@@ -145,3 +146,15 @@ async def test_a_message_does_not_return_to_a_later_shared_subscription(cluster)
     await (await cluster.client("first")).publish("public", b"public")
 
     assert await other.payloads() == [b"public"]
+
+
+async def test_a_will_above_the_limit_of_retained_messages_is_only_published(empty_cluster):
+    await empty_cluster.add(mqtt=MqttLimits(retained_bytes=500))
+    watcher = await empty_cluster.client()
+    await watcher.subscribe("+")
+
+    for name in "ab":
+        (await empty_cluster.client(will=Will(name, b"gone", retain=True))).drop()
+        assert await watcher.payloads() == [b"gone"]
+
+    assert 0 < empty_cluster.topic.state.mqtt.retained_bytes <= 500
