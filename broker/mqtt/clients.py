@@ -19,6 +19,7 @@ from broker.mqtt.intake import Intake
 from broker.mqtt.journal import Connection, Journal
 from broker.mqtt.reasons import Reason, Refusal, reason_of
 from broker.mqtt.subscribing import Subscribing
+from broker.on_done import OnDone
 from broker.state.mqtt_records import Opened, Received
 from broker.state.mqtt_store import MqttStore, Session, retained_size
 from magnetar.abridge import quoted
@@ -33,7 +34,8 @@ class _Busy:
     """A client id with messages that are not routed yet. Credit bounds what waits for them."""
 
     messages: int = 0
-    packet_ids: set[int] = field(default_factory=set)
+    repeats: dict[int, list[OnDone]] = field(default_factory=dict)
+    """The packet ids of those with QoS 2, each with the responses to its repeats."""
     waiting: deque[tuple[Connection, Event]] = field(default_factory=deque)
 
 
@@ -229,8 +231,8 @@ class Clients:
         respond = partial(self._published, connection, session, event)
         if message.qos == 2:
             busy = self._busy.get(connection.client_id)
-            if busy is not None and event.packet_id in busy.packet_ids:
-                self._journal.send_at_once(connection, credit_bytes=event.credit_bytes)
+            if busy is not None and event.packet_id in busy.repeats:
+                busy.repeats[event.packet_id].append(respond)
                 return
             if event.packet_id in session.received:
                 respond(None)
@@ -269,14 +271,13 @@ class Clients:
             " mqtt.retained_bytes); remove some with empty messages",
         )
 
-    def _store_message(
-        self, session: Session, message: Message, on_done: Callable[[MagnetarError | None], None]
-    ) -> None:
+    def _store_message(self, session: Session, message: Message, on_done: OnDone) -> None:
         client_id, message.session = session.opened.client_id, session.id
         if (busy := self._busy.get(client_id)) is None:
             busy = self._busy[client_id] = _Busy()
         busy.messages += 1
-        busy.packet_ids.add(message.packet_id)
+        if message.packet_id:
+            busy.repeats[message.packet_id] = []
         if added_bytes := self._growth_bytes(message):
             self._reserve(message.topic, added_bytes)
 
@@ -285,8 +286,9 @@ class Clients:
                 self._reserve(message.topic, -added_bytes)
             self._counters.refused_messages += error is not None
             busy.messages -= 1
-            busy.packet_ids.discard(message.packet_id)
             on_done(error)
+            for respond in busy.repeats.pop(message.packet_id, ()):
+                respond(error)
             if not busy.messages:
                 del self._busy[client_id]
                 for waiting in busy.waiting:

@@ -158,3 +158,16 @@ async def test_a_will_above_the_limit_of_retained_messages_is_only_published(emp
         assert await watcher.payloads() == [b"gone"]
 
     assert 0 < empty_cluster.topic.state.mqtt.retained_bytes <= 500
+
+
+async def test_each_repeat_of_a_publish_with_qos_2_gets_a_response(cluster):
+    watcher, one = await cluster.client(), await cluster.client()
+    await watcher.subscribe("a")
+
+    for duplicate in (False, True, True):
+        one.start_publishing("a", b"1", 2, packet_id=1, duplicate=duplicate)
+    one.start_publishing("a", b"2", packet_id=2)
+
+    for _ in range(3):
+        assert await one.reader.readexactly(4) == b"\x50\x02\0\1"
+    assert await watcher.payloads(2) == [b"1", b"2"]
