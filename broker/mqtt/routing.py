@@ -7,6 +7,7 @@ matches the messages from there when it has room again (M4).
 from __future__ import annotations
 
 import logging
+from collections import OrderedDict
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
@@ -25,6 +26,8 @@ from magnetar.entry import EntryView, parse_prefix
 from magnetar.errors import InvalidArgument, InvalidFrame, NotSupported
 
 READ_BYTES: Final = 64 << 10
+UNREAD_BYTES: Final = 8 << 20
+ENTRY_OVERHEAD_BYTES: Final = 500
 MIN_QUEUED: Final = 8
 """What each session may queue even above the topic's limit."""
 
@@ -59,6 +62,9 @@ class Routing:
         self._limits = context.limits
         self._journal = journal
         self._delivery = delivery
+        self._unread: OrderedDict[int, list[Fetched]] = OrderedDict()
+        """By session id, the entries that were read for it and did not fit into its queue."""
+        self._unread_bytes = 0
 
     async def _read(self, ordinal: int) -> tuple[list[Fetched], int]:
         """Return the entries from an ordinal on, and the ordinal after them."""
@@ -148,7 +154,10 @@ class Routing:
         if (first := session.lagging_from) is None:
             return
         routed = self._store.routed_ordinal
-        entries, end = await self._read(first)
+        if entries := self._take_unread(session.id):
+            end = entries[-1].entry.end_ordinal
+        else:
+            entries, end = await self._read(first)
         if session.id not in self._store.sessions:
             return
         end = min(end, self._store.routed_ordinal) if end > first else routed
@@ -160,11 +169,23 @@ class Routing:
             if (queued := _matches(own, found).get(session)) is not None:
                 if self._is_full(session):
                     end = found.ordinal
+                    self._keep_unread(session.id, [x for x in entries if x.entry.end_ordinal > end])
                     break
                 self._delivery.queue(session, queued)
                 self._delivery.cache(found.ordinal, found.stored())
         is_lagging = end < self._store.routed_ordinal
         self._journal.change(Lagging(session.id, is_lagging, end), session.is_persistent)
+
+    def _keep_unread(self, session_id: int, entries: list[Fetched]) -> None:
+        self._unread[session_id] = entries
+        self._unread_bytes += _memory_of(entries)
+        while self._unread_bytes > UNREAD_BYTES:
+            self._take_unread(next(iter(self._unread)))
+
+    def _take_unread(self, session_id: int) -> list[Fetched]:
+        entries = self._unread.pop(session_id, [])
+        self._unread_bytes -= _memory_of(entries)
+        return entries
 
     async def load(self, ordinals: list[int]) -> None:
         """Cache the first of these messages, and those of the others that are stored near it."""
@@ -179,6 +200,10 @@ class Routing:
             for deleted in (one for one in ordinals if first < one < end):
                 self._delivery.cache(deleted, None)
         self._delivery.cache(first, result)
+
+
+def _memory_of(entries: list[Fetched]) -> int:
+    return sum(len(one.entry.body) + ENTRY_OVERHEAD_BYTES for one in entries)
 
 
 def _matches(subscribers: TopicTree[Subscribers], found: _Found) -> dict[Session, Queued]:

@@ -171,3 +171,18 @@ async def test_each_repeat_of_a_publish_with_qos_2_gets_a_response(cluster):
     for _ in range(3):
         assert await one.reader.readexactly(4) == b"\x50\x02\0\1"
     assert await watcher.payloads(2) == [b"1", b"2"]
+
+
+async def test_a_session_with_a_short_queue_reads_its_backlog_once(empty_cluster):
+    await empty_cluster.add(mqtt=MqttLimits(queued_per_session=2))
+    await offline(empty_cluster, "s", "a")
+    await (await empty_cluster.client()).publish("a", *numbers(0, 100))
+    counted = []
+    empty_cluster.topic.open_fetcher().served = lambda first, last, _size_bytes: counted.append(
+        last.entry.end_ordinal - first
+    )
+
+    one = await empty_cluster.client("s", **PERSISTENT)
+
+    assert await one.payloads(100) == numbers(0, 100)
+    assert sum(counted) <= 200
