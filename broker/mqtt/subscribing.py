@@ -50,6 +50,8 @@ class Subscribing:
         is_new_group = is_shared and GROUP_PREFIX + name not in store.by_client
         retained = []
         if not is_shared and wanted.retain_handling in ((ALWAYS,) if known else (ALWAYS, IF_NEW)):
+            if len(session.queue) > limits.queued_per_topic:  # before the search, which is costly
+                return Reason.QUOTA_EXCEEDED
             now_ms = self._clock.wall_ms()
             retained = [
                 x for x in store.retained.topics_for(name) if not 0 < x.expires_ms <= now_ms

@@ -186,3 +186,14 @@ async def test_a_session_with_a_short_queue_reads_its_backlog_once(empty_cluster
 
     assert await one.payloads(100) == numbers(0, 100)
     assert sum(counted) <= 200
+
+
+async def test_a_client_that_hoards_retained_messages_is_refused_before_others(empty_cluster):
+    await empty_cluster.add(mqtt=MqttLimits(queued_per_topic=10))
+    hoarder, other = await empty_cluster.client(receive_maximum=1), await empty_cluster.client()
+    await other.publish("a", b"1", retain=True)
+
+    for _ in range(2):
+        assert (await hoarder.subscribe(*["#"] * 50))[-1] == 0x97
+
+    assert await other.subscribe("a") == [1]
