@@ -1437,4 +1437,71 @@ CATALOG: tuple[Mutant, ...] = (
         ),
         workload="queues",
     ),
+    _mutant(
+        "mqtt_rest_of_log_not_routed",
+        "M1: a new owner routes only the messages that it stores itself",
+        (
+            "broker/mqtt/coordinator.py",
+            "        fetcher = self._host.open_fetcher()\n",
+            "        fetcher = self._host.open_fetcher()\n"
+            "        self._store.routed_ordinal = loaded_ordinal\n",
+        ),
+        workload="mqtt",
+    ),
+    _mutant(
+        "mqtt_packet_id_only_in_memory",
+        "M2: the next owner does not know the packet ids of stored messages",
+        (
+            "broker/mqtt/routing.py",
+            "heading.packet_id, True), publisher.is_persistent",
+            "heading.packet_id, True), False",
+        ),
+        workload="mqtt",
+    ),
+    _mutant(
+        "mqtt_sent_before_durable",
+        "M3: events are sent before the changes that they rest on are durable",
+        (
+            "broker/mqtt/journal.py",
+            "            self._waiting.append([outgoing])\n",
+            "            self._waiting.append([])\n            _send(outgoing)\n",
+        ),
+        workload="mqtt",
+    ),
+    _mutant(
+        "mqtt_lagging_session_trimmed",
+        "M4: retention does not keep what a lagging session has yet to match",
+        (
+            "broker/state/mqtt_store.py",
+            "floor = min(floor, session.lagging_from)",
+            "pass",
+        ),
+        workload="mqtt",
+    ),
+    _mutant(
+        "mqtt_connect_overtakes_will",
+        "M5: a connection is accepted while the will of the one before is being stored",
+        (
+            "broker/mqtt/clients.py",
+            "(busy := self._busy.get(wanted.client_id)) is not None:",
+            "busy := None:",
+        ),
+        workload="mqtt",
+    ),
+    _mutant(
+        "mqtt_will_published_again",
+        "M5: a new owner does not notice that the log has a will",
+        (
+            "broker/mqtt/routing.py",
+            'self._journal.change(publisher.opened._replace(will=b""))',
+            "pass",
+        ),
+        workload="mqtt",
+    ),
+    _mutant(
+        "mqtt_goodbye_keeps_will",
+        "M5: a DISCONNECT does not discard the will",
+        ("broker/mqtt/clients.py", 'opened = opened._replace(will=b"")', "pass"),
+        workload="mqtt",
+    ),
 )

@@ -40,7 +40,7 @@ COPIED = (
     "server",
     "client/magnetar",
 )
-BATCH_BUILDER = "tests/client/entry/pulsar_batches.py"
+HELPERS = ("tests/client/entry/pulsar_batches.py", "tests/broker/protocols/mqtt/raw.py")
 
 
 @dataclass(frozen=True)
@@ -78,8 +78,9 @@ def copy_tree(target: Path) -> None:
         target / "tests" / "sim",
         ignore=shutil.ignore_patterns("__pycache__", "test_*.py"),
     )
-    (target / BATCH_BUILDER).parent.mkdir(parents=True)
-    shutil.copy(ROOT / BATCH_BUILDER, target / BATCH_BUILDER)
+    for name in HELPERS:
+        (target / name).parent.mkdir(parents=True)
+        shutil.copy(ROOT / name, target / name)
 
 
 def _run_seeds(root: Path, first: int, count: int, workload: str) -> tuple[int, str] | None:

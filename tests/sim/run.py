@@ -31,6 +31,7 @@ WORKLOADS = (
     "kafka",
     "transactions",
     "queues",
+    "mqtt",
 )
 MIN_ACKNOWLEDGED = 300
 MIN_FAULTS = 3

@@ -63,11 +63,12 @@ def test_seeds_are_clean_and_repeat_exactly_in_another_process(seeds: int, repea
 
 
 @pytest.mark.timeout(200)
-def test_a_seed_of_transactions_is_clean() -> None:
-    run = run_seeds("--seeds", "1", "--seed", "20")
+@pytest.mark.parametrize(("seed", "workload"), [(20, "transactions"), (26, "mqtt")])
+def test_a_seed_of_a_workload_is_clean(seed: int, workload: str) -> None:
+    run = run_seeds("--seeds", "1", "--seed", str(seed))
 
     assert run.returncode == 0, run.stdout + run.stderr
-    assert "seed 20 transactions trace" in run.stdout
+    assert f"seed {seed} {workload} trace" in run.stdout
 
 
 @pytest.mark.extended

@@ -7,6 +7,7 @@ from tests.sim.compaction.world import CompactionWorld
 from tests.sim.config import draw
 from tests.sim.kafka.world import KafkaWorld
 from tests.sim.log_world import LogWorld
+from tests.sim.mqtt.world import MqttWorld
 from tests.sim.pulsar.world import PulsarWorld
 from tests.sim.queues.world import QueueWorld
 from tests.sim.resize.world import ResizeWorld
@@ -33,6 +34,8 @@ def build(
         return TransactionWorld(seed, keep_trace)
     if workload == "queues" or (workload is None and seed % 30 in (19, 29)):
         return QueueWorld(seed, keep_trace)
+    if workload == "mqtt" or (workload is None and seed % 30 == 26):
+        return MqttWorld(seed, keep_trace)
     chosen = workload or ("log" if seed % 3 == 0 else "cluster")
     config = draw(seed, chosen)
     if chosen == "log":

@@ -51,17 +51,22 @@ class SimStream:
             self._side.close()
 
 
-class QueueBroker(BrokerProcess):
+class LinkedBroker(BrokerProcess):
     def adjusted(self, context: BrokerContext) -> BrokerContext:
         return replace(context, open_link=partial(SimStream, self.network))
 
     async def main(self) -> None:
         await super().main()
         await self.network.listen(Address(self.name, LINK_PORT), self._accept_link)
-        Clients(self).start()
 
     def _accept_link(self, side: Side):
         session = self.broker.parts.link_server.accept(
             lambda response: side.send_object((response.SerializeToString(),))
         )
         return lambda frame: session.send(Request.FromString(frame[0])), session.close
+
+
+class QueueBroker(LinkedBroker):
+    async def main(self) -> None:
+        await super().main()
+        Clients(self).start()

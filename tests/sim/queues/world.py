@@ -96,7 +96,7 @@ class QueueWorld(ClusterWorld):
 
     async def drain(self) -> None:
         consumed = tuple(one for one in QUEUES if one != RANKED)
-        await self._until_none(lambda: self.queues.missing(consumed))
+        await until_none(lambda: self.queues.missing(consumed))
 
     async def check(self) -> None:
         """Kill all brokers. Their successors must finish the changes, and keep the priorities."""
@@ -112,8 +112,8 @@ class QueueWorld(ClusterWorld):
         clients.spawn(Consumer(clients, RANKED, is_last=True).run())
         self._unfinished = ["Q4 the topology cannot be read"]
         clients.spawn(self._watch_topology(clients))
-        await self._until_none(self.queues.missing)
-        await self._until_none(lambda: iter(self._unfinished))
+        await until_none(self.queues.missing)
+        await until_none(lambda: iter(self._unfinished))
         self.queues.check_priorities()
 
     async def _watch_topology(self, clients: Clients) -> None:
@@ -133,9 +133,10 @@ class QueueWorld(ClusterWorld):
                 if (name in queues) != (named_topic(NAMESPACE, name).full in self._topics())
             ]
 
-    async def _until_none(self, problems: Callable[[], Iterator[str]]) -> None:
-        for _ in range(int(LIVENESS_LIMIT_S)):
-            if (problem := next(problems(), None)) is None:
-                return
-            await asyncio.sleep(0.5)
-        raise SimulationError(problem)
+
+async def until_none(problems: Callable[[], Iterator[str]]) -> None:
+    for _ in range(int(LIVENESS_LIMIT_S)):
+        if (problem := next(problems(), None)) is None:
+            return
+        await asyncio.sleep(0.5)
+    raise SimulationError(problem)

@@ -44,6 +44,7 @@ class Will(NamedTuple):
     payload: bytes
     delay_s: int = 0
     retain: bool = False
+    qos: int = 1
 
 
 def packet(first_byte: int, body: bytes) -> bytes:
@@ -139,7 +140,7 @@ class Raw:
     ) -> bytes:
         flags, tail = clean << 1 | bool(user) << 7 | bool(password) << 6, binary(client_id.encode())
         if will is not None:
-            flags |= 4 | 8 | will.retain << 5
+            flags |= 4 | will.qos << 3 | will.retain << 5
             tail += self._properties({"will_delay": will.delay_s})
             tail += binary(will.topic.encode()) + binary(will.payload)
         tail += b"".join(binary(one.encode()) for one in (user, password) if one)

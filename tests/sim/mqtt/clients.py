@@ -1,0 +1,245 @@
+"""MQTT clients that follow the specification, and lose their connections at any moment."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
+
+from broker.mqtt.events_pb2 import Event
+from magnetar.errors import ConnectionFailed
+from magnetar.runtime.network import Address
+from tests.broker.protocols.mqtt.raw import PERSISTENT, Closed, Raw, Will, packet
+from tests.sim.mqtt.broker import MQTT_PORT
+from tests.sim.mqtt.history import EXACT, WILLS, Fate
+from tests.sim.network import SimNetwork
+from tests.sim.processes import Process
+from tests.sim.pulsar.broker import Transport
+
+TIMEOUT_S = 3.0
+PACKET_IDS = range(1, 7)
+"""Few, so that each is soon used again."""
+_LOST = (Closed, ConnectionFailed, TimeoutError)
+
+
+class Socket(Transport):
+    @property
+    def was_closed_by_peer(self) -> bool:
+        """False if the link broke instead, so that what was sent last may be lost."""
+        return self._link.link.second.out.closing
+
+
+class Device(Process):
+    """Its session's state outlives its connections."""
+
+    def __init__(self, world, name: str) -> None:
+        super().__init__(world, name)
+        self.history = world.mqtt
+        self.random = self.chance()
+        self.has_session = False
+
+    async def main(self) -> None:
+        while True:
+            with suppress(*_LOST):
+                await self.visit(self.random.choice(self.world.brokers).name)
+            await self.pause(0.1)
+
+    async def visit(self, broker: str) -> None:
+        raise NotImplementedError
+
+    async def pause(self, max_s: float) -> None:
+        await asyncio.sleep(self.random.uniform(0.0, max_s))
+
+    @asynccontextmanager
+    async def connected(self, broker: str, client_id: str, **options) -> AsyncIterator[Raw]:
+        reader = asyncio.StreamReader()
+        link = await SimNetwork(self.world.fabric, self.host).connect(
+            Address(broker, MQTT_PORT), reader.feed_data, reader.feed_eof, 0.5
+        )
+        raw = Raw(reader, Socket(link), self.random.choice((4, 5, 5)))
+        try:
+            async with asyncio.timeout(TIMEOUT_S):
+                await raw.connect(client_id, **options)
+            yield raw
+        finally:
+            link.close()
+
+    def resumed(self, raw: Raw) -> None:
+        if self.has_session and not raw.session_present:
+            self.history.violations.append(f"M3 {self.name} has lost its session")
+        self.has_session = True
+
+    def stay_s(self) -> float:
+        return 30.0 if self.world.healed else self.random.choice((0.05, 0.5, 2.0, 5.0))
+
+
+@dataclass
+class Outgoing:
+    topic: str
+    number: int
+    qos: int
+    retain: bool
+    is_released: bool = False
+
+
+class Publisher(Device):
+    def __init__(self, world, name: str) -> None:
+        super().__init__(world, name)
+        self.in_flight: dict[int, Outgoing] = {}
+        self._sent: Counter[str] = Counter()
+
+    async def visit(self, broker: str) -> None:
+        async with self.connected(broker, self.name, **PERSISTENT) as raw:
+            self.resumed(raw)
+            for packet_id in self.in_flight:
+                self._send(raw, packet_id, duplicate=True)
+            now_s = self.world.loop.time
+            leaves_s = now_s() + self.stay_s()
+            while True:
+                self._publish_some(raw)
+                if now_s() > leaves_s:
+                    return
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(self.random.uniform(0.0, 0.2)):
+                        while True:
+                            await raw.read()
+                            self._handle(raw, *raw.responses.popitem())
+
+    def _publish_some(self, raw: Raw) -> None:
+        if not self.world.is_subscribed or self.world.enough_published():
+            return
+        free = [one for one in PACKET_IDS if one not in self.in_flight]
+        for packet_id in free[: self.random.randint(1, 4)]:
+            qos, retain = self.random.choice((1, 2, 2)), self.random.random() < 0.2
+            topic = f"data/{self.name}/{qos}"
+            self.in_flight[packet_id] = Outgoing(topic, self._sent[topic], qos, retain)
+            self._sent[topic] += 1
+            self._send(raw, packet_id)
+
+    def _send(self, raw: Raw, packet_id: int, duplicate: bool = False) -> None:
+        one = self.in_flight[packet_id]
+        if one.is_released:
+            raw.send(Event.PUBREL, packet_id)
+        else:
+            options = {"retain": one.retain, "packet_id": packet_id, "duplicate": duplicate}
+            raw.start_publishing(one.topic, b"%d" % one.number, one.qos, **options)
+
+    def _handle(self, raw: Raw, response: tuple[int, int], reasons: list[int]) -> None:
+        kind, packet_id = response
+        one = self.in_flight[packet_id]
+        if kind != Event.PUBCOMP:
+            if reasons != [0]:
+                self.history.violations.append(f"{one} was refused with {reasons[0]:#x}")
+            self.history.acknowledged[one.topic].append(one.number)
+            if one.retain:
+                self.history.retained[one.topic] = one.number
+        if kind == Event.PUBREC:
+            one.is_released = True
+            self._send(raw, packet_id)
+        else:
+            del self.in_flight[packet_id]
+
+
+class Subscriber(Device):
+    """`receiver` is its name in the history, which the members of a group share."""
+
+    def __init__(
+        self, world, name: str, receiver: str, *filters: str, qos: int = 2, is_clean: bool = False
+    ) -> None:
+        super().__init__(world, name)
+        self.is_subscribed = False
+        self._receiver, self._filters, self._qos, self._is_clean = receiver, filters, qos, is_clean
+        self._unreleased: set[int] = set()
+
+    async def visit(self, broker: str) -> None:
+        if self.is_subscribed and not self.world.healed:
+            await self.pause(self.random.choice((0.0, 0.0, 3.0)))
+        options = {} if self._is_clean else PERSISTENT
+        stalls = self._receiver == EXACT and self.world.group_stalls and not self.world.healed
+        window = 1 if stalls else self.random.choice((1, 5, 100))
+        async with self.connected(broker, self.name, receive_maximum=window, **options) as raw:
+            if not self._is_clean:
+                self.resumed(raw)
+            async with asyncio.timeout(self.stay_s()):
+                if self._is_clean or not self.is_subscribed:
+                    await raw.subscribe(*self._filters, qos=self._qos)
+                    self.is_subscribed = True
+                while True:
+                    if stalls:
+                        raw.responses.clear()
+                    self._handle(raw)
+                    await raw.read()
+                    if self._is_clean:  # so that it often has messages when the owner fails
+                        await self.pause(0.1)
+
+    def _handle(self, raw: Raw) -> None:
+        while raw.messages:
+            one = raw.messages.popleft()
+            if one.qos == 1 or one.packet_id not in self._unreleased:
+                self.history.delivered(self._receiver, one.topic, int(one.payload))
+            if one.qos == 2:
+                self._unreleased.add(one.packet_id)
+            raw.send(Event.PUBACK if one.qos == 1 else Event.PUBREC, one.packet_id)
+        while raw.responses:
+            (_, packet_id), _ = raw.responses.popitem()
+            self._unreleased.discard(packet_id)
+            raw.send(Event.PUBCOMP, packet_id)
+
+
+class Visitor(Device):
+    """Checks that no retained message is missing, or older than the last acknowledged one."""
+
+    visited_s = 0.0
+
+    async def visit(self, broker: str) -> None:
+        await self.pause(1.0)
+        began_s, wanted = self.world.loop.time(), dict(self.history.retained)
+        is_final = self.world.target_reached()
+        async with self.connected(broker, "") as raw, asyncio.timeout(TIMEOUT_S):
+            await raw.subscribe("data/#", qos=0)
+            while wanted:
+                one = await raw.peek()
+                if (last := wanted.pop(one.topic, None)) is None or not one.retain:
+                    continue
+                if (found := int(one.payload)) < last or (is_final and found != last):
+                    self.history.violations.append(f"M1 {one.topic} retains {found}, not {last}")
+        self.visited_s = began_s
+
+
+class Mortal(Device):
+    """Connects with a will. Then it says goodbye, vanishes, or is taken over."""
+
+    _client_id = ""
+
+    async def visit(self, broker: str) -> None:
+        if self.world.healed or not self.world.is_subscribed:
+            await asyncio.sleep(0.5)
+            return
+        async with self.connected(broker, "") as witness, self._with_will(broker) as (raw, number):
+            await self.pause(0.2)
+            if (ending := self.random.random()) < 0.3:
+                self.history.wills[number] = Fate.UNKNOWN
+                raw.writer.write(packet(Event.DISCONNECT << 4, b""))
+                async with asyncio.timeout(TIMEOUT_S):
+                    await raw.closed()
+                    await witness.sync()  # it follows the goodbye on the same link
+                if raw.writer.was_closed_by_peer:
+                    self.history.wills[number] = Fate.DISCARDED
+            elif ending < 0.6:
+                async with self._with_will(self.random.choice(self.world.brokers).name):
+                    await self.pause(0.1)
+
+    @asynccontextmanager
+    async def _with_will(self, broker: str) -> AsyncIterator[tuple[Raw, int]]:
+        """An id is not used again after a delayed will, or a CONNECT that may still arrive."""
+        wills = self.history.wills
+        number, delay_s = len(wills), self.random.choice((0, 0, 0, 1))
+        wills.append(Fate.UNKNOWN)
+        client_id, self._client_id = self._client_id or f"{self.name}-{number}", ""
+        will = Will(WILLS, b"%d" % number, delay_s, qos=2)
+        options = self.random.choice(({}, PERSISTENT))
+        async with self.connected(broker, client_id, will=will, **options) as raw:
+            wills[number], self._client_id = Fate.PUBLISHED, "" if delay_s else client_id
+            yield raw, number

@@ -1,0 +1,64 @@
+"""What the MQTT clients have done and seen, and the checks of it."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from enum import Enum, auto
+
+WILLS = "wills"
+ALONE = ("s0", "s1")
+"""The subscribers with a subscription of their own."""
+EXACT, MIXED = "exact", "mixed"
+"""Shared subscriptions. `mixed` has QoS 1, and a member whose session ends with its connection."""
+
+
+class Fate(Enum):
+    """What must become of a connection's will."""
+
+    UNKNOWN = auto()
+    PUBLISHED = auto()
+    DISCARDED = auto()
+
+
+class MqttHistory:
+    """A topic has one publisher and one QoS, which is its last level. Payloads count up."""
+
+    def __init__(self) -> None:
+        self.acknowledged: dict[str, list[int]] = defaultdict(list)
+        self.retained: dict[str, int] = {}
+        """The last acknowledged retained message of each topic."""
+        self.wills: list[Fate] = []
+        self.violations: list[str] = []
+        self._received: dict[tuple[str, str], dict[int, None]] = defaultdict(dict)
+
+    @property
+    def confirmed(self) -> int:
+        return sum(map(len, self.acknowledged.values()))
+
+    def delivered(self, receiver: str, topic: str, number: int) -> None:
+        received = self._received[receiver, topic]
+        if number in received:
+            if topic == WILLS:
+                self.violations.append(f"M5 {receiver} got will {number} twice")
+            elif topic.endswith("/2") and receiver != MIXED:
+                self.violations.append(f"M2 {receiver} got {number} of {topic} twice")
+        elif receiver in ALONE and topic != WILLS and number != len(received):
+            self.violations.append(f"M1 {receiver} got {number} of {topic}, not {len(received)}")
+        received[number] = None
+
+    def missing(self) -> Iterator[str]:
+        for receiver in (*ALONE, EXACT, MIXED):
+            for topic, numbers in self.acknowledged.items():
+                for number in numbers:
+                    if number not in self._received[receiver, topic]:
+                        yield f"M4 {number} of {topic} has not reached {receiver}"
+        for receiver in ALONE:
+            for number, fate in enumerate(self.wills):
+                if fate is Fate.PUBLISHED and number not in self._received[receiver, WILLS]:
+                    yield f"M5 will {number} has not reached {receiver}"
+
+    def check_wills(self) -> None:
+        for number in self._received[ALONE[0], WILLS]:
+            if self.wills[number] is Fate.DISCARDED:
+                self.violations.append(f"M5 will {number} was published after a goodbye")
