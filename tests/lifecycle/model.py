@@ -123,6 +123,21 @@ class Topology:
 
 
 @dataclass
+class Fleet:
+    """The MQTT devices of one site, which are not replicated. Each has one MQTT topic."""
+
+    owed: dict[str, list[bytes]] = field(default_factory=dict)
+    """The unacknowledged messages of each device that has a session."""
+    retained: dict[str, bytes] = field(default_factory=dict)
+
+    def published(self, device: str, payload: bytes, retain: bool) -> None:
+        if device in self.owed:
+            self.owed[device].append(payload)
+        if retain:
+            self.retained[device] = payload
+
+
+@dataclass
 class Model:
     retains: bool
     """Whether the namespace keeps acknowledged messages for ever."""

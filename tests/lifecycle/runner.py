@@ -13,6 +13,7 @@ from tests.lifecycle.checks import check_all, check_standby
 from tests.lifecycle.steps import STEPS, Step
 from tests.lifecycle.steps.backlogs import create_subscription
 from tests.lifecycle.steps.consuming import work
+from tests.lifecycle.steps.mqtt import connect_all_devices
 from tests.lifecycle.steps.operating import back_up
 from tests.lifecycle.steps.publishing import release_delayed
 from tests.lifecycle.steps.queues import consume_all_queues
@@ -132,4 +133,5 @@ async def _finish(world: World) -> None:
         await work(world, subscription, lambda subscription=subscription: not subscription.owed)
     await world.leave(world.workers)
     await consume_all_queues(world)
+    await connect_all_devices(world)
     await check_all(world)

@@ -144,6 +144,10 @@ class Site:
         return [node.amqp_address for _, (node, _) in sorted(self._brokers.items())]
 
     @property
+    def mqtt_addresses(self) -> list[Address]:
+        return [node.mqtt_address for _, (node, _) in sorted(self._brokers.items())]
+
+    @property
     def pulsar_addresses(self) -> list[Address]:
         return [node.pulsar_address for _, (node, _) in sorted(self._brokers.items())]
 
@@ -207,6 +211,7 @@ class Site:
             access=ACCESS,
             kafka_port=0,
             amqp_port=0,
+            mqtt_port=0,
             pulsar_port=0 if self.has_pulsar_port else None,
         )
         node = BrokerNode(

@@ -16,6 +16,7 @@ from magnetar.sending.ticket import Ticket
 from tests.lifecycle.model import (
     BY_PATTERN,
     Filter,
+    Fleet,
     Model,
     Options,
     Subscription,
@@ -73,6 +74,7 @@ class Backup:
     model: Model
     active: Site
     topology: Topology | None
+    fleet: Fleet | None
 
 
 class World:
@@ -90,6 +92,7 @@ class World:
         """Whether new clients have both sites in their URL."""
         self.model = Model(shape.retains)
         self.topologies: dict[Site, Topology] = {}
+        self.fleets: dict[Site, Fleet] = {}
         self.workers: list[Worker] = []
         self.outlived: set[tuple[Worker, str]] = set()
         """Pattern workers that may still have messages of a deleted topic."""

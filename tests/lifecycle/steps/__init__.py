@@ -8,6 +8,7 @@ from tests.lifecycle.steps import (  # noqa: F401
     gateway,
     inspecting,
     kafka,
+    mqtt,
     operating,
     publishing,
     pulsar,

@@ -59,7 +59,8 @@ def _restorable(world: World) -> list[Site]:
 async def back_up(world: World, site: Site) -> None:
     await site.stop()
     model, topology = copy.deepcopy((world.model, world.topologies.get(site)))
-    world.backups[site] = Backup(site.data.copy(), model, world.active, topology)
+    fleet = copy.deepcopy(world.fleets.get(site))
+    world.backups[site] = Backup(site.data.copy(), model, world.active, topology, fleet)
     await site.start()
 
 
@@ -86,6 +87,9 @@ async def restore(world: World, site: Site) -> None:
     world.topologies.pop(site, None)
     if backup.topology is not None:
         world.topologies[site] = backup.topology
+    world.fleets.pop(site, None)
+    if backup.fleet is not None:
+        world.fleets[site] = backup.fleet
     await site.start()
     if begins_alone:
         for topic in open_topics(world):

@@ -1,0 +1,166 @@
+"""MQTT devices with persistent sessions, in their own namespace at each site."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+
+from broker.mqtt.reasons import Reason
+from magnetar.mqtt_filters import filter_grant_topic
+from tests.broker.protocols.mqtt.raw import PERSISTENT, Closed, Raw, Will, connected
+from tests.lifecycle.model import Fleet
+from tests.lifecycle.sites import KEY, Site
+from tests.lifecycle.steps.operating import restart_broker
+from tests.lifecycle.steps.registry import step
+from tests.lifecycle.verdict import LOST, MANUAL, Violation, eventually, require
+from tests.lifecycle.world import World
+
+NAMESPACE = "public/devices"
+TOPIC = f"persistent://{NAMESPACE}/mqtt"
+DEVICES = ("lamp", "lock")
+ROLE = "device"
+OWN_TOPICS = filter_grant_topic("{client}/#", TOPIC)
+
+
+def _login(role: str) -> dict[str, str]:
+    return {"user": f"{NAMESPACE}/{role}", "password": f"token:{KEY.sign({'sub': role})}"}
+
+
+def _connected(
+    world: World, site: Site, client_id: str, **options
+) -> AbstractAsyncContextManager[Raw]:
+    login = _login(ROLE if client_id in DEVICES else "root")
+    address, version = world.random.choice(site.mqtt_addresses), world.random.choice((4, 5))
+    return connected(address, client_id, version=version, **login, **options)
+
+
+@asynccontextmanager
+async def _client(world: World, site: Site, client_id: str, **options) -> AsyncIterator[Raw]:
+    async with _connected(world, site, client_id, **options) as client:
+        yield client
+        await client.disconnect()
+
+
+def _with_devices(world: World) -> list[Site]:
+    return [site for site in world.sites if site in world.fleets]
+
+
+def _devices(world: World) -> list[tuple[Site, str]]:
+    return [(site, name) for site in _with_devices(world) for name in DEVICES]
+
+
+async def _grant(site: Site) -> None:
+    """Grant the devices their own topics, and wait until each broker knows it."""
+    await site.admin.permissions.grant(ROLE, ["produce", "consume"], topic=OWN_TOPICS)
+
+    async def log_in() -> None:
+        try:
+            for address in site.mqtt_addresses:
+                async with connected(address, "probe", **_login(ROLE)) as client:
+                    await client.disconnect()
+        except Closed as error:
+            raise Violation(MANUAL, f"a role with a grant is refused: {error}") from None
+
+    await eventually(log_in)
+
+
+async def _start_fleet(world: World, site: Site) -> None:
+    world.fleets[site] = Fleet()
+    await _grant(site)
+    for name in DEVICES:
+        await connect_device(world, (site, name))
+    await publish_to_devices(world, site)
+
+
+@step(8, lambda world: [site for site in world.sites if site not in world.fleets])
+async def add_devices(world: World, site: Site) -> None:
+    await site.admin.namespaces.create(NAMESPACE)
+    await _start_fleet(world, site)
+
+
+@step(5, _with_devices)
+async def publish_to_devices(world: World, site: Site) -> None:
+    """A retained message without a payload removes the one before it."""
+    async with _client(world, site, "application") as client:
+        for _ in range(world.random.randint(3, 12)):
+            name, retain = world.random.choice(DEVICES), world.chance(0.4)
+            payload = b"" if retain and world.chance(0.3) else b"%d" % world.new_number()
+            qos = world.random.choice((1, 2))
+            reason = await client.publish(f"{name}/in", payload, qos=qos, retain=retain)
+            require(not reason, MANUAL, f"a publish to {name} was refused with {reason:#x}")
+            world.fleets[site].published(name, payload, retain)
+
+
+@step(4, _devices)
+async def connect_device(world: World, target: tuple[Site, str]) -> None:
+    """Get what the session has missed and the retained message. Acknowledge some or all."""
+    site, name = target
+    fleet = world.fleets[site]
+    async with _client(world, site, name, **PERSISTENT) as client:
+        is_known = name in fleet.owed
+        require(client.session_present == is_known, LOST, f"{name} has a session: {not is_known}")
+        owed = fleet.owed.setdefault(name, [])
+        await client.subscribe(f"{name}/in", qos=2)
+        await client.publish(f"{name}/in", end := b"%d" % world.new_number())
+        found = [await client.peek()]
+        while found[-1].payload != end:
+            found.append(await client.peek())
+        missed = [one.payload for one in found if not one.retain]
+        require(missed == [*owed, end], LOST, f"{name} at {site} got {missed}, not {owed}")
+        retained = [one.payload for one in found if one.retain]
+        wanted = [fleet.retained[name]] if fleet.retained.get(name) else []
+        require(retained == wanted, LOST, f"{name} at {site} retains {retained}, not {wanted}")
+        held = [one for one in found if not one.retain and world.chance(0.2)]
+        for one in found:
+            if one not in held:
+                await client.acknowledge(one)
+        owed[:] = [one.payload for one in held]
+
+
+@step(1, _devices)
+async def reset_device(world: World, target: tuple[Site, str]) -> None:
+    site, name = target
+    async with _client(world, site, name):
+        world.fleets[site].owed.pop(name, None)
+
+
+@step(3, _with_devices)
+async def lose_connection(world: World, site: Site) -> None:
+    """Restart a broker or unload the topic under a connection. Its will is published once."""
+    name = world.random.choice(DEVICES)
+    will = Will(f"{name}/in", b"%d" % world.new_number(), retain=world.chance(0.5), qos=2)
+    async with _connected(world, site, "sensor", will=will):
+        await (
+            restart_broker(world, site) if world.chance(0.6) else site.admin.topics.unload(TOPIC)
+        )
+    async with _client(world, site, "sensor"):
+        world.fleets[site].published(name, will.payload, will.retain)
+
+
+@step(1.5, _devices)
+async def revoke_device(world: World, target: tuple[Site, str]) -> None:
+    """The connection ends, and the session collects messages until the grant is back."""
+    site, name = target
+    await connect_device(world, target)
+    async with _connected(world, site, name, **PERSISTENT) as client:
+        await site.admin.permissions.revoke(ROLE, topic=OWN_TOPICS)
+        reason = await client.closed()
+        require(reason in (None, Reason.NOT_AUTHORIZED), MANUAL, f"{name} ends with {reason}")
+    await publish_to_devices(world, site)
+    await _grant(site)
+
+
+@step(1, _with_devices)
+async def recreate_device_topic(world: World, site: Site) -> None:
+    """The new topic has neither the sessions nor the retained messages of the old one."""
+    await site.admin.topics.delete(TOPIC, force=True)
+    if world.chance(0.5):
+        world.note("and its namespace")
+        await site.admin.namespaces.delete(NAMESPACE)
+        await site.admin.namespaces.create(NAMESPACE)
+    await _start_fleet(world, site)
+
+
+async def connect_all_devices(world: World) -> None:
+    for target in _devices(world):
+        await connect_device(world, target)
