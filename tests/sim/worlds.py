@@ -34,7 +34,7 @@ def build(
         return TransactionWorld(seed, keep_trace)
     if workload == "queues" or (workload is None and seed % 30 in (19, 29)):
         return QueueWorld(seed, keep_trace)
-    if workload == "mqtt" or (workload is None and seed % 30 == 26):
+    if workload == "mqtt" or (workload is None and seed % 30 == 16):
         return MqttWorld(seed, keep_trace)
     chosen = workload or ("log" if seed % 3 == 0 else "cluster")
     config = draw(seed, chosen)
