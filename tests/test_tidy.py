@@ -167,6 +167,7 @@ def test_generated_code_is_fresh(tmp_path: Path) -> None:
     for folder in (
         "client/magnetar/wire",
         "client/magnetar/entry",
+        "broker/mqtt",
         "broker/protocols",
         "broker/queues",
     ):
