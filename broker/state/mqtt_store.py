@@ -77,16 +77,23 @@ class Session:
             ordinals.append(self.lagging_from)
         return min(ordinals, default=None)
 
+    def keeps(self, queued: Queued | None) -> bool:
+        """Return whether the next owner must know a message, if only to give it to its group."""
+        if queued is None:
+            return self.is_persistent
+        return queued.qos > 0 and (self.is_persistent or queued.group > 0)
+
     def snapshot(self) -> Iterator[MqttChange]:
         yield self.opened
+        for packet_id, queued in self.in_flight.items():
+            if self.keeps(queued):
+                yield from (
+                    (queued, Sent(self.id, packet_id)) if queued else [Released(self.id, packet_id)]
+                )
+        yield from filter(self.keeps, self.queue)
         if not self.is_persistent:
             return
         yield from self.subscriptions.values()
-        for packet_id, queued in self.in_flight.items():
-            yield from (
-                (queued, Sent(self.id, packet_id)) if queued else [Released(self.id, packet_id)]
-            )
-        yield from (one for one in self.queue if one.qos)
         yield from (Received(self.id, one, True) for one in sorted(self.received))
         if self.lagging_from is not None:
             yield Lagging(self.id, True, self.lagging_from)
@@ -97,7 +104,7 @@ def retained_size(topic: str, message_bytes: int) -> int:
 
 
 class MqttStore:
-    """It also holds what is never written: messages with QoS 0, and those of clean sessions."""
+    """It also holds the messages that are never written; see `Session.keeps`."""
 
     def __init__(self, routed_ordinal: int = 0) -> None:
         self.routed_ordinal = self.durable_ordinal = routed_ordinal
@@ -129,7 +136,10 @@ class MqttStore:
 
     def snapshot(self) -> list[MqttChanged]:
         sessions = chain.from_iterable(one.snapshot() for one in self.sessions.values())
-        return records_of(self.routed_ordinal, chain(sessions, self.retained_by_ordinal.values()))
+        changes = chain(sessions, self.retained_by_ordinal.values())
+        if (last := self.last_session_id) and last not in self.sessions:  # no id is used twice
+            changes = chain(changes, (Opened(last, GROUP_PREFIX, "", 0), Ended(last)))
+        return records_of(self.routed_ordinal, changes)
 
     def apply(self, change: MqttChange) -> None:
         if isinstance(change, Retained):
