@@ -91,7 +91,7 @@ class Clients:
         elif session is not None and kind in (Event.PUBACK, Event.PUBREC, Event.PUBCOMP):
             self._delivery.acknowledge(connection, session, event)
         elif session is not None and kind == Event.PUBREL:
-            self._complete(connection, session, event.packet_id)
+            self._complete(connection, session, event)
         elif session is not None and kind == Event.CREDIT:
             connection.unread_bytes -= event.credit_bytes
             self._delivery.wake(session)
@@ -307,9 +307,15 @@ class Clients:
             reason, problem = reason_of(error), str(error)
             self._journal.send_at_once(connection, **fields, reason=reason, problem=problem)
 
-    def _complete(self, connection: Connection, session: Session, packet_id: int) -> None:
-        reason = Reason.PACKET_ID_NOT_FOUND
+    def _complete(self, connection: Connection, session: Session, event: Event) -> None:
+        packet_id, reason = event.packet_id, Reason.PACKET_ID_NOT_FOUND
         if packet_id in session.received:
             reason = Reason.SUCCESS
             self._journal.change(Received(session.id, packet_id, False), session.is_persistent)
-        self._journal.send(connection, kind=Event.PUBCOMP, packet_id=packet_id, reason=reason)
+        self._journal.send(
+            connection,
+            kind=Event.PUBCOMP,
+            packet_id=packet_id,
+            reason=reason,
+            credit_bytes=event.credit_bytes,
+        )

@@ -229,6 +229,8 @@ class Delivery:
         elif is_known:
             is_kept = session.keeps(session.in_flight[packet_id])
             self._journal.change(Acknowledged(session.id, packet_id), is_kept)
+        if event.credit_bytes:
+            self._journal.send(connection, credit_bytes=event.credit_bytes)
         connection.resend.pop(packet_id, None)
         self._changed[session] = None
 

@@ -213,7 +213,10 @@ class BacklogQuota:
         Without a backlog, this is the end of the log.
         """
         peers = ((floor, peer) for peer, floor in self._host.replication.floors().items())
-        floor, self._slowest_peer = min([(self._local_floor(), ""), *peers])
+        local = self._local_floor()
+        if self.mqtt_floor is not None:
+            local = min(local, max(self.mqtt_floor, self.evicted_below))
+        floor, self._slowest_peer = min([(local, ""), *peers])
         return floor
 
     def _local_floor(self) -> int:
@@ -222,11 +225,8 @@ class BacklogQuota:
             if slowest is None or subscription.cursor.floor < slowest.cursor.floor:
                 slowest = subscription
         self._slowest = slowest
-        floors = [] if slowest is None else [slowest.cursor.floor]
-        if self.mqtt_floor is not None:
-            floors.append(max(self.mqtt_floor, self.evicted_below))
-        if floors:
-            return min(floors)
+        if slowest is not None:
+            return slowest.cursor.floor
         if self._host.policies.expires_unsubscribed:
             return self._log.end_ordinal  # retention limits the size instead
         return self.evicted_below

@@ -118,6 +118,10 @@ class Retention:
         if consumed is None:
             return None
         consumed = min([consumed, *(max(one, start) for one in self.group_floors().values())])
+        if self._state.mqtt is not None:
+            consumed = min(
+                consumed, max(self._state.mqtt.floor, start, self._host.quota.evicted_below)
+            )
         if (uncompacted := self._host.compactor.needed_from) is not None:
             consumed = min(consumed, uncompacted)
         consumed = min(consumed, self._log.transactions.open_from)
@@ -135,9 +139,6 @@ class Retention:
 
     def _consumed_here(self) -> int | None:
         floors = [one.durable_floor for one in self._state.subscriptions.values() if one.durable]
-        if self._state.mqtt is not None:
-            given_up = max(self._log.offsets.start, self._host.quota.evicted_below)
-            floors.append(max(self._state.mqtt.floor, given_up))
         if floors:
             return min(floors)
         if self._host.policies.expires_unsubscribed or self._host.compactor.has_policy:

@@ -177,7 +177,7 @@ def _subscriptions(topic: Topic, end: int) -> list[Holder]:
     durable = [*topic.durable_subscriptions()]
     if not durable:
         expires = topic.policies.expires_unsubscribed or topic.compactor.has_policy
-        if expires or topic.mqtt is not None or topic.quota.evicted_below >= end:
+        if expires or topic.quota.evicted_below >= end:
             return []
         return [Holder(Hold.NO_SUBSCRIPTION, Hold.NO_SUBSCRIPTION.value)]
     behind = sorted((one.durable_floor, one.name) for one in durable if one.durable_floor < end)

@@ -1473,7 +1473,7 @@ CATALOG: tuple[Mutant, ...] = (
         "M4: retention does not keep what a lagging session has yet to match",
         (
             "broker/state/mqtt_store.py",
-            "floor = min(floor, session.lagging_from)",
+            "ordinals.append(self.lagging_from)",
             "pass",
         ),
         workload="mqtt",

@@ -185,7 +185,7 @@ class Connection(asyncio.Protocol):
         elif kind != Event.PUBLISH or self._may_publish(event):
             if kind == Event.SUBSCRIBE:
                 self._mark_forbidden(event)
-            if kind in (Event.PUBLISH, Event.SUBSCRIBE, Event.UNSUBSCRIBE):
+            if kind not in (Event.PUBACK, Event.PUBCOMP):  # these get no response
                 event.credit_bytes = len(body) + REQUEST_OVERHEAD_BYTES
                 self._pending_bytes += event.credit_bytes
             self._link.submit(self._number, event)

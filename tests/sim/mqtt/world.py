@@ -39,7 +39,11 @@ class MqttWorld(ClusterWorld):
         super().__init__(config, keep_trace)
         config.hand_offs = "hand_off" in kinds
         self.policies = replace(
-            self.policies, deduplication=chance.random() < 0.5, roll_consumed_idle_ms=100
+            self.policies,
+            deduplication=chance.random() < 0.5,
+            roll_consumed_idle_ms=100,
+            retention_minutes=1,
+            retention_bytes=0,
         )
         self.group_stalls = chance.random() < 0.3
         """Whether `exact` withholds PUBCOMP until the heal, and so lags with an empty queue."""

@@ -157,6 +157,18 @@ async def test_a_client_that_does_not_read_holds_up_nobody_and_loses_nothing(clu
     assert await slow.payloads(len(sent)) == sent
 
 
+async def test_a_client_is_not_read_while_its_responses_wait_for_a_write(cluster):
+    one = await cluster.client("s", **PERSISTENT)
+    [connection] = cluster.nodes[0]._handlers[-1].connections
+    cluster.topic.write_state = lambda _record, _on_done: None
+    cluster.topic.mqtt._journal.commit(always_write=True)
+
+    for kind in [Event.PUBREL, Event.PUBREC] * 600:
+        one.send(kind, 1)
+
+    await eventually(lambda: connection._is_read_paused)
+
+
 async def test_a_member_that_leaves_gives_its_messages_back(cluster):
     leaving, staying = await cluster.client(), await cluster.client()
     await leaving.subscribe("$share/g/a")
@@ -185,13 +197,17 @@ async def test_the_log_keeps_what_a_session_needs_and_no_more(cluster):
         return await cluster.topic.open_fetcher().start_offset()
 
     await publisher.publish("b", b"unwanted")
-    assert await trimmed() == 1
+    assert await trimmed() == 0  # a later subscription may want it
+    admin = (await cluster.sdk()).admin
+    await admin.policies.set({"retention_minutes": 1, "retention_bytes": 0}, topic="mqtt")
+    await eventually(lambda: cluster.topic.policies.retention_minutes)
+    assert await trimmed() == 2
     await publisher.publish("a", b"wanted")
-    assert await trimmed() == 1
+    assert await trimmed() == 2
     await cluster.reload("abandon")
     publisher = await cluster.client("s", **PERSISTENT)
     assert await publisher.payloads() == [b"wanted"]
-    assert await trimmed() == 4
+    assert await trimmed() == 5
 
 
 async def test_a_truncation_is_counted_and_the_session_goes_on(cluster):

@@ -50,7 +50,7 @@ async def test_a_backlog_quota_counts_what_sessions_need(cluster, publisher):
     admin = (await cluster.sdk()).admin
     await publisher.publish("a", bytes(20_000))
     policies = {"backlog_quota_bytes": 10_000, "backlog_quota_policy": "producer_reject"}
-    await admin.policies.set(policies, topic="mqtt")
+    await admin.policies.set(policies | {"retention_minutes": 60}, topic="mqtt")
 
     async def reason_after_maintenance():
         await cluster.topic.maintain()
