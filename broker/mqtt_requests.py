@@ -6,16 +6,17 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from broker.access.reauthorization import Session
-from broker.access.rules import CONSUME, PRODUCE, Resource
+from broker.access.rules import CONSUME, LOOKUP, PRODUCE, Resource
 from broker.api import NotPermitted, Principal
 from broker.context import BrokerContext
 from broker.mqtt_link import MqttLink
 from broker.parts import BrokerParts
-from magnetar.mqtt_filters import covers, granted_filter, is_topic
+from magnetar.mqtt_filters import covers, is_topic, split_grant_topic
 from magnetar.topic import TopicName
 
 SUBSCRIPTION = "mqtt"
 """The subscription name that a grant's prefix has to allow."""
+_REMEDY = "see the option --mqtt-filter of `magnetar admin permissions grant`"
 
 
 @dataclass(slots=True)
@@ -52,12 +53,18 @@ class MqttRequests:
             filters = rights.filters[operation] = []
             for name in await access.granted_topics(principal, whole):
                 resource = Resource.named(topic=name, subscription=SUBSCRIPTION)
-                found = _filled_in(granted_filter(name, topic.full), principal.role, client_id)
+                granted, template = split_grant_topic(name)
+                found = granted == topic.full and _filled_in(template, principal.role, client_id)
                 if found and await access.allows(principal, operation, resource):
                     filters.append(found)
                     used.append((operation, resource))
         if not used:
-            await access.check(principal, CONSUME, whole)
+            error = NotPermitted(
+                f"role {principal.role!r} has no grant on {topic.full}, nor on an MQTT filter that"
+                f" fits its name and client id; {_REMEDY}"
+            )
+            access.refusals.add(principal, LOOKUP, whole, str(error), True)
+            raise error
         for operation, resource in used:
             self._parts.reauthorizer.add(principal, operation, resource, connection)
         return rights
@@ -68,8 +75,7 @@ class MqttRequests:
         """Record that `Rights` do not allow an operation on an MQTT topic, and return the error."""
         action = operation.removeprefix("topics.")
         error = NotPermitted(
-            f"role {principal.role!r} may not {action} on the MQTT topic {name[:200]!r}; see the"
-            " option --mqtt-filter of `magnetar admin permissions grant`"
+            f"role {principal.role!r} may not {action} on the MQTT topic {name[:200]!r}; {_REMEDY}"
         )
         self._access.refusals.add(principal, operation, Resource.of(topic), str(error), True)
         return error

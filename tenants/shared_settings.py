@@ -19,6 +19,7 @@ from typing import Any, Final, NamedTuple
 
 from magnetar.cluster_names import cluster_names
 from magnetar.errors import InvalidArgument, NotFound
+from magnetar.mqtt_filters import is_grant_on
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName, check_name
 from metadata import paths
@@ -202,10 +203,12 @@ def without_grants_of(record: NamespaceRecord, topic: str) -> NamespaceRecord:
     """
     fields = dict(record.unknown_fields)
     for one in record.grants:
-        if one.topic == topic and (key := _grant_key(one.role, topic)) in fields.get(STAMPS, {}):
+        if is_grant_on(one.topic, topic) and (key := _grant_key(one.role, one.topic)) in fields.get(
+            STAMPS, {}
+        ):
             stamps = fields[STAMPS] = dict(fields[STAMPS])
             fields[_ENDED] = {**fields.get(_ENDED, {}), key: stamps.pop(key)[0]}
-    kept = tuple(one for one in record.grants if one.topic != topic)
+    kept = tuple(one for one in record.grants if not is_grant_on(one.topic, topic))
     return replace(record, grants=kept, unknown_fields=fields)
 
 

@@ -42,7 +42,7 @@ async def delete_topic_settings(
         await retry_on_conflict(delete_policies, f"the policies of {topic.full}")
     with suppress(NotFound):
         record, _ = await namespaces.get(topic.tenant, topic.namespace)
-        if any(one.topic == topic.full for one in record.grants):  # otherwise skip the lock
+        if without_grants_of(record, topic.full).grants != record.grants:  # or skip the lock
             await change_in_order(
                 store, delete_grants, f"namespace {topic.tenant}/{topic.namespace}"
             )

@@ -133,7 +133,8 @@ def _of_mqtt(stats: TopicStats) -> Iterator[Finding]:
             f"MQTT session {state.slowest_session!r} of {name} is"
             f" {counted(state.backlog_messages, 'message')} behind",
             "the topic keeps them until the session has read them or expires",
-            "connect its client, or end the session by connecting with its id and a clean start",
+            "connect its client or a member of its group; connecting with a clean start ends a"
+            " session",
             magnetar("admin topics stats", name),
         )
 

@@ -104,13 +104,13 @@ class BacklogQuota:
         self._held = False
         self.evicted: dict[str, int] = {}
         """The number of unconsumed messages that were dropped, by subscription."""
-        self.evicted_below = 0
         self.mqtt_floor: int | None = None
         """The first ordinal that MQTT sessions needed at the last maintenance."""
+        self.evicted_below = 0
         """The ordinal (message number) below which the quota has evicted all messages.
 
-        This value is used only if the topic has no subscriptions. Otherwise, eviction advances the
-        subscriptions' cursors instead.
+        This value is used only for MQTT sessions, and if the topic has no subscriptions. Eviction
+        advances the cursors of subscriptions instead.
         """
 
     # --- checks on publishing

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
 from typing import Final
 from urllib.parse import quote, unquote
@@ -18,11 +19,20 @@ MAX_FILTER_BYTES: Final = 4_096
 MAX_LEVELS: Final = 200
 SHARE_PREFIX: Final = "$share/"
 _GRANT_MARK: Final = ":mqtt:"
+_NONCHARACTERS: Final = "".join(
+    chr(plane << 16 | x) for plane in range(17) for x in (0xFFFE, 0xFFFF)
+)
+_INVALID: Final = re.compile(f"[\0-\x1f\x7f-\x9f\ufdd0-\ufdef{_NONCHARACTERS}]")
+
+
+def is_valid_string(text: str) -> bool:
+    """Return whether every client accepts it. Some disconnect at a control character."""
+    return text.isprintable() or not _INVALID.search(text)
 
 
 def _fits(text: str, max_bytes: int) -> bool:
     is_short = 0 < len(text.encode()) <= max_bytes and text.count("/") < MAX_LEVELS
-    return is_short and "\0" not in text
+    return is_short and is_valid_string(text)
 
 
 def is_topic(text: str) -> bool:
@@ -81,7 +91,12 @@ def filter_grant_topic(topic_filter: str, topic: str = DEFAULT_TOPIC) -> str:
     return TopicName.parse(replace(name, local=name.local + _GRANT_MARK + escaped).full).full
 
 
-def granted_filter(grant_topic: str, topic: str) -> str:
-    """Reverse `filter_grant_topic`. Return "" if the grant is not for a filter of this topic."""
-    rest = grant_topic.removeprefix(topic + _GRANT_MARK)
-    return unquote(rest) if rest != grant_topic else ""
+def split_grant_topic(grant_topic: str) -> tuple[str, str]:
+    """Return the topic of a grant, and its MQTT filter or ""."""
+    namespace, slash, local = grant_topic.rpartition("/")
+    topic, mark, escaped = local.rpartition(_GRANT_MARK)
+    return (namespace + slash + topic, unquote(escaped)) if mark else (grant_topic, "")
+
+
+def is_grant_on(grant_topic: str, topic: str) -> bool:
+    return topic in (grant_topic, split_grant_topic(grant_topic)[0])

@@ -9,6 +9,7 @@ from typing import Final, cast
 from broker.access.rules import CONSUME, PRODUCE
 from broker.broker import Broker
 from broker.mqtt.events_pb2 import Event
+from broker.mqtt.intake import HEADER_BYTES
 from broker.mqtt.reasons import Reason, Refusal, reason_of
 from broker.mqtt_link import MqttLink
 from broker.protocols.credentials import ConnectionCredentials
@@ -23,7 +24,13 @@ from broker.protocols.tcp_port import (
     peer_of,
     too_many_connections,
 )
-from magnetar.errors import InvalidFrame, MagnetarError, OperationTimeout
+from magnetar.errors import (
+    InvalidArgument,
+    InvalidFrame,
+    MagnetarError,
+    OperationTimeout,
+    TopicNotFound,
+)
 from magnetar.mqtt_filters import without_share
 from magnetar.runtime.log_throttle import LogThrottle
 from metadata.brokers import MQTT
@@ -34,10 +41,8 @@ MAX_PENDING_BYTES: Final = 512 << 10
 REQUEST_OVERHEAD_BYTES: Final = 512
 CREDIT_STEP_BYTES: Final = 64 << 10
 MAX_UNREAD_BYTES: Final = 16 << 20
-BATCH_OVERHEAD_BYTES: Final = 256
 KEEP_ALIVE_FACTOR: Final = 1.5
 CLOSE_TIMEOUT_S: Final = 3.0
-_WEBSOCKET: Final = ord("G")
 
 _log = logging.getLogger(__name__)
 _closings = LogThrottle()
@@ -91,7 +96,7 @@ class Connection(asyncio.Protocol):
         if self.closed:
             return
         reason = reason_of(error)
-        if _closings.should_log(self._address.host):
+        if _closings.should_log(f"{self._address.host} {type(error).__name__} {reason}"):
             _log.info("closing the connection of MQTT client %s: %s", self._address, error)
         if self._is_accepted:
             if reason is Reason.SERVER_UNAVAILABLE:  # only CONNACK has this code
@@ -126,7 +131,7 @@ class Connection(asyncio.Protocol):
         self._heard_s = self._loop.time()
         if self.closed:
             return
-        if self._websocket is None and data[0] == _WEBSOCKET and self._is_new:
+        if self._websocket is None and data[:1].isupper() and self._is_new:
             self._websocket = WebSocket(self._write_now, needs_login=self._broker.access.on)
         try:
             self._received += data if self._websocket is None else self._websocket.unwrap(data)
@@ -226,10 +231,13 @@ class Connection(asyncio.Protocol):
             max_bytes = await broker.mqtt.max_message_bytes(self._login.topic)
             link = broker.mqtt.link(self._login.topic)
             self._number, self._link = await link.add(self), link
+        except (InvalidArgument, TopicNotFound) as error:  # the user name chooses the topic
+            self.end(Refusal(Reason.BAD_USER_NAME_OR_PASSWORD, str(error)))
+            return
         except MagnetarError as error:
             self.end(error)
             return
-        self._max_packet_bytes = max(max_bytes - BATCH_OVERHEAD_BYTES, max_bytes // 2)
+        self._max_packet_bytes = max(max_bytes - HEADER_BYTES, max_bytes // 2)
         self._silence_s = KEEP_ALIVE_FACTOR * login.keep_alive_s
         self._connack[Property.MAXIMUM_PACKET_SIZE] = self._max_packet_bytes
         self._connack[Property.SESSION_EXPIRY] = login.event.expiry_s

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from broker.mqtt.reasons import Reason, Refusal
 from magnetar.errors import InvalidFrame
+from magnetar.mqtt_filters import is_valid_string
 
 MAX_USER_PROPERTIES: Final = 1_000
 MAX_STRING_BYTES: Final = 0xFFFF
@@ -91,11 +92,12 @@ def encode_properties(properties: Mapping[Property, Any]) -> bytes:
 
 def encode_property(name: Property, value: Any) -> bytes:
     if name is Property.USER:  # leaves out what another protocol allows, and MQTT does not
-        pairs = ((x.encode(), y.encode()) for x, y in zip(value[::2], value[1::2], strict=False))
+        texts = zip(value[::2], value[1::2], strict=False)
+        pairs = ((x.encode(), y.encode()) for x, y in texts if is_valid_string(x + y))
         return b"".join(
             bytes([name]) + binary(x) + binary(y)
             for x, y in pairs
-            if max(len(x), len(y)) <= MAX_STRING_BYTES and b"\0" not in x + y
+            if max(len(x), len(y)) <= MAX_STRING_BYTES
         )
     if name in _NUMBER_BYTES:
         data = int(value).to_bytes(_NUMBER_BYTES[name])
@@ -144,8 +146,8 @@ class Reader:
             text = self.binary().decode()
         except UnicodeDecodeError:
             raise InvalidFrame("malformed packet: a string is not UTF-8") from None
-        if "\0" in text:
-            raise InvalidFrame("malformed packet: a string has the character U+0000")
+        if not is_valid_string(text):
+            raise InvalidFrame("malformed packet: a string has a control character")
         return text
 
     def packet_id(self) -> int:

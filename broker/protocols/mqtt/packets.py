@@ -206,7 +206,7 @@ class Codec:
             return _packet(_first_byte(kind), head[:2])
         known = encode_properties(properties or {})
         if event.problem and (self.wants_problems or kind in (Event.CONNACK, Event.DISCONNECT)):
-            text = event.problem[:MAX_REASON_CHARACTERS].replace("\0", " ")
+            text = "".join(filter(str.isprintable, event.problem[:MAX_REASON_CHARACTERS]))
             more = known + encode_property(Property.REASON_STRING, text)
             packet = _packet(_first_byte(kind), head + varint(len(more)) + more + tail)
             if len(packet) <= self.max_packet_bytes:

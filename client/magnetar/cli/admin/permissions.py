@@ -14,7 +14,7 @@ from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
 from magnetar.cli.printing import dump, plain, table
 from magnetar.errors import InvalidArgument
-from magnetar.mqtt_filters import filter_grant_topic
+from magnetar.mqtt_filters import filter_grant_topic, is_grant_on, split_grant_topic
 from magnetar.topic import TopicName
 
 app = typer.Typer(
@@ -111,6 +111,9 @@ def revoke(
         typer.echo(f"role {role!r} had no grant on that resource, so nothing changed", err=True)
     if topic and _grant_of(found, role, ""):
         typer.echo(f"role {role!r} keeps its grant on the whole namespace", err=True)
+    full_name = topic and TopicName.parse(topic).base.full
+    if topic and any(one.role == role and is_grant_on(one.topic, full_name) for one in found):
+        typer.echo(f"role {role!r} keeps its grants on MQTT filters; see --mqtt-filter", err=True)
 
 
 @app.command("list")
@@ -170,6 +173,9 @@ def _print(found: object, output: Format) -> None:
     if output.structured:
         dump(output, rows)
     else:
+        has_filters = any(split_grant_topic(row["topic"])[1] for row in rows)
+        for row in rows if has_filters else ():
+            row["topic"], row["mqtt_filter"] = split_grant_topic(row["topic"])
         table(
             [{**row, "actions": ",".join(row["actions"])} for row in rows],
             "no permissions",

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 import ssl
 import time
 
 import pytest
+from typer.testing import CliRunner
 
+from magnetar.cli.app import app as cli
 from magnetar.errors import Unauthorized
 from magnetar.mqtt_filters import filter_grant_topic
 from tests.broker.access.conftest import made
-from tests.broker.access.guarded import QUICK, access, client, prepare
+from tests.broker.access.guarded import KEY, QUICK, access, client, prepare
 from tests.broker.protocols.amqp.test_access import token
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Closed, Will, connected
 from tests.certificates import Authority
@@ -67,6 +70,29 @@ async def test_a_grant_confines_a_device_to_its_own_topics(node):
     async with client(node, "device") as sdk:
         with pytest.raises(Unauthorized):
             await sdk.subscribe(TOPIC, "mqtt")
+
+
+async def test_the_command_line_shows_filters_and_a_deletion_ends_their_grants(node):
+    def run(*words):
+        variables = {
+            "MAGNETAR_SERVICE_URL": f"magnetar://{node.address}",
+            "MAGNETAR_TOKEN": KEY.sign({"sub": "boss"}),
+        }
+        return CliRunner().invoke(cli, ["admin", "permissions", *words], env=variables).output
+
+    options = ("d1", "consume", "--topic", TOPIC, "--mqtt-filter", "a/{role}/#")
+    assert "a/{role}/#" in await asyncio.to_thread(run, "grant", *options)
+    assert "keeps its grants on MQTT" in await asyncio.to_thread(
+        run, "revoke", "d1", "--topic", TOPIC
+    )
+    async with as_role(node, "d1") as device, client(node, "boss") as boss:
+        assert await device.subscribe("a/d1/x", "a/d2/x") == [1, 0x87]
+
+        await boss.admin.topics.delete(TOPIC, force=True)
+
+        assert [one.role for one in await boss.admin.permissions.list(namespace="shop/sales")] == [
+            "app"
+        ]
 
 
 async def test_a_session_belongs_to_its_role(node):

@@ -241,8 +241,8 @@ async def test_the_sdk_and_devices_share_the_log(cluster):
     producer = await sdk.create_producer("mqtt")
 
     await device.publish("readings/7", b"21", user=["unit", "C"])
-    await producer.send(b"on", {"by": "app"}, partition_key="commands/7")
-    await producer.send(b"no key", partition_key="not/+/a topic")
+    await producer.send(b"on", {"by": "app", "lines": "a\nb"}, partition_key="commands/7")
+    await producer.send(b"no key", partition_key="not\na topic")
     await producer.send(b"later", partition_key="commands/7", deliver_after=timedelta(seconds=0.2))
 
     found = await consumer.receive(WAIT_MS)
@@ -285,7 +285,7 @@ async def test_a_user_name_chooses_the_topic(cluster):
 
     assert await default.payloads() + await other.payloads() == [b"default", b"other"]
     for user, text in [("public/default/p/me", "is partitioned"), ("public/none/me", "none")]:
-        with pytest.raises(Closed, match=text):
+        with pytest.raises(Closed, match=f"0x86.*{text}"):
             await cluster.client(user=user)
 
 

@@ -12,7 +12,7 @@ from broker.mqtt.events_pb2 import Event, Message
 from broker.protocols.mqtt.fields import varint_at
 from broker.protocols.mqtt.packets import Codec
 from broker.routing.mqtt_tree import TopicTree
-from magnetar.mqtt_filters import covers, filter_grant_topic, granted_filter, is_filter, is_topic
+from magnetar.mqtt_filters import covers, filter_grant_topic, is_filter, is_topic, split_grant_topic
 
 SEEDED = settings(derandomize=True, deadline=None, max_examples=200)
 
@@ -60,14 +60,20 @@ def test_a_filter_never_covers_one_that_matches_more():
 
 
 @SEEDED
-@given(st.lists(st.sampled_from(["a b", "%2F", "é", "+", "{client}", "x-partition-1"]), max_size=5))
+@given(
+    st.lists(
+        st.sampled_from(["a:mqtt:b", "%2F", "é", "+", "{client}", "x-partition-1"]), max_size=5
+    )
+)
 def test_a_filter_survives_the_name_of_its_grant(levels):
     topic_filter, topic = "/".join(["a", *levels]), "persistent://public/default/mqtt"
 
-    assert granted_filter(filter_grant_topic(topic_filter), topic) == topic_filter
+    assert split_grant_topic(filter_grant_topic(topic_filter)) == (topic, topic_filter)
 
 
-texts = st.text(st.characters(exclude_characters="\0+#", exclude_categories=["Cs"]), min_size=1)
+texts = st.text(
+    st.characters(exclude_characters="+#", exclude_categories=["Cs", "Cc", "Cn"]), min_size=1
+)
 
 
 @SEEDED

@@ -352,6 +352,7 @@ async def test_packets_may_follow_connect_at_once_and_arrive_in_pieces(addresses
         packet(0x30, b"\0\3a/#\0x"),
         packet(0x30, b"\0\1\xff\0x"),
         packet(0x30, b"\0\1\0\0x"),
+        packet(0x30, b"\0\1\n\0x"),
         packet(0x36, b"\0\1a\0\1\0x"),
         packet(0x32, b"\0\1a\0\0\0x"),
         packet(0x80, b"\0\1\0\0\1a\0"),
