@@ -22,6 +22,7 @@ from broker.schedule.core import State
 from broker.schedule.interface import ScheduleResult
 from broker.schedule.records import BatchScheduled, decode_schedule_record
 from broker.schedule.requests import Requests, cursor_at, parse_cursor
+from broker.schedule.runs.due import Due
 from ledger.position import Position
 from magnetar.entry import EntryView, ScheduleMark, SchedulePlace
 from magnetar.ids import EntryId, LedgerId
@@ -33,7 +34,7 @@ if TYPE_CHECKING:
 
 PAGE_MESSAGES: Final = 100
 PAGE_BYTES: Final = 1 << 20
-"""A page ends with the message that reaches this size."""
+"""Only a page with a single message can be larger."""
 
 
 class HalfMessages:
@@ -85,21 +86,28 @@ class HalfMessages:
         """Return undecided half messages, those that are overdue for the longest time first."""
         self._schedule.refuse_if_closing()
         after = max(ScheduleMark(HELD_MS, -1), parse_cursor(page))
-        until_ms = held_until(self._clock.wall_ms())
-        listed = await self._schedule.waiting(after, PAGE_MESSAGES, lambda _mark, due: due.name)
-        found, size_bytes = [], 0
-        for number, (mark, place) in enumerate(listed, 1):
+        until_ms, left_bytes = held_until(self._clock.wall_ms()), PAGE_BYTES
+
+        def convert(_mark: ScheduleMark, due: Due) -> HalfMessage:
+            return _half_message(ScheduledId(partition, *due.name), due.view, due.batch_index)
+
+        def if_it_fits(mark: ScheduleMark, due: Due) -> HalfMessage | None:
+            nonlocal left_bytes
             if mark.due_ms > until_ms:
+                return None
+            left_bytes -= due.view.message_bytes(due.batch_index)
+            return convert(mark, due) if left_bytes >= 0 else None
+
+        listed = await self._schedule.waiting(after, PAGE_MESSAGES, if_it_fits)
+        if listed and listed[0][1] is None and listed[0][0].due_ms <= until_ms:
+            listed = await self._schedule.waiting(after, 1, convert)
+        found = []
+        for mark, message in listed:
+            if message is None or mark.due_ms > until_ms:
                 break
-            known, due = await self._requests.find(place)
-            if known is not None and due is not None and known.mark == mark:
-                found.append(
-                    _half_message(ScheduledId(partition, *place), due.view, due.batch_index)
-                )
-                size_bytes += due.view.message_bytes(due.batch_index)
-            if size_bytes >= PAGE_BYTES or number == PAGE_MESSAGES:
-                return OverduePage(found, cursor_at(mark))
-        return OverduePage(found)
+            found.append(message)
+            after = mark
+        return OverduePage(found, cursor_at(after) if found else "")
 
 
 def _has(view: EntryView, index: int, properties: Mapping[str, str]) -> bool:
