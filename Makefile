@@ -43,11 +43,12 @@ test-extended: bytecode .cache/axe.js ## Run the further seeds and heavier loads
 test-all: bytecode zookeeper .cache/axe.js lint types ## Run all tests, including the slow ones
 	@$(python) -m pytest -n 2 --dist loadfile
 
-test-interop: bytecode ## Run clients of Pulsar, Kafka and RabbitMQ, and their own tests (needs `scripts/system-packages interop`)
+test-interop: bytecode ## Run clients of Pulsar, Kafka, RabbitMQ and RocketMQ, and their own tests (needs `scripts/system-packages interop`)
 	@$(python) -m tests.interop.pulsar_clients
 	@$(python) -m tests.interop.go_suite
 	@$(python) -m tests.interop.kafka_clients
 	@$(python) -m tests.interop.rabbitmq_clients
+	@$(python) -m tests.interop.rocketmq_clients
 
 lint: $(installed) ## Check style, formatting and the dependencies between packages
 	@$(python) -m ruff check .

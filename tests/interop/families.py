@@ -4,13 +4,17 @@ from __future__ import annotations
 
 from contextlib import closing
 from itertools import islice
+from pathlib import Path
 from typing import NamedTuple
 
+import grpc
 import pika
 from confluent_kafka import Consumer, Producer, TopicPartition
 
+from broker.protocols.rocketmq.conversion import ms_of, time_of
 from magnetar import InitialPosition
 from tests.broker.protocols.pulsar.cluster import BATCHED, EARLIEST, WAIT_MS, Cluster, received
+from tests.broker.protocols.rocketmq import raw as rocketmq
 
 
 class Record(NamedTuple):
@@ -133,4 +137,49 @@ class Amqp:
             ]
 
 
-FAMILIES = (Sdk, Pulsar, Kafka, Amqp)
+class RocketMq:
+    """The key is the message group, and order is kept only within one. The time is never missing.
+
+    Other families read some of its system properties as headers, which `without_own` removes.
+    """
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+
+    @staticmethod
+    def without_own(record: Record) -> Record:
+        headers = {n: text for n, text in record.headers.items() if not n.startswith("rocketmq.")}
+        return record._replace(headers=headers)
+
+    def _run(self, work):
+        cluster = self._cluster
+        trust = cluster.trust and grpc.ssl_channel_credentials(Path(cluster.trust).read_bytes())
+
+        async def run():
+            address = cluster.nodes[1].rocketmq_address
+            async with rocketmq.connected(address, cluster.token, credentials=trust) as raw:
+                return await work(raw)
+
+        return cluster.run(run())
+
+    def write(self, topic: str, records: list[Record]) -> None:
+        async def send(raw: rocketmq.Raw) -> None:
+            for payload, key, headers, time_ms in records:
+                system = {"message_group": key, "born_timestamp": time_of(time_ms)}
+                await raw.send(topic.rpartition("/")[2], payload, headers, **system)
+
+        self._run(send)
+
+    def read(self, topic: str, count: int) -> list[Record]:
+        return [
+            Record(
+                one.body,
+                one.system_properties.message_group,
+                dict(one.user_properties),
+                ms_of(one.system_properties.born_timestamp),
+            )
+            for one in self._run(lambda raw: raw.take(topic.rpartition("/")[2], count, ack=True))
+        ]
+
+
+FAMILIES = (Sdk, Pulsar, Kafka, Amqp, RocketMq)
