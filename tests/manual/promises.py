@@ -36,6 +36,12 @@ PROMISES: dict[str, dict[str, str]] = {
             "broker/protocols/amqp/failures::a_dead_letter_waits_for_a_full_queue"
         ),
     },
+    "cookbook/rocketmq_clients.md": {
+        "A half message is never rolled back for lack of a response": (
+            "broker/protocols/rocketmq/transactions::"
+            "a_producer_at_another_broker_is_asked_after_the_owner_died"
+        ),
+    },
     "cookbook/celery.md": {
         "each task runs at least once": (
             "interop/rabbitmq_clients/celery::all_tasks_complete_while_processes_are_killed"
