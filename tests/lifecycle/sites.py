@@ -19,6 +19,7 @@ from broker.settings import (
     ForwarderLimits,
     GatewayLimits,
     ReplicationLimits,
+    RocketMqLimits,
 )
 from magnetar import AuthenticationToken, Client
 from magnetar.admin.admin import Admin
@@ -144,6 +145,10 @@ class Site:
         return [node.amqp_address for _, (node, _) in sorted(self._brokers.items())]
 
     @property
+    def rocketmq_addresses(self) -> list[Address]:
+        return [node.rocketmq_address for _, (node, _) in sorted(self._brokers.items())]
+
+    @property
     def pulsar_addresses(self) -> list[Address]:
         return [node.pulsar_address for _, (node, _) in sorted(self._brokers.items())]
 
@@ -207,6 +212,8 @@ class Site:
             access=ACCESS,
             kafka_port=0,
             amqp_port=0,
+            rocketmq_port=0,
+            rocketmq=RocketMqLimits(check_after_s=0, check_interval_s=0.05),
             pulsar_port=0 if self.has_pulsar_port else None,
         )
         node = BrokerNode(

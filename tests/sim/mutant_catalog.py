@@ -1437,4 +1437,35 @@ CATALOG: tuple[Mutant, ...] = (
         ),
         workload="queues",
     ),
+    _mutant(
+        "half_rollback_unconditional",
+        "H2: a rollback cancels a message whose commit was stored while the rollback waited",
+        (
+            "broker/schedule/requests.py",
+            "if only_from is not None and (known is None or known.mark != only_from):\n"
+            "                    others[place] = None",
+            "if False:\n                    others[place] = None",
+        ),
+        workload="half_messages",
+    ),
+    _mutant(
+        "half_commit_can_be_undone",
+        "H2: a rollback cancels a committed message that is not in the log yet",
+        (
+            "broker/schedule/half_messages.py",
+            "if decision is not Decision.RECALL and not is_undecided:",
+            "if decision is Decision.COMMIT and not is_undecided:",
+        ),
+        workload="half_messages",
+    ),
+    _mutant(
+        "half_message_becomes_due",
+        "H1: a half message is delivered when its decision is overdue",
+        (
+            "broker/schedule/core.py",
+            "        if head[0] <= now_ms:\n",
+            "        if head[0] % (1 << 62) <= now_ms:\n",
+        ),
+        workload="half_messages",
+    ),
 )

@@ -31,6 +31,7 @@ WORKLOADS = (
     "kafka",
     "transactions",
     "queues",
+    "half_messages",
 )
 MIN_ACKNOWLEDGED = 300
 MIN_FAULTS = 3

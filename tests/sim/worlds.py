@@ -5,6 +5,7 @@ from __future__ import annotations
 from tests.sim.cluster_world import ClusterWorld
 from tests.sim.compaction.world import CompactionWorld
 from tests.sim.config import draw
+from tests.sim.half_messages.world import HalfMessageWorld
 from tests.sim.kafka.world import KafkaWorld
 from tests.sim.log_world import LogWorld
 from tests.sim.pulsar.world import PulsarWorld
@@ -33,6 +34,8 @@ def build(
         return TransactionWorld(seed, keep_trace)
     if workload == "queues" or (workload is None and seed % 30 in (19, 29)):
         return QueueWorld(seed, keep_trace)
+    if workload == "half_messages" or (workload is None and seed % 60 == 52):
+        return HalfMessageWorld(seed, keep_trace)
     chosen = workload or ("log" if seed % 3 == 0 else "cluster")
     config = draw(seed, chosen)
     if chosen == "log":

@@ -14,6 +14,7 @@ from tests.lifecycle.steps import (  # noqa: F401
     queues,
     refusals,
     replication,
+    rocketmq,
     schemas,
     topics,
     transactions,

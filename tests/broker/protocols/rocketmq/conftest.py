@@ -58,7 +58,7 @@ async def sdk(nodes):
 
 async def until(condition) -> None:
     async with asyncio.timeout(WAIT_S):
-        while not condition():  # noqa: ASYNC110
+        while not condition():
             await asyncio.sleep(0.005)
 
 

@@ -21,7 +21,7 @@ async def succeeds(call) -> bool:
     try:
         await call
     except Refused as error:
-        assert error.code == "INVALID_TRANSACTION_ID"  # noqa: PT017
+        assert error.code == "INVALID_TRANSACTION_ID"
         return False
     return True
 
@@ -68,7 +68,7 @@ async def test_one_of_two_concurrent_decisions_wins(nodes, raw, at_owner, is_flu
     transactions = [await raw.send_half("t", b"%d" % number) for number in range(12)]
     if is_flushed:
         (schedule := nodes[0].broker.registry.get(TOPIC).schedule).reduce()
-        while not schedule.core.runs:  # noqa: ASYNC110
+        while not schedule.core.runs:
             await asyncio.sleep(0.005)
 
     for number, transaction in enumerate(transactions):
