@@ -85,6 +85,11 @@ class Renewals:
         if not leases.received_s:
             del client.groups[group]
 
+    def forget_all(self, caller: Caller) -> None:
+        if (client := self._clients.get(caller.key)) is not None:
+            self._count(client, -client.count)
+            client.groups.clear()
+
     async def give_back_attempt(self, caller: Caller, group: Group, attempt_id: str) -> None:
         """A client repeats an attempt id if it got no response, so release that response."""
         client = self._clients.get(caller.key)

@@ -117,7 +117,11 @@ class Service:
 
     async def _serve_telemetry(self, caller: Caller, context: Any) -> None:
         read = partial(_read, pb.TelemetryCommand, context)
-        await self.telemetry.serve(caller, read, partial(_write, context))
+        try:
+            await self.telemetry.serve(caller, read, partial(_write, context))
+        except asyncio.CancelledError:
+            self.renewals.forget_all(caller)  # the connection may have lost a response too
+            raise
 
     async def _terminate(self, caller: Caller, _request: pb.Unread) -> pb.StatusResponse:
         await self.renewals.give_back_all(caller)

@@ -12,7 +12,7 @@ import pytest
 from broker.protocols.rocketmq import service_pb2 as pb
 from magnetar import ConsumerType, DeadLetterPolicy
 from tests.broker.protocols.rocketmq.conftest import QUICK, kill, limits, until
-from tests.broker.protocols.rocketmq.raw import HOUR_MS, Refused, bodies
+from tests.broker.protocols.rocketmq.raw import HOUR_MS, Refused, bodies, connected
 
 PUSH = {"auto_renew": True}
 
@@ -128,6 +128,18 @@ async def test_renewals_end_for_a_silent_or_stuck_consumer(nodes, raw, at_owner)
 
     assert attempts(await at_owner.take("t")) == [2]
     await until(lambda: not renewals(nodes[1]).count)
+
+
+@limits(lease_s=0.1, client_timeout_s=3_600)
+async def test_renewals_end_with_a_connection_that_may_have_lost_a_response(nodes, raw):
+    await raw.send("t", b"a", message_group="k")
+    async with (
+        connected(nodes[1].rocketmq_address, client_id=raw.client_id) as lost,
+        lost.telemetry(client_type=pb.PUSH_CONSUMER),
+    ):
+        await lost.take("t", attempt_id="1", **PUSH)
+
+    assert attempts(await raw.take("t", attempt_id="2", **PUSH)) == [2]
 
 
 @limits(max_leases=20)

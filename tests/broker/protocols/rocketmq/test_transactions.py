@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 from random import Random
 
+import aiohttp
 import pytest
 
 from broker.protocols.rocketmq import service_pb2 as pb
 from broker.protocols.rocketmq.conversion import time_of
 from broker.protocols.rocketmq.handles import Handles
-from broker.schedule.half_messages import PAGE_MESSAGES
+from broker.schedule.half_messages import PAGE_BYTES, PAGE_MESSAGES
 from magnetar.topic import TopicName
 from metadata.cluster import read_cluster
 from tests.broker.protocols.rocketmq.conftest import TOPIC, kill
@@ -43,6 +44,31 @@ async def test_no_reader_sees_a_half_message_before_its_commit(raw, sdk):
 
     [message] = await raw.take("t")
     assert (message.body, message.system_properties.message_type) == (b"half", pb.TRANSACTION)
+
+
+async def test_an_operator_sees_and_decides_half_messages(nodes, raw, sdk):
+    kept, dropped = await raw.send_half("t", b"kept"), await raw.send_half("t", b"dropped")
+    page = f"http://{nodes[1].admin_address}/console/delayed?topic={TOPIC}"
+    async with aiohttp.ClientSession() as http, http.get(page) as response:
+        assert response.status == 200
+        assert (await response.text()).count("scheduled:") >= 2
+    first, second = (one.scheduled_id for one in (await sdk.admin.schedule.list("t")).messages)
+
+    await sdk.admin.schedule.move("t", first, 1)
+    await sdk.admin.schedule.cancel("t", second)
+
+    assert bodies(await raw.take("t")) == [b"kept"]
+    assert not await succeeds(raw.end("t", kept, pb.ROLLBACK))
+    assert not await succeeds(raw.end("t", dropped))
+
+
+async def test_large_half_messages_are_asked_about_one_per_page(raw):
+    sent = {bytes([number]) * (PAGE_BYTES + 1) for number in range(2)} | {b"small"}
+    for body in sent:
+        await raw.send_half("t", body)
+
+    async with raw.telemetry("t") as stream:
+        assert {(await stream.question()).message.body for _ in sent} == sent
 
 
 async def test_the_first_decision_stands_after_the_owner_died(nodes, raw):
@@ -86,6 +112,7 @@ async def test_one_of_two_concurrent_decisions_wins(nodes, raw, at_owner, is_flu
 
 async def test_a_producer_at_another_broker_is_asked_after_the_owner_died(nodes, at_owner, raw):
     patient = {"orphaned_transaction_recovery_duration": time_of(HOUR_MS)}
+    patient["born_timestamp"] = time_of(1)  # the producer's clock does not count
     await at_owner.send_half("t", b"not overdue", **patient)
     await at_owner.end("t", await at_owner.send_half("t", b"decided"), pb.ROLLBACK)
     await at_owner.send_half("t", b"orphan", {"order": "7"}, message_id="id")
