@@ -49,6 +49,7 @@ test-interop: bytecode ## Run other systems' clients, and their own tests (needs
 	@$(python) -m tests.interop.kafka_clients
 	@$(python) -m tests.interop.rabbitmq_clients
 	@$(python) -m tests.interop.mqtt_clients
+	@$(python) -m tests.interop.rocketmq_clients
 
 lint: $(installed) ## Check style, formatting and the dependencies between packages
 	@$(python) -m ruff check .

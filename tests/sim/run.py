@@ -32,6 +32,7 @@ WORKLOADS = (
     "transactions",
     "queues",
     "mqtt",
+    "half_messages",
 )
 MIN_ACKNOWLEDGED = 300
 MIN_FAULTS = 3

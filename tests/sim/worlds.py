@@ -5,6 +5,7 @@ from __future__ import annotations
 from tests.sim.cluster_world import ClusterWorld
 from tests.sim.compaction.world import CompactionWorld
 from tests.sim.config import draw
+from tests.sim.half_messages.world import HalfMessageWorld
 from tests.sim.kafka.world import KafkaWorld
 from tests.sim.log_world import LogWorld
 from tests.sim.mqtt.world import MqttWorld
@@ -36,6 +37,8 @@ def build(
         return QueueWorld(seed, keep_trace)
     if workload == "mqtt" or (workload is None and seed % 30 == 16):
         return MqttWorld(seed, keep_trace)
+    if workload == "half_messages" or (workload is None and seed % 60 == 52):
+        return HalfMessageWorld(seed, keep_trace)
     chosen = workload or ("log" if seed % 3 == 0 else "cluster")
     config = draw(seed, chosen)
     if chosen == "log":
