@@ -25,7 +25,6 @@ from broker.health import BrokerHealth
 from broker.http.console.mount import ConsoleMount
 from broker.http.credentials import REGISTRY, add_challenges, authorize_pages
 from broker.http.metrics import BrokerMetrics
-from broker.http.registry.serving import respond
 from broker.http.rest.api import RestApi
 from broker.protocol_handler import HandlerContext, HandlerCounters
 from broker.state.subscription_name import group_of
@@ -117,6 +116,8 @@ class BrokerHttp:
         return response
 
     async def _registry(self, request: web.Request) -> web.Response:
+        from broker.http.registry.serving import respond  # not needed for the start
+
         return await respond(request, self._context)
 
     async def _alive(self, _: web.Request) -> web.Response:

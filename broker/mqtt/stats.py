@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
-from broker.mqtt.coordinator import MqttCoordinator
+from typing import TYPE_CHECKING
+
 from broker.state.mqtt_store import MqttStore
 from magnetar.admin.topic_values import MqttStats
+
+if TYPE_CHECKING:
+    from broker.mqtt.coordinator import MqttCoordinator
 
 
 def slowest_session(store: MqttStore) -> tuple[int, str]:

@@ -12,6 +12,7 @@ import logging
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
+from typing import TYPE_CHECKING
 
 from broker.api import (
     InitialPosition,
@@ -35,7 +36,6 @@ from broker.log.compacted_log import CompactedLog
 from broker.log.epoch_gate import EpochWait
 from broker.log.topic_log import TopicLog
 from broker.meters import Meters
-from broker.mqtt.coordinator import MqttCoordinator
 from broker.on_done import done
 from broker.publishing.publish_gate import PublishGate
 from broker.publishing.publishing import Publishing
@@ -93,6 +93,9 @@ from magnetar.runtime.network import Buffer
 from metadata.brokers import BrokerRegistration
 from metadata.subscriptions import SubscriptionSettings
 from tenants.policies import TopicPolicies
+
+if TYPE_CHECKING:
+    from broker.mqtt.coordinator import MqttCoordinator
 
 _log = logging.getLogger(__name__)
 
@@ -383,6 +386,8 @@ class Topic:
         """Return the coordinator of the MQTT sessions that read this topic."""
         self.refuse_if_closing()
         if self.mqtt is None:
+            from broker.mqtt.coordinator import MqttCoordinator  # not needed for the start
+
             self.state.mqtt = self.state.mqtt or MqttStore(self.log.stable_ordinal)
             self.mqtt = MqttCoordinator(self, self.state.mqtt, self._mqtt_context)
         return self.mqtt
