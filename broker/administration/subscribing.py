@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
@@ -100,19 +99,22 @@ class Subscribing:
 
         New partitions create their subscriptions from these records. Most subscriptions already
         have a record, but those created by release 0.2 or by replication do not. A subscription
-        that exists on only some partitions is not recorded.
+        that exists on only some of the partitions in use is not recorded. A draining partition may
+        lack one that a peer created, and gets it now, because it may be used again.
 
         Raises TopicTerminated for a terminated topic, which must not get new, writable partitions.
         """
         partitions = await self._operations.prepare(topic, Proposal())
         if all(one.terminated for one in partitions):
             raise TopicTerminated(f"{topic.name} was terminated, so it cannot get more partitions")
-        counts = Counter(one.name for prepared in partitions for one in prepared.subscriptions)
+        names = [{one.name for one in prepared.subscriptions} for prepared in partitions]
+        in_use = names[: topic.layout.partitions] if topic.layout else names
         for one in partitions[0].subscriptions:
-            if counts[one.name] < len(partitions):
+            if not all(one.name in own for own in in_use):
                 continue
             stored = await self._records.find(topic, paths.key_of(one.name))
-            if stored is None or _is_outdated(stored, one):
+            is_missing = not all(one.name in own for own in names)
+            if stored is None or is_missing or _is_outdated(stored, one):
                 await self._operations.run(
                     topic, Proposal(OperationKind.SUBSCRIBE, one.name), self._plan_storing
                 )

@@ -130,6 +130,8 @@ async def _check_settings(world: World, topic: Topic) -> None:
         )
         found = {one.name: one for one in part.subscriptions}
         for name, subscription in topic.subscriptions.items():
+            if part.draining and world.standby and name not in found:
+                continue  # the peer that created it lacks this partition; a resize adds it
             require(name in found, LOST, f"{part.topic} has no subscription {name}")
             if (options := subscription.options) is not None:
                 actual = _filter_of(found[name]), found[name].max_deliveries

@@ -222,3 +222,17 @@ async def test_a_client_of_two_sites_keeps_its_order_through_resizes_and_failove
             await traffic.send()
 
         traffic.check(await consumed(await east.client.subscribe(TOPIC, "s"), 300))
+
+
+async def test_a_partition_that_is_added_again_gets_the_subscriptions_that_a_peer_created():
+    async with replicated("east", partitions=3) as [site]:
+        admin, traffic = site.client.admin, await site.resizable.traffic()
+        await traffic.send()
+        await site.resizable.resize(2)
+        for index in range(2):  # as a peer does that no longer has the third
+            await admin.subscriptions.create(partition(index), "late")
+
+        await site.resizable.resize(3)
+
+        found = (await admin.topics.stats(partition(2))).subscriptions
+        assert {one.name for one in found} == {"s", "late"}
