@@ -11,6 +11,7 @@ from broker.api import Login, Principal
 from broker.broker import Broker
 from magnetar.errors import Unauthorized
 from magnetar.runtime.network import Address
+from magnetar.topic import DEFAULT_NAMESPACE, DEFAULT_TENANT
 
 TOKEN_PREFIX: Final = "token:"
 
@@ -20,6 +21,11 @@ def password_header(user: str, password: str) -> str:
     if password.startswith(TOKEN_PREFIX):
         return f"Bearer {password.removeprefix(TOKEN_PREFIX)}"
     return f"Basic {b64encode(f'{user}:{password}'.encode()).decode()}"
+
+
+def full_namespace(name: str) -> str:
+    """Return tenant/namespace for a client's name, which may lack the tenant or be empty."""
+    return name if "/" in name else f"{DEFAULT_TENANT}/{name or DEFAULT_NAMESPACE}"
 
 
 class ConnectionCredentials:

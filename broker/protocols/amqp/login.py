@@ -8,12 +8,11 @@ from typing import Any, Final
 from broker.protocols.amqp.errors import Code, Refusal
 from broker.protocols.amqp.link import MAX_FRAME_BYTES, MIN_FRAME_BYTES, Link
 from broker.protocols.amqp.methods import Method
-from broker.protocols.credentials import password_header
+from broker.protocols.credentials import full_namespace, password_header
 from broker.routing.table import decode_table, encode_table
 from magnetar import __version__
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidArgument, TopicNotFound, Unauthorized
-from magnetar.topic import DEFAULT_NAMESPACE, DEFAULT_TENANT
 
 MECHANISMS: Final = b"PLAIN AMQPLAIN EXTERNAL"
 CAPABILITIES: Final = (
@@ -58,7 +57,7 @@ async def shake_hands(
     link.max_frame_bytes = frame_bytes or MAX_FRAME_BYTES
 
     host = (await expect(Method.CONNECTION_OPEN))[0]
-    link.namespace = namespace_of(host)
+    link.namespace = full_namespace(host.removeprefix("/"))
     try:
         link.max_message_bytes = await link.requests.open_namespace(link.principal, link.namespace)
     except (InvalidArgument, TopicNotFound):
@@ -67,12 +66,6 @@ async def shake_hands(
             f"vhost {quoted(host)} not found; use / or TENANT/NAMESPACE of an existing namespace",
         ) from None
     link.send(0, Method.CONNECTION_OPEN_OK, "")
-
-
-def namespace_of(virtual_host: str) -> str:
-    """A name without a tenant is that of a namespace of the default tenant."""
-    name = virtual_host.removeprefix("/") or DEFAULT_NAMESPACE
-    return name if "/" in name else f"{DEFAULT_TENANT}/{name}"
 
 
 async def update_secret(link: Link, secret: bytes) -> None:

@@ -9,11 +9,11 @@ from broker.access.rules import Resource
 from broker.api import Principal
 from broker.broker import Broker
 from broker.grpc_tls import client_certificate
-from broker.protocols.credentials import TOKEN_PREFIX, password_header
+from broker.protocols.credentials import TOKEN_PREFIX, full_namespace, password_header
 from broker.protocols.rocketmq import service_pb2 as pb
 from broker.protocols.rocketmq.errors import Refusal
 from magnetar.abridge import quoted
-from magnetar.topic import DEFAULT_NAMESPACE, DEFAULT_TENANT, TopicName
+from magnetar.topic import TopicName
 from metadata.brokers import ROCKETMQ
 
 SCHEME: Final = "MQv2-HMAC-SHA1 "
@@ -42,9 +42,7 @@ class Caller:
 
     def topic(self, resource: pb.Resource) -> TopicName:
         """Raises InvalidTopicName or Refusal."""
-        namespace = resource.resource_namespace or self.namespace or DEFAULT_NAMESPACE
-        if "/" not in namespace:
-            namespace = f"{DEFAULT_TENANT}/{namespace}"
+        namespace = full_namespace(resource.resource_namespace or self.namespace)
         name = TopicName.parse(f"persistent://{namespace}/{resource.name}")
         if name.partition >= 0:
             raise Refusal(

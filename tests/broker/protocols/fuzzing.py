@@ -26,4 +26,4 @@ def main(fuzz) -> None:
     """Give `fuzz` new seeds for the number of seconds on the command line."""
     end_s, numbers = time.monotonic() + float(sys.argv[1]), count(first := time.time_ns())
     asyncio.run(fuzz(takewhile(lambda _: time.monotonic() < end_s, numbers)))
-    print(f"{next(numbers) - first - 1} connections from seed {first} on were handled cleanly")
+    print(f"{next(numbers) - first - 1} rounds from seed {first} on were handled cleanly")

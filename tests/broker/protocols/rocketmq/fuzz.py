@@ -5,11 +5,6 @@ A request may be refused, but none may fail unexpectedly, and other clients must
 
 from __future__ import annotations
 
-import asyncio
-import logging
-import sys
-import time
-from itertools import count, takewhile
 from random import Random
 
 from google.protobuf.descriptor import FieldDescriptor
@@ -17,7 +12,7 @@ from google.protobuf.descriptor import FieldDescriptor
 from broker.protocols.rocketmq import service_pb2 as pb
 from broker.settings import RocketMqLimits
 from tests.broker.machine import machine
-from tests.broker.protocols.amqp.fuzz import _Failures
+from tests.broker.protocols.fuzzing import logged_errors, main
 from tests.broker.protocols.rocketmq.raw import ENDPOINTS, Raw, bodies, connected
 
 TEXTS = ["", "a", "b", "a || b", "*", "n > 1", "a/b", "大", "\0", "rocketmq.id", "x" * 300]
@@ -104,9 +99,8 @@ async def one_request(raw: Raw, random: Random, handles: list[str]) -> None:
 
 
 async def fuzz(seeds) -> None:
-    logging.getLogger().addHandler(failures := _Failures())
     limits = RocketMqLimits(lease_s=1, check_after_s=0, check_interval_s=0.1)
-    try:
+    with logged_errors() as errors:
         async with (
             machine() as made,
             made.broker("b1", rocketmq_port=0, rocketmq=limits) as node,
@@ -120,12 +114,8 @@ async def fuzz(seeds) -> None:
                     await one_request(raw, random, handles)
                 await witness.send("witness", b"a")
                 assert bodies(await witness.take("witness", ack=True)) == [b"a"], seed
-                assert not failures.texts, f"seed {seed}: {failures.texts[0]}"
-    finally:
-        logging.getLogger().removeHandler(failures)
+                assert not errors, f"seed {seed}: {errors[0]}"
 
 
 if __name__ == "__main__":
-    end_s, numbers = time.monotonic() + float(sys.argv[1]), count(first := time.time_ns())
-    asyncio.run(fuzz(takewhile(lambda _: time.monotonic() < end_s, numbers)))
-    print(f"{next(numbers) - first - 1} rounds from seed {first} on were handled cleanly")
+    main(fuzz)
