@@ -6,6 +6,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable
+from typing import Final
 
 from bookie.catch_up import catch_up
 from bookie.index import Index, IndexBatch
@@ -17,6 +18,9 @@ from bookie.log_files import LogFiles
 from bookie.record import RECORD_HEADER_BYTES, FileId, Location, LogPosition, RecordKind
 from magnetar.errors import StorageError
 from magnetar.ids import LedgerId
+
+CACHED_OVERHEAD_BYTES: Final = 400
+"""The memory that a cached entry uses besides its body."""
 
 _log = logging.getLogger(__name__)
 
@@ -194,7 +198,7 @@ class Indexer:
             self.waiting_bytes -= size
             self._since_flush_bytes += size
             if item.kind == RecordKind.ADD:
-                self.cached_bytes += size
+                self.cached_bytes += size + CACHED_OVERHEAD_BYTES
                 self._cached.append(item)
             elif item.kind == RecordKind.LEDGER_STATE:
                 self._table.unpin(item.ledger_id)
@@ -207,7 +211,7 @@ class Indexer:
         """Shrink the cache of the newest entries to at most `trim_to_bytes`."""
         while self._cached and self.cached_bytes > trim_to_bytes:
             record = self._cached.popleft()
-            self.cached_bytes -= len(record.body)
+            self.cached_bytes -= len(record.body) + CACHED_OVERHEAD_BYTES
             ledger = self._table.loaded(record.ledger_id)
             if ledger is not None and ledger.recent.get(record.entry_id) is record:
                 del ledger.recent[record.entry_id]

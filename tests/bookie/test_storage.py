@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import tracemalloc
 
 from bookie.index import IndexBatch
 from ledger.wire import Status
@@ -193,6 +194,20 @@ async def test_a_memoryview_body_is_copied() -> None:
         buffer[:] = b"after!"
         assert await future is Status.OK
         assert await it.bodies(0, 1) == [b"before"]
+
+
+async def test_tiny_entries_do_not_make_the_cache_outgrow_its_size() -> None:
+    async with harness(dataclasses.replace(LIMITS, cache_bytes=200_000)) as it:
+        tracemalloc.start()
+        try:
+            await it.fill(5_000)
+            await it.indexed()
+            with_cache, _ = tracemalloc.get_traced_memory()
+            it.storage.indexer.evict(0)
+            without_cache, _ = tracemalloc.get_traced_memory()
+        finally:
+            tracemalloc.stop()
+        assert 50_000 < with_cache - without_cache <= 200_000
 
 
 async def test_the_cache_is_bounded_and_cold_reads_are_right() -> None:
