@@ -76,7 +76,8 @@ class Pulsar(Family):
         )
         for one in (writer, reader):
             self.stack.callback(one.shutdown)
-        self._producer = writer.create_producer(TOPIC, send_timeout_millis=0)
+        # Only a producer with a name of its own is deduplicated.
+        self._producer = writer.create_producer(TOPIC, "pulsar", send_timeout_millis=0)
         self._consumer = reader.subscribe(TOPIC, "pulsar")
 
     def write(self, payload: bytes) -> None:

@@ -9,7 +9,7 @@ import logging
 import os
 import time
 from collections import Counter
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from random import Random
 from threading import Event, Thread
 
@@ -46,6 +46,7 @@ class Traffic:
     def __init__(self, families, stack: ExitStack) -> None:
         self.families = {type(one).__name__: one for one in families}
         self.written = dict.fromkeys(self.families, 0)
+        self.retries = Counter()
         self.read = {reader: {writer: [] for writer in self.families} for reader in self.families}
         self._writes_end, reads_end = Event(), Event()
         self._writers = self._start(stack, self._write, self._writes_end)
@@ -61,8 +62,11 @@ class Traffic:
 
     def _write(self, name: str, end: Event) -> None:
         while not end.wait(PAUSE_S):
-            with suppress(*ERRORS):
+            try:
                 self.families[name].write(f"{name} {self.written[name]}".encode())
+            except ERRORS:
+                self.retries[name] += 1
+            else:
                 self.written[name] += 1
 
     def _read(self, name: str, end: Event) -> None:
@@ -96,9 +100,8 @@ class Traffic:
         stored = Counter(self.families[Kafka.__name__].log.values())
         for writer, family in self.families.items():
             if family.stores_once:
-                assert {stored[f"{writer} {n}".encode()] for n in range(self.written[writer])} == {
-                    1
-                }
+                sent = (f"{writer} {n}".encode() for n in range(self.written[writer]))
+                assert not {one: stored[one] for one in sent if stored[one] != 1}
                 assert self.read[Mqtt.__name__][writer] == [*range(self.written[writer])]
             for reader in (name for name, one in self.families.items() if one.reads_in_order):
                 first_seen = [*dict.fromkeys(self.read[reader][writer])]
@@ -171,8 +174,8 @@ def test_every_protocol_reads_all_that_every_protocol_wrote(tmp_path, caplog):
 
         middle, last = memory[len(memory) // 2], memory[-1]
         print(
-            f"seed {seed}: {dict(faults)}; written {traffic.written}; MB {memory[0]}, {middle}"
-            f", {last}"
+            f"seed {seed}: {dict(faults)}; written {traffic.written}; retries"
+            f" {dict(traffic.retries)}; MB {memory[0]}, {middle}, {last}"
         )
         traffic.check()
         assert all(last[name] <= MAX_GROWTH * middle[name] for name in spared)
