@@ -31,6 +31,7 @@ Modules, in reading order:
 - `request_limits`: limits on names, properties and error texts.
 - `health`, `lag_report`: the broker's health and its replication lag.
 - `meters`, `traffic`: counters for metrics and load balancing.
+- `checksummed_text`: the encoding of ack ids and other handles that clients send back.
 - `on_done`: turns a completion callback into an awaitable.
 
 Subpackages (each may import only the ones below it):

@@ -68,7 +68,7 @@ _OPTIONAL_HANDLERS: Final = {
 }
 """Each is imported only if its port is given."""
 _WITHOUT_LOOKUP: Final = (AMQP, MQTT, ROCKETMQ)
-"""A client of these stays at one broker, which must finish its publishes before it stops."""
+"""Their clients do not follow a topic to its next owner, so these handlers close first."""
 
 _log = logging.getLogger(__name__)
 

@@ -9,11 +9,9 @@ acknowledge another message.
 from __future__ import annotations
 
 import struct
-from base64 import b64decode, urlsafe_b64encode
 from typing import Final, NamedTuple
 
-from crc32c import crc32c
-
+from broker.checksummed_text import ChecksummedText
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidArgument
 from magnetar.message import appended_ms_of, delivered_id, epoch_of
@@ -22,7 +20,6 @@ from magnetar.topic import TopicName
 
 _VERSION: Final = 1
 _POSITION: Final = struct.Struct(">BiqqiQqI")
-_CHECKSUM_BYTES: Final = 4
 
 
 class LeaseHolder(NamedTuple):
@@ -36,7 +33,7 @@ class AckIds:
     """Encodes and decodes the ack ids of one subscription."""
 
     def __init__(self, cluster_id: str, topic: TopicName, subscription: str) -> None:
-        self._seed = crc32c(f"{cluster_id}\0{topic.base.full}\0{subscription}\0".encode())
+        self._text = ChecksummedText(cluster_id, topic.base.full, subscription)
 
     def encode(self, holder: LeaseHolder, message_id: MessageId) -> str:
         body = _POSITION.pack(
@@ -50,15 +47,14 @@ class AckIds:
             holder.lease_id,
         )
         body += holder.consumer_name.encode()
-        return urlsafe_b64encode(body + self._checksum(body)).decode().rstrip("=")
+        return self._text.encode(body)
 
     def decode(self, ack_id: str) -> tuple[LeaseHolder, MessageId]:
         """Return the holder of the lease and the message id. Raises InvalidArgument."""
         try:
-            data = b64decode(ack_id + "=" * (-len(ack_id) % 4), b"-_", validate=True)
-            body = data[:-_CHECKSUM_BYTES]
+            body = self._text.decode(ack_id)
             version, *position, epoch, appended_ms, lease_id = _POSITION.unpack_from(body)
-            if version == _VERSION and data[-_CHECKSUM_BYTES:] == self._checksum(body):
+            if version == _VERSION:
                 message_id = delivered_id(stored_id(MessageId(*position)), epoch, appended_ms)
                 return LeaseHolder(body[_POSITION.size :].decode(), lease_id), message_id
         except (ValueError, struct.error):
@@ -67,6 +63,3 @@ class AckIds:
             f"{quoted(ack_id)} is not an ack id of this topic and subscription in this cluster;"
             " send the ack id of a received message, not its message id"
         )
-
-    def _checksum(self, body: bytes) -> bytes:
-        return crc32c(body, self._seed).to_bytes(_CHECKSUM_BYTES)
