@@ -8,6 +8,7 @@ Modules, in reading order:
 
 - `parts`: starts each kind of server; read `serve_standalone` first for an overview
 - `process`: the event loop, signals and exit of a process
+- `garbage_collection`: when a process collects garbage
 - `configuration`: combines settings from flags, the environment and files
 - `security`: builds TLS, access control and logins from options
 - `advertised`: chooses the address that a process advertises

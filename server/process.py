@@ -5,19 +5,19 @@ server.
 from __future__ import annotations
 
 import asyncio
-import gc
 import logging
 import os
 import resource
 import signal
 import sys
 from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager, AsyncExitStack
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 from typing import Final
 
 import uvloop
 
 from magnetar.errors import InvalidArgument
+from server.garbage_collection import CHECK_INTERVAL_S, GarbageCollector
 
 SWITCH_INTERVAL_S: Final = 0.0002
 """The longest time that a thread may hold the GIL while another thread waits.
@@ -26,7 +26,6 @@ After each fsync, the bookie's log thread needs the GIL to report completion. Wi
 interval, a busy event loop would add 5 ms of latency to every write.
 """
 
-GC_THRESHOLDS: Final = (50_000, 20, 20)
 EXIT_FATAL: Final = 70
 CLEAN_UP_S: Final = 1.5
 """The time that a cancelled startup may take to clean up before the process exits."""
@@ -88,12 +87,12 @@ class _Lifecycle:
         async with AsyncExitStack() as stack:
             announcement = await self._started(stack)
             self._serving = True
-            gc.collect()
-            gc.freeze()
-            gc.set_threshold(*GC_THRESHOLDS)
-            gc.enable()
+            collector = GarbageCollector()
             print(announcement, file=sys.stderr, flush=True)
-            await self._stopped.wait()
+            while not self._stopped.is_set():
+                collector.collect_if_grown()
+                with suppress(TimeoutError):
+                    await asyncio.wait_for(self._stopped.wait(), CHECK_INTERVAL_S)
 
     async def _started(self, stack: AsyncExitStack) -> str:
         try:
