@@ -23,6 +23,7 @@ from magnetar.runtime.tcp import TcpNetwork
 from metadata.cluster import initialize_cluster
 from metadata.embedded.store import EmbeddedSession, EmbeddedStore
 from tenants.policies import TopicPolicies
+from tests.metadata.backups import copy_of, restored
 
 BOOKIES = ("bookie-1", "bookie-2", "bookie-3")
 BROKERS = ("broker-1", "broker-2")
@@ -49,6 +50,8 @@ class Options:
     )
     access: AccessSettings = field(default_factory=AccessSettings)
     kafka_port: int | None = None
+    mqtt_port: int | None = None
+    rocketmq_port: int | None = None
 
 
 class EmbeddedCluster:
@@ -126,6 +129,19 @@ class EmbeddedCluster:
         self._stacks[name] = AsyncExitStack()
         await (self._start_bookie if name in BOOKIES else self._start_broker)(name, session)
 
+    async def backup(self):
+        return await copy_of(self.metadata.open_session())
+
+    async def restore(self, backup) -> None:
+        """Kill the servers, so that they write no checkpoint, and start them with the backup."""
+        brokers = [*self.brokers]
+        for name in (*brokers, *BOOKIES):
+            await self.kill(name)
+        await self.metadata.close()
+        self.metadata = await restored(backup)
+        for name in (*BOOKIES, *brokers):
+            await self.restart(name)
+
     async def silence(self, broker: str) -> None:
         assert self.metadata is not None
         session = self._sessions[broker]
@@ -171,6 +187,8 @@ class EmbeddedCluster:
                 limits=self._options.limits,
                 access=self._options.access,
                 kafka_port=self._options.kafka_port,
+                mqtt_port=self._options.mqtt_port,
+                rocketmq_port=self._options.rocketmq_port,
             ),
             session,
             self._network,

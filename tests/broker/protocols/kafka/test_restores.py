@@ -18,8 +18,7 @@ from tests.broker.peers.sites import eventually
 from tests.broker.protocols.kafka.raw import connected
 from tests.broker.protocols.kafka.test_transactions import Producer, committed_values, stable_offset
 from tests.chaos.traffic import read_log
-from tests.features.embedded_cluster import BOOKIES, BROKERS, EmbeddedCluster, Options
-from tests.metadata.backups import copy_of, restored
+from tests.features.embedded_cluster import BROKERS, EmbeddedCluster, Options
 from tests.sim.kafka import wire
 
 BROKER = BROKERS[0]
@@ -36,18 +35,9 @@ class Cluster(EmbeddedCluster):
     def connected(self):
         return connected(self.brokers[BROKER].kafka_address)
 
-    async def backup(self):
-        return await copy_of(self.metadata.open_session())
-
     @asynccontextmanager
     async def restored(self, backup):
-        """Kill the servers, so that they write no checkpoint, and start them with the backup."""
-        for name in (BROKER, *BOOKIES):
-            await self.kill(name)
-        await self.metadata.close()
-        self.metadata = await restored(backup)
-        for name in (*BOOKIES, BROKER):
-            await self.restart(name)
+        await self.restore(backup)
         async with self.connected() as raw:
             await eventually(lambda: _serves(raw))
             yield raw

@@ -1,0 +1,64 @@
+"""MQTT's sessions and RocketMQ's half messages after the metadata was restored from a backup."""
+
+from __future__ import annotations
+
+import pytest
+
+from broker.protocols.rocketmq import service_pb2 as pb
+from tests.broker.protocols.mqtt import raw as mqtt
+from tests.broker.protocols.rocketmq import raw as rocketmq
+from tests.features.embedded_cluster import BROKERS, EmbeddedCluster, Options
+
+BROKER = BROKERS[0]
+
+
+@pytest.fixture
+async def cluster(tmp_path):
+    async with EmbeddedCluster(tmp_path, Options(mqtt_port=0, rocketmq_port=0)) as running:
+        await running._stop(BROKERS[1])
+        yield running
+
+
+@pytest.mark.parametrize("is_ledger_lost", [False, True])
+async def test_a_session_gets_what_the_log_has_and_all_new_messages(cluster, is_ledger_lost):
+    def connected(client_id="", **options):
+        return mqtt.connected(cluster.brokers[BROKER].mqtt_address, client_id, **options)
+
+    async with connected("s", **mqtt.PERSISTENT) as subscriber:
+        await subscriber.subscribe("a")
+        await subscriber.disconnect()
+    async with connected() as publisher:
+        await publisher.publish("a", b"before")
+        backup = await cluster.backup()
+        if is_ledger_lost:
+            topic = cluster.brokers[BROKER].broker.registry.get("persistent://public/default/mqtt")
+            await topic.log.managed.roll()
+        await publisher.publish("a", b"since", b"since")
+        await publisher.subscribe("b")  # waits until the state is durable
+
+    await cluster.restore(backup)
+
+    async with connected() as publisher, connected("s", **mqtt.PERSISTENT) as subscriber:
+        await publisher.publish("a", b"new", b"last")
+        expected = [b"before", *([] if is_ledger_lost else [b"since"] * 2), b"new", b"last"]
+        assert await subscriber.payloads(len(expected)) == expected
+
+
+async def test_half_messages_keep_the_decisions_made_since_the_backup(cluster):
+    async with rocketmq.connected(cluster.brokers[BROKER].rocketmq_address) as raw:
+        await raw.receive("t")
+        names = (b"committed", b"rolled back", b"undecided")
+        committed, rolled_back, undecided = [await raw.send_half("t", one) for one in names]
+        backup = await cluster.backup()
+        await raw.end("t", committed)
+        await raw.end("t", rolled_back, pb.ROLLBACK)
+
+    await cluster.restore(backup)
+
+    async with rocketmq.connected(cluster.brokers[BROKER].rocketmq_address) as raw:
+        assert rocketmq.bodies(await raw.take("t")) == [b"committed"]
+        with pytest.raises(rocketmq.Refused, match="INVALID_TRANSACTION_ID"):
+            await raw.end("t", rolled_back)
+        assert not await raw.receive("t")
+        await raw.end("t", undecided)
+        assert rocketmq.bodies(await raw.take("t")) == [b"undecided"]
