@@ -269,6 +269,10 @@ class Broker:
         """Return a version of a topic's schema, by default the latest. Raises ResourceNotFound."""
         return await self.schemas.get(await self._authorize(principal, GET_SCHEMA, topic), version)
 
+    def check_fifo_is_supported(self) -> None:
+        if self.format_level() < FIFO_SUBSCRIPTIONS:
+            raise NotSupported("FIFO delivery needs this release on all servers; upgrade them")
+
     async def open_consumer(
         self,
         principal: Principal,
@@ -401,9 +405,8 @@ class Broker:
         """
         name = await self._authorize(principal, CONSUME, request.topic, request.subscription)
         check_consumer_name(request.consumer_name)
-        is_fifo = request.hold_failed_keys is HoldFailedKeys.FIFO
-        if is_fifo and self.format_level() < FIFO_SUBSCRIPTIONS:
-            raise NotSupported("FIFO delivery needs this release on all servers; upgrade them")
+        if request.hold_failed_keys is HoldFailedKeys.FIFO:
+            self.check_fifo_is_supported()
         if request.schema is not None and request.joining is Joining.NEW:
             await self.schemas.check_reader(name, request.schema)
         if request.dead_letter_topic:

@@ -183,6 +183,8 @@ class GatewayRequest:
         check_name("a subscription name", self._subscription)
         parse_filter(wanted.tags, wanted.filter)
         self._check_lease(wanted.lease_ms)
+        if wanted.fifo:
+            self._broker.check_fifo_is_supported()
         if wanted.dead_letter_topic:
             target = Resource.of(dead_letter_name(wanted.dead_letter_topic))
             await self._broker.permit(self._principal, PRODUCE, target)
