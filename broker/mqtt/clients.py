@@ -1,6 +1,6 @@
 """The life of each client id: its connections, its publishes, its will and its session's expiry.
 
-A client's requests take effect in their order, and after its earlier publishes were routed (M5).
+A client's requests take effect in their order, and after its earlier publishes were routed (T5).
 """
 
 from __future__ import annotations

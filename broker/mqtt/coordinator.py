@@ -75,7 +75,7 @@ class MqttCoordinator:
         self.clients.close()
 
     async def accept(self, link: LinkSession) -> BrokerLink:
-        """Wait until the log has been routed as far as the previous owner may have (M1)."""
+        """Wait until the log has been routed as far as the previous owner may have (T1)."""
         if self._host.standby:
             raise ConnectionFailed(f"{self._host.name}: {self._host.standby}")
         self.links[link] = None

@@ -1,4 +1,4 @@
-"""Writes changes to the state ledger, and holds back the events that depend on them (M3)."""
+"""Writes changes to the state ledger, and holds back the events that depend on them (T3)."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Matches the log's messages with the subscriptions, in the log's order (M1).
+"""Matches the log's messages with the subscriptions, in the log's order (T1).
 
 A session's queue is bounded. One that is full lags: it remembers where to go on in the log, and
-matches the messages from there when it has room again (M4).
+matches the messages from there when it has room again (T4).
 """
 
 from __future__ import annotations
@@ -124,7 +124,7 @@ class Routing:
         publisher = store.sessions.get(heading.session) if found.is_local else None
         if publisher is not None and heading.is_will:
             self._journal.change(publisher.opened._replace(will=b""))
-        elif publisher is not None and heading.packet_id:  # M2
+        elif publisher is not None and heading.packet_id:  # T2
             self._journal.change(
                 Received(publisher.id, heading.packet_id, True), publisher.is_persistent
             )

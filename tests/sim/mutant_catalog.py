@@ -1439,7 +1439,7 @@ CATALOG: tuple[Mutant, ...] = (
     ),
     _mutant(
         "mqtt_rest_of_log_not_routed",
-        "M1: a new owner routes only the messages that it stores itself",
+        "T1: a new owner routes only the messages that it stores itself",
         (
             "broker/mqtt/coordinator.py",
             "        fetcher = self._host.open_fetcher()\n",
@@ -1450,7 +1450,7 @@ CATALOG: tuple[Mutant, ...] = (
     ),
     _mutant(
         "mqtt_packet_id_only_in_memory",
-        "M2: the next owner does not know the packet ids of stored messages",
+        "T2: the next owner does not know the packet ids of stored messages",
         (
             "broker/mqtt/routing.py",
             "heading.packet_id, True), publisher.is_persistent",
@@ -1460,7 +1460,7 @@ CATALOG: tuple[Mutant, ...] = (
     ),
     _mutant(
         "mqtt_sent_before_durable",
-        "M3: events are sent before the changes that they rest on are durable",
+        "T3: events are sent before the changes that they rest on are durable",
         (
             "broker/mqtt/journal.py",
             "            self._waiting.append([outgoing])\n",
@@ -1470,7 +1470,7 @@ CATALOG: tuple[Mutant, ...] = (
     ),
     _mutant(
         "mqtt_lagging_session_trimmed",
-        "M4: retention does not keep what a lagging session has yet to match",
+        "T4: retention does not keep what a lagging session has yet to match",
         (
             "broker/state/mqtt_store.py",
             "ordinals.append(self.lagging_from)",
@@ -1480,7 +1480,7 @@ CATALOG: tuple[Mutant, ...] = (
     ),
     _mutant(
         "mqtt_connect_overtakes_will",
-        "M5: a connection is accepted while the will of the one before is being stored",
+        "T5: a connection is accepted while the will of the one before is being stored",
         (
             "broker/mqtt/clients.py",
             "(busy := self._busy.get(wanted.client_id)) is not None:",
@@ -1490,7 +1490,7 @@ CATALOG: tuple[Mutant, ...] = (
     ),
     _mutant(
         "mqtt_will_published_again",
-        "M5: a new owner does not notice that the log has a will",
+        "T5: a new owner does not notice that the log has a will",
         (
             "broker/mqtt/routing.py",
             'self._journal.change(publisher.opened._replace(will=b""))',
@@ -1500,7 +1500,7 @@ CATALOG: tuple[Mutant, ...] = (
     ),
     _mutant(
         "mqtt_goodbye_keeps_will",
-        "M5: a DISCONNECT does not discard the will",
+        "T5: a DISCONNECT does not discard the will",
         ("broker/mqtt/clients.py", 'opened = opened._replace(will=b"")', "pass"),
         workload="mqtt",
     ),

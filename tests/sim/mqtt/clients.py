@@ -68,7 +68,7 @@ class Device(Process):
 
     def resumed(self, raw: Raw) -> None:
         if self.has_session and not raw.session_present:
-            self.history.violations.append(f"M3 {self.name} has lost its session")
+            self.history.violations.append(f"T3 {self.name} has lost its session")
         self.has_session = True
 
     def stay_s(self) -> float:
@@ -204,7 +204,7 @@ class Visitor(Device):
                 if (last := wanted.pop(one.topic, None)) is None or not one.retain:
                     continue
                 if (found := int(one.payload)) < last or (is_final and found != last):
-                    self.history.violations.append(f"M1 {one.topic} retains {found}, not {last}")
+                    self.history.violations.append(f"T1 {one.topic} retains {found}, not {last}")
         self.visited_s = began_s
 
 

@@ -40,11 +40,11 @@ class MqttHistory:
         received = self._received[receiver, topic]
         if number in received:
             if topic == WILLS:
-                self.violations.append(f"M5 {receiver} got will {number} twice")
+                self.violations.append(f"T5 {receiver} got will {number} twice")
             elif topic.endswith("/2") and receiver != MIXED:
-                self.violations.append(f"M2 {receiver} got {number} of {topic} twice")
+                self.violations.append(f"T2 {receiver} got {number} of {topic} twice")
         elif receiver in ALONE and topic != WILLS and number != len(received):
-            self.violations.append(f"M1 {receiver} got {number} of {topic}, not {len(received)}")
+            self.violations.append(f"T1 {receiver} got {number} of {topic}, not {len(received)}")
         received[number] = None
 
     def missing(self) -> Iterator[str]:
@@ -52,13 +52,13 @@ class MqttHistory:
             for topic, numbers in self.acknowledged.items():
                 for number in numbers:
                     if number not in self._received[receiver, topic]:
-                        yield f"M4 {number} of {topic} has not reached {receiver}"
+                        yield f"T4 {number} of {topic} has not reached {receiver}"
         for receiver in ALONE:
             for number, fate in enumerate(self.wills):
                 if fate is Fate.PUBLISHED and number not in self._received[receiver, WILLS]:
-                    yield f"M5 will {number} has not reached {receiver}"
+                    yield f"T5 will {number} has not reached {receiver}"
 
     def check_wills(self) -> None:
         for number in self._received[ALONE[0], WILLS]:
             if self.wills[number] is Fate.DISCARDED:
-                self.violations.append(f"M5 will {number} was published after a goodbye")
+                self.violations.append(f"T5 will {number} was published after a goodbye")

@@ -95,7 +95,7 @@ class MqttWorld(ClusterWorld):
             broker.start()
         killed_s = self.loop.time()
         await self.within(
-            "M1 all retained messages arrive",
+            "T1 all retained messages arrive",
             LIVENESS_LIMIT_S,
             lambda: self.visitor.visited_s > killed_s,
         )
