@@ -34,7 +34,7 @@ from bookie.storage import BookieStorage
 from ledger.bookie_client import FramedBookieClient
 from ledger.repair.assembly import RepairParts
 from magnetar.cluster_names import DEFAULT_CLUSTER
-from magnetar.errors import MetadataError
+from magnetar.errors import CorruptRecord, MetadataError
 from magnetar.ids import LedgerId
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.disk import Disk, DiskFull
@@ -182,12 +182,23 @@ class BookieNode:
             self._admin = self._make_admin(self)
             self._admin_address = await self._admin.start(self.settings.admin_listen)
         try:
-            await self._serve()
+            await self._serve_with_readable_index()
         except BaseException:
             await self._close_admin()
             raise
         if self.settings.runs_repair:
             self._index_watch = asyncio.create_task(self._watch_index(), name="bookie index")
+
+    async def _serve_with_readable_index(self) -> None:
+        try:
+            await self._serve()
+        except CorruptRecord as error:
+            if not self.storage.index.damaged:
+                raise
+            _log.error("%s; starting again to rebuild the index from the log", error)
+            await self._stop_serving()
+            self._assemble(self.storage.index.replacement())
+            await self._serve()
 
     async def _watch_index(self) -> None:
         try:

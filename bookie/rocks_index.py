@@ -153,10 +153,9 @@ class RocksIndex:
         self._files.flush(wait=False)
 
     def close(self) -> None:
-        try:
+        # Damage is no error here, because it has marked the index for a rebuild.
+        with contextlib.suppress(CorruptRecord), contextlib.closing(self._files):
             self._files.flush()
-        finally:
-            self._files.close()
 
     def locate(
         self, ledger_id: LedgerId, first: EntryId, max_entries: int, max_bytes: int

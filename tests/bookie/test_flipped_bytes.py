@@ -1,6 +1,7 @@
 """A byte is flipped in each kind of file of a bookie, on a real disk with RocksDB."""
 
 import asyncio
+import shutil
 from contextlib import AsyncExitStack, suppress
 
 import pytest
@@ -143,6 +144,13 @@ def in_file(pattern, where, pick=min):
     return place
 
 
+def flip(file, offset):
+    with file.open("r+b") as opened:
+        byte = opened.read()[offset]
+        opened.seek(offset)
+        opened.write(bytes([byte ^ 4]))
+
+
 PLACES = {
     "file header": in_file("log/log-*", 20),
     "commit header": in_file("log/log-*", FILE_HEADER_BYTES + 9),
@@ -184,11 +192,7 @@ async def test_a_flipped_byte_is_never_served_and_is_repaired(victim, place, run
     cookie = (victim.folder / "log/cookie.json").read_bytes()
     if not running:
         await victim.stop()
-    file, offset = PLACES[place](victim.folder, commits)
-    with file.open("r+b") as opened:
-        byte = opened.read()[offset]
-        opened.seek(offset)
-        opened.write(bytes([byte ^ 4]))
+    flip(*PLACES[place](victim.folder, commits))
     if not running:
         await victim.start()
 
@@ -210,6 +214,28 @@ async def test_a_flipped_byte_is_never_served_and_is_repaired(victim, place, run
     assert await add(victim.node, request(ENTRIES, ledger=1)) is Status.FENCED
     assert (victim.folder / "bookie-id").read_text().strip() == name
     assert not (await Restorations(victim.store).read()).end
+
+
+async def test_a_start_that_finds_the_index_damaged_rebuilds_it(victim):
+    """Opening the index does not read the damaged block. The replay does, for a damaged entry."""
+    index, before_crash = victim.folder / "index", victim.folder / "copy"
+    later = await LedgerRepository(victim.store).allocate()
+    await asyncio.gather(*(add(victim.node, request(n, ledger=later)) for n in range(2000)))
+    await victim.stop()
+    shutil.copytree(index, before_crash)
+    await victim.start()
+    assert await add(victim.node, request(ENTRIES, ledger=2)) is Status.OK
+    commits = victim.scan()
+    await victim.stop()
+    flip(*PLACES["unconfirmed entry"](victim.folder, commits))
+    shutil.rmtree(index)
+    before_crash.rename(index)
+    flip(max(index.glob("*.sst"), key=lambda file: file.stat().st_size), 30)
+
+    await victim.start()
+
+    assert victim.node.storage.outcome.index_rebuilt
+    assert await victim.served() == 3 * ENTRIES
 
 
 def test_no_flipped_bit_changes_what_a_small_file_says():

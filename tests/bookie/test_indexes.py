@@ -172,6 +172,27 @@ def test_R16_a_part_that_cannot_be_read_is_no_end(tmp_path: Path) -> None:
     index.close()
 
 
+def test_an_index_whose_compaction_found_damage_closes_without_an_error(tmp_path: Path) -> None:
+    """Otherwise a bookie would exit with an error, although its next start rebuilds the index."""
+    index = RocksIndex(tmp_path / "index")
+    index.write(_many())
+    index.flush()
+    (table,) = (tmp_path / "index").glob("*.sst")
+    with table.open("r+b") as opened:
+        opened.seek(2000)
+        opened.write(b"damage")
+    with pytest.raises(CorruptRecord):
+        for _ in range(200):
+            index.write(_many())
+            index.flush()
+
+    index.close()
+
+    index = RocksIndex(tmp_path / "index")
+    assert index.position() is None
+    index.close()
+
+
 def test_damage_is_distinguished_from_what_passes(tmp_path: Path) -> None:
     """The folder's name says nothing, whatever is in it."""
     folder = tmp_path / "While lock file, Too many open files" / "index"
