@@ -11,6 +11,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from tests.server.processes import discard_log, wait_until_ready
+
 INSTALLING_LIMIT_S = 600
 RUN_LIMIT_S = 120
 READY = re.compile(r"ready on (\S+:\d+)")
@@ -73,19 +75,13 @@ class Environment:
         with subprocess.Popen(
             command, cwd=self.folder, env=self.variables, stderr=subprocess.PIPE, text=True
         ) as server:
-            assert server.stderr is not None
-            said = []
-            for line in server.stderr:
-                said.append(line)
-                if found := READY.search(line):
-                    break
-            else:
-                raise AssertionError("standalone ended: " + "".join(said))
-            self.startup_text = "".join(said)
-            url = self.variables["MAGNETAR_SERVICE_URL"] = f"magnetar://{found[1]}"
+            self.startup_text = wait_until_ready(server)
+            discard_log(server)
+            url = f"magnetar://{READY.findall(self.startup_text)[0]}"
+            self.variables["MAGNETAR_SERVICE_URL"] = url
             try:
                 yield url
             finally:
                 server.send_signal(signal.SIGTERM)
-                server.communicate(timeout=RUN_LIMIT_S)
+                server.wait(RUN_LIMIT_S)
         assert server.returncode == 0

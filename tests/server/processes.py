@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from threading import Thread
 
 
 @contextmanager
@@ -22,6 +24,23 @@ def magnetar(*arguments: str) -> tuple[str, ...]:
     return (sys.executable, "-m", "magnetar", *arguments)
 
 
-def wait_until_ready(running: subprocess.Popen[str]) -> None:
+def wait_until_ready(running: subprocess.Popen[str]) -> str:
+    """Return what the server has printed when it is ready. Later output stays in the pipe."""
     assert running.stderr is not None
-    assert any("ready on" in line for line in running.stderr), "it ended before it was ready"
+    printed = ""
+    for line in running.stderr:
+        printed += line
+        if "ready on" in line:
+            return printed
+    raise AssertionError(f"it ended with {running.wait()} before it was ready: {printed}")
+
+
+def discard_log(running: subprocess.Popen[str]) -> None:
+    """Keep reading the server's log, because a full pipe would block the server."""
+    assert running.stderr is not None
+
+    def read(descriptor: int) -> None:
+        with open(descriptor, "rb") as log:
+            log.read()
+
+    Thread(target=read, args=[os.dup(running.stderr.fileno())], daemon=True).start()

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from demo.ports import free_port
+from tests.server.processes import discard_log, wait_until_ready
 
 START_LIMIT_S = 90.0
 RUN_LIMIT_S = 120.0
@@ -31,7 +32,8 @@ class Standalone:
     def url(self) -> str:
         return f"magnetar://127.0.0.1:{self.port}"
 
-    def start(self, *options: str, module: Sequence[str] = ("magnetar",)) -> None:
+    def start(self, *options: str, module: Sequence[str] = ("magnetar",)) -> str:
+        """Return what the server has printed when it is ready."""
         self.process = subprocess.Popen(
             [
                 sys.executable,
@@ -50,16 +52,14 @@ class Standalone:
             text=True,
             env=ENVIRONMENT,
         )
-        assert self.process.stderr is not None
         deadline = threading.Timer(START_LIMIT_S, self.process.kill)
         deadline.start()
         try:
-            for line in self.process.stderr:
-                if "ready on" in line:
-                    return
+            printed = wait_until_ready(self.process)
         finally:
             deadline.cancel()
-        raise AssertionError(f"standalone ended with {self.process.wait()} before it was ready")
+        discard_log(self.process)
+        return printed
 
     def kill(self, with_signal: signal.Signals = signal.SIGKILL) -> int:
         assert self.process is not None

@@ -15,7 +15,6 @@ import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from threading import Thread
 from urllib.request import urlopen
 
 from tests.server.standalone import Standalone
@@ -58,7 +57,6 @@ def main(build: Path, expected_failures: set[str]) -> None:
     server = Standalone(build / "data")
     server.port, server.admin_port = 6650, HTTP_PORT
     server.start()
-    Thread(target=server.process.stderr.read, daemon=True).start()  # a full pipe would stop it
     try:
         results = [run(*test) for test in tests if test[2] not in expected_failures]
         # These mostly wait for their timeouts, and may leave policies behind.
