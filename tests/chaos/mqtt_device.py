@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import select
 import time
 from contextlib import suppress
 from itertools import cycle
@@ -11,6 +12,14 @@ from paho.mqtt import client as paho
 from demo.ports import LOOPBACK
 
 POLL_S = 0.05
+
+
+def loop(client: paho.Client) -> int:
+    """Replace paho's `loop`, which fails with a file descriptor above 1023. Return its error."""
+    ready = select.poll()
+    ready.register(client.socket(), select.POLLIN | (select.POLLOUT if client.want_write() else 0))
+    ready.poll(1000 * POLL_S)
+    return client.loop_read() or client.loop_write() or client.loop_misc()
 
 
 class Device:
@@ -31,7 +40,7 @@ class Device:
             self.sessions.append((client.port, flags.session_present))
 
     def poll(self) -> None:
-        if self.client.socket() is None or self.client.loop(POLL_S):
+        if self.client.socket() is None or loop(self.client):
             time.sleep(POLL_S)
             with suppress(OSError):
                 self.client.connect(LOOPBACK, next(self._ports))

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import os
-import queue
 import secrets
+import time
 from contextlib import AsyncExitStack
 from itertools import cycle
 
@@ -16,6 +16,7 @@ from broker.mqtt.events_pb2 import Event
 from magnetar.runtime.network import Address
 from tests.broker.protocols.mqtt.raw import PERSISTENT, WAIT_S, Closed, Will, connected, packet
 from tests.broker.protocols.pulsar.cluster import running_cluster
+from tests.chaos.mqtt_device import loop
 
 REAL = os.environ.get("REAL_MQTT")
 VERSIONS = pytest.mark.parametrize("version", [3, 4, 5])
@@ -52,26 +53,32 @@ async def client(addresses):
 @pytest.mark.parametrize("version", [paho.MQTTv311, paho.MQTTv5])
 @pytest.mark.parametrize("transport", ["tcp"] if REAL else ["tcp", "websockets"])
 def test_paho_publishes_at_one_broker_and_receives_at_another(addresses, t, version, transport):
-    events, sent = queue.Queue(), [b"", bytes(range(256)) * 1_000, b"last"]
+    events, sent = [], [b"", bytes(range(256)) * 1_000, b"last"]
     clients = [
         paho.Client(paho.CallbackAPIVersion.VERSION2, protocol=version, transport=transport)
         for _ in range(2)
     ]
-    clients[0].on_subscribe = lambda *_: events.put("subscribed")
-    clients[0].on_message = lambda _client, _data, one: events.put((one.qos, one.payload))
+    clients[0].on_subscribe = lambda *_: events.append("subscribed")
+    clients[0].on_message = lambda _client, _data, one: events.append((one.qos, one.payload))
+
+    def until(condition) -> None:
+        deadline_s = time.monotonic() + WAIT_S
+        while not condition():
+            assert time.monotonic() < deadline_s and not any(map(loop, clients))
+
     try:
         for one, address in zip(clients, cycle(addresses)):
             one.connect(address.host, address.port)
-            one.loop_start()
+        until(lambda: all(one.is_connected() for one in clients))
         clients[0].subscribe(f"{t}/#", 2)
-        assert events.get(timeout=WAIT_S) == "subscribed"
+        until(lambda: events)
         for qos, payload in enumerate(sent):
-            clients[1].publish(f"{t}/a", payload, qos).wait_for_publish(WAIT_S)
-        assert [events.get(timeout=WAIT_S) for _ in sent] == [*enumerate(sent)]
+            until(clients[1].publish(f"{t}/a", payload, qos).is_published)
+        until(lambda: len(events) > len(sent))
+        assert events == ["subscribed", *enumerate(sent)]
     finally:
         for one in clients:
             one.disconnect()
-            one.loop_stop()
 
 
 @VERSIONS
