@@ -19,8 +19,8 @@ from server.parts import Standalone, serve_standalone
 async def main(data: str, port: str) -> None:
     signal.signal(signal.SIGUSR1, lambda *_: sys.stdin.readline())
     settings = Standalone(Path(data), Address("127.0.0.1", int(port)), Address("127.0.0.1", 0))
-    async with serve_standalone(settings) as line:
-        print(line, flush=True)
+    async with serve_standalone(settings) as announcement:
+        print(announcement.splitlines()[-1], flush=True)
         await asyncio.Event().wait()
 
 

@@ -53,7 +53,7 @@ def key() -> Key:
     "claims, says",
     [
         ({"sub": "a", "exp": 1}, "expired; get a new one"),
-        ({"sub": "a", "nbf": time.time() + 900}, "not valid yet"),
+        ({"sub": "a", "nbf": 2**32}, "not valid yet"),
         ({"sub": "a", "aud": "other", "iss": "us"}, "audience: expected 'here', got 'other'"),
         ({"sub": "a", "iss": "us"}, "no claim `aud`"),
         ({"sub": "a", "aud": "here", "iss": "them"}, "not from the issuer 'us'"),
