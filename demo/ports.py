@@ -5,7 +5,7 @@ from __future__ import annotations
 import atexit
 import random
 import socket
-from contextlib import ExitStack
+from collections import deque
 from typing import Final
 
 LOOPBACK: Final = "127.0.0.1"
@@ -16,16 +16,25 @@ HIGHEST: Final = 32_000
 It is below the kernel's range for outgoing connections, so none of those can take a port before it
 is used.
 """
+MAX_RESERVATIONS: Final = 400
+"""Each takes a file descriptor, of which many systems allow a process only 1,024."""
 
-_reservations = ExitStack()
-atexit.register(_reservations.close)
+_reservations: deque[socket.socket] = deque()
+
+
+@atexit.register
+def _release(keep: int = 0) -> None:
+    while len(_reservations) > keep:
+        _reservations.popleft().close()
 
 
 def free_port(host: str = LOOPBACK) -> int:
-    """Return a free TCP port that no other caller gets while this process lives.
+    """Return a free TCP port that no other caller gets while it is reserved.
 
     The port is reserved by binding the UDP port of the same number, which other callers check, even
-    in other processes. Raises OSError if 100 attempts find no free port.
+    in other processes. Only the latest reservations are kept.
+
+    Raises OSError if 100 attempts find no free port.
     """
     random_ = random.SystemRandom()
     for _ in range(100):
@@ -38,6 +47,7 @@ def free_port(host: str = LOOPBACK) -> int:
         except OSError:
             reservation.close()
             continue
-        _reservations.enter_context(reservation)
+        _reservations.append(reservation)
+        _release(keep=MAX_RESERVATIONS)
         return port
     raise OSError(f"no free port between {LOWEST} and {HIGHEST} on {host}")

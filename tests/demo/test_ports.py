@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import socket
+import subprocess
+import sys
 
 from demo.ports import HIGHEST, LOOPBACK, LOWEST, free_port
 
@@ -12,6 +14,14 @@ def test_no_port_is_given_twice() -> None:
 
     assert len(set(ports)) == len(ports)
     assert all(LOWEST <= port < HIGHEST for port in ports)
+
+
+def test_ports_do_not_use_up_the_file_descriptors() -> None:
+    program = "from demo.ports import free_port\nfor _ in range(1500): free_port()"
+
+    subprocess.run(
+        ["sh", "-c", 'ulimit -n 1024; "$@"', "-", sys.executable, "-c", program], check=True
+    )
 
 
 def test_a_port_given_can_be_listened_on() -> None:
