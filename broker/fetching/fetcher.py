@@ -233,7 +233,9 @@ class Fetcher:
         self._host.refuse_if_closing()
         known = self._offsets.groups.get(mirrored.group)
         if known is None or known.time_ms <= mirrored.time_ms:
-            await self._store(GroupPositioned(mirrored.group, mirrored.offset, mirrored.time_ms))
+            # A client may commit any number, but the next owner continues the log after this one.
+            offset = min(mirrored.offset, self.end_offset)
+            await self._store(GroupPositioned(mirrored.group, offset, mirrored.time_ms))
 
     async def _store(self, record: PartitionRecord) -> None:
         self._offsets.apply(record)  # first, because a snapshot replaces the earlier records

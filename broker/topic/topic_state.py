@@ -170,6 +170,7 @@ class TopicState:
         """
         log = self._log
         acknowledged = [one.cursor.highest for one in self.subscriptions.values()]
+        acknowledged += [one.offset for one in log.offsets.groups.values()]
         if self.mqtt is not None:
             acknowledged.append(self.mqtt.routed_ordinal)
         log.resume(max([log.offsets.start, log.transactions.end_ordinal, *acknowledged]), 0)

@@ -59,6 +59,14 @@ async def transact(producer: Producer, commits: bool, *values: bytes) -> None:
     assert not await producer.end(commits)
 
 
+async def commit_and_wait_for_copy(cluster, raw, offset: int) -> None:
+    async def is_copied() -> bool:
+        return "g" in cluster.loaded().log.offsets.groups
+
+    assert not await raw.commit("g", "t", offset)
+    await eventually(is_copied)
+
+
 async def test_transactions_since_the_backup_keep_their_outcomes(cluster):
     async with cluster.connected() as raw:
         await raw.create("t")
@@ -99,7 +107,7 @@ async def test_a_transaction_whose_coordinator_is_newer_than_the_backup_is_abort
         assert await committed_values(producer.raw) == ([b"a", b"b"], 3)
 
 
-@pytest.mark.parametrize("last", ["abort", "checkpoint", "deletion"])
+@pytest.mark.parametrize("last", ["abort", "checkpoint", "deletion", "commit"])
 async def test_the_offsets_of_a_lost_ledger_hide_no_new_record(cluster, last):
     async with cluster.connected() as raw:
         await raw.create("t")
@@ -112,6 +120,8 @@ async def test_the_offsets_of_a_lost_ledger_hide_no_new_record(cluster, last):
             await cluster.loaded().write_checkpoint()
         elif last == "deletion":
             await raw.trim("t", 3)
+        elif last == "commit":
+            await commit_and_wait_for_copy(cluster, raw, 3)
 
     async with cluster.restored(backup) as raw:
         start = (await raw.offset("t", -2)).offset
@@ -121,6 +131,19 @@ async def test_the_offsets_of_a_lost_ledger_hide_no_new_record(cluster, last):
         await transact(await Producer.start(raw), True, b"b")
 
         assert await committed_values(raw, max(start, 1)) == ([b"b"], 4)
+
+
+async def test_a_commit_beyond_the_end_does_not_move_the_end(cluster):
+    async with cluster.connected() as raw:
+        await raw.create("t")
+        await raw.produce("t", wire.batch(b"a"))
+        await commit_and_wait_for_copy(cluster, raw, 10**12)
+
+        await cluster.brokers[BROKER].broker.unload(cluster.loaded())
+
+        await eventually(lambda: _serves(raw))
+        assert (await raw.offset("t", -1)).offset == 1
+        assert (await raw.committed("g", "t")).offset == 10**12
 
 
 async def test_the_acknowledgements_of_a_lost_ledger_hide_no_new_message(cluster):
