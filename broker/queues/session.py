@@ -82,6 +82,7 @@ class Session:
     def close(self) -> None:
         if not self.closed:
             self.closed = True
+            self._requests.clear()  # the cancellation takes effect only when `_serve` waits
             for task in self._tasks:
                 task.cancel()
             if self._handler is not None:
