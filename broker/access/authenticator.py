@@ -13,6 +13,7 @@ from typing import Final
 from broker.access.providers import WRONG_PASSWORD
 from broker.access.wrong_passwords import WrongPasswords
 from broker.settings import AuthenticationLimits
+from magnetar.concurrency.shielded import shielded
 from magnetar.errors import ConnectionFailed, MagnetarError, Unauthorized
 from magnetar.identity import Credentials, Identity, Provider, check_token_size
 from magnetar.runtime.clock import Clock
@@ -92,8 +93,7 @@ class Authenticator:
             check = self._checks[credentials] = asyncio.create_task(
                 self._check(credentials, peer, key), name="authentication"
             )
-            check.add_done_callback(lambda done: done.cancelled() or done.exception())
-        return await asyncio.shield(check)  # others may wait for the same check
+        return await shielded(check)  # others may wait for the same check
 
     def stop(self) -> None:
         for check in self._checks.values():

@@ -18,6 +18,7 @@ from broker.subscriptions.backlog import clear_backlog, expire_messages, skip_me
 from broker.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
 from magnetar.admin.topic_values import PeekedMessages, SubscriptionStats, Where
+from magnetar.concurrency.shielded import shielded
 from magnetar.enums import InitialPosition
 from magnetar.errors import (
     ConnectionFailed,
@@ -91,7 +92,7 @@ async def delete_selected(selected: Selection) -> None:
                 ),
             )
     # Finish all deletions even if the caller is cancelled.
-    await asyncio.shield(
+    await shielded(
         asyncio.gather(
             *(
                 topic.delete_subscription(one.name)

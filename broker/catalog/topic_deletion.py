@@ -21,6 +21,7 @@ from dataclasses import replace
 
 from broker.catalog.topic_catalog import TopicCatalog
 from ledger.driver import LedgerStore
+from magnetar.concurrency.shielded import shielded
 from magnetar.errors import (
     BadVersion,
     ConnectionFailed,
@@ -106,7 +107,7 @@ class TopicDeletion:
             task = asyncio.get_running_loop().create_task(self._finish(name))
             self._finishing[name] = task
             task.add_done_callback(lambda _done: self._finishing.pop(name, None))
-        await asyncio.shield(task)
+        await shielded(task)
 
     async def stop(self) -> None:
         """Cancel the running deletions, and wait until they have stopped.

@@ -75,6 +75,7 @@ from broker.transactions.coordinator import TransactionCoordinator
 from broker.transactions.participant import Participant
 from broker.transactions.transactional_ids import TransactionalIds
 from ledger.managed_log import LogPolicy
+from magnetar.concurrency.shielded import shielded
 from magnetar.concurrency.together import all_done
 from magnetar.errors import (
     ConnectionFailed,
@@ -637,7 +638,7 @@ class Topic:
         found.deleted = True
         self.replication.subscriptions.deleting(name)
         if found.durable:
-            await asyncio.shield(asyncio.ensure_future(self._delete(found)))
+            await shielded(self._delete(found))
         else:
             self._forget(found)
 

@@ -30,6 +30,8 @@ ONCE_FAILED = (
     (432036190, "sites"),  # a broker loads a topic before it sees its own registration
     (320961985, "sites"),  # a cancelled message is left out, and sent after its successors
     (305221450, "sites"),  # a subscription is replicated after its state was compacted
+    (470104328, "queues"),  # a link attaches a consumer after a failed read has ended it
+    (470104338, "queues"),  # a resumed deletion fails after its caller was cancelled
 )
 
 
