@@ -191,11 +191,12 @@ class Summary:
     def print(self, elapsed_s: float) -> None:
         from tests.sim.rare_states import REQUIRED
 
+        least = f", at least {self.least_acknowledged} and {self.least_faults} faults a seed"
         print(
             f"\n{self.seeds} seeds ({_listed(self.workloads)}) in {elapsed_s:.1f} s "
             f"({cpu_s():.1f} s of CPU): {len(self.failed)} failed; "
-            f"{self.acknowledged} publishes acknowledged, "
-            f"at least {self.least_acknowledged} and {self.least_faults} faults a seed; "
+            f"{self.acknowledged} publishes acknowledged"
+            f"{least if len(self.failed) < self.seeds else ''}; "
             f"{self.virtual_s:.0f} virtual s, {self.steps} steps"
         )
         print("faults: " + _listed(self.faults))
