@@ -36,7 +36,7 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         for name, value in variables.items():
             patch.setenv(name, value)
         yield server.url
-    assert server.kill(signal.SIGTERM) == 0
+    assert server.kill(signal.SIGTERM, LIMIT_S) == 0
 
 
 def run(*command: str, url: str, given: str = "", limit_s: float = LIMIT_S) -> str:

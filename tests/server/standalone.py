@@ -61,10 +61,12 @@ class Standalone:
         discard_log(self.process)
         return printed
 
-    def kill(self, with_signal: signal.Signals = signal.SIGKILL) -> int:
+    def kill(
+        self, with_signal: signal.Signals = signal.SIGKILL, limit_s: float = START_LIMIT_S
+    ) -> int:
         assert self.process is not None
         self.process.send_signal(with_signal)
-        status = self.process.wait(START_LIMIT_S)
+        status = self.process.wait(limit_s)
         assert self.process.stderr is not None
         self.process.stderr.close()
         self.process = None
