@@ -153,7 +153,7 @@ class RocksIndex:
         self._files.flush(wait=False)
 
     def close(self) -> None:
-        # Damage is no error here, because it has marked the index for a rebuild.
+        # A damaged index is already marked for a rebuild at the next start.
         with contextlib.suppress(CorruptRecord), contextlib.closing(self._files):
             self._files.flush()
 

@@ -233,7 +233,7 @@ class Fetcher:
         self._host.refuse_if_closing()
         known = self._offsets.groups.get(mirrored.group)
         if known is None or known.time_ms <= mirrored.time_ms:
-            # A client may commit any number, but the next owner continues the log after this one.
+            # Loading moves the log's end offset up to this copy, and clients may commit any offset.
             offset = min(mirrored.offset, self.end_offset)
             await self._store(GroupPositioned(mirrored.group, offset, mirrored.time_ms))
 

@@ -30,7 +30,7 @@ class TimeMarked:
 
 @dataclass(frozen=True, slots=True)
 class GroupPositioned:
-    """A copy of a group's committed offset in this topic. An offset of -1 removes the group."""
+    """A copy of a group's committed offset, at most the end offset. -1 removes the group."""
 
     group: str
     offset: int
