@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -26,12 +26,14 @@ from magnetar.errors import MagnetarError, TopicNotFound
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
 from metadata.brokers import BrokerRegistration
+from metadata.restorations import Restorations, RestorationsRecord
 
 INTERVAL_S: Final = 1.0
 TIMEOUT_S: Final = 5.0
 OFFSETS_PER_CALL: Final = 200
 
-Receive = Callable[[Sequence[MirroredOffset]], Awaitable[Sequence[int]]]
+Receive = Callable[[Sequence[MirroredOffset]], Awaitable[Mapping[int, int]]]
+GroupCommit = tuple[str, Commit]
 
 _log = logging.getLogger(__name__)
 
@@ -43,6 +45,7 @@ class OffsetMirror:
         registry: TopicRegistry,
         send: SendOffsets,
         offsets_topic: OffsetsTopic,
+        restorations: Restorations,
         clock: Clock,
         broker_id: str,
     ) -> None:
@@ -50,6 +53,7 @@ class OffsetMirror:
         self._registry = registry
         self._send = send
         self._offsets_topic = offsets_topic
+        self._restorations = restorations
         self._clock = clock
         self._broker_id = broker_id
         self._due = asyncio.Event()
@@ -71,13 +75,10 @@ class OffsetMirror:
 
     async def _mirror(self, topic: TopicName, coordinator: Coordinator) -> None:
         try:
-            commits = await coordinator.unmirrored()
-            by_leader: dict[BrokerRegistration, list[tuple[str, Commit]]] = {}
-            for group, one in commits:
-                if leader := await self._leaders.leader_of(_sibling(topic, one.partition)):
-                    by_leader.setdefault(leader, []).append((group, one))
-            copied: list[tuple[str, Commit]] = []
-            await all_done(self._copy(topic, *pair, copied) for pair in by_leader.items())
+            if not (commits := await coordinator.unmirrored()):
+                return
+            restores = await self._restorations.read_shared()
+            copied = [*await self._copy(topic, commits, restores)]
             async with asyncio.timeout(2 * TIMEOUT_S):
                 await self._offsets_topic.publish(topic, copied)
             coordinator.mirrored(copied)
@@ -87,55 +88,87 @@ class OffsetMirror:
             _log.info("%s: copying committed offsets was postponed: %r", topic, error)
             self.wake()
 
+    async def committed(
+        self, topic: TopicName, coordinator: Coordinator, group: str
+    ) -> dict[str, Commit | None]:
+        """Return a group's commits by partition. `topic` is any topic of the group's namespace.
+
+        A commit from before a restore is first checked by its partition (K9). It is None if the
+        partition has not responded.
+        """
+        commits = await coordinator.offsets(group)
+        restores = await self._restorations.read_shared() if commits else RestorationsRecord()
+        older = [(group, one) for one in commits.values() if restores.first_id_after(one.time_ms)]
+        found: dict[str, Commit | None] = {**commits, **{one.partition: None for _, one in older}}
+        with acting_as(SYSTEM):
+            checked = await self._copy(topic, older, restores)
+        for (_, one), offset in checked.items():
+            coordinator.correct(group, one, offset)
+            found[one.partition] = one._replace(offset=offset)
+        return found
+
     async def _copy(
-        self,
-        topic: TopicName,
-        leader: BrokerRegistration,
-        commits: list[tuple[str, Commit]],
-        copied: list[tuple[str, Commit]],
-    ) -> None:
-        is_here = leader.broker_id == self._broker_id
-        receive: Receive = self.receive if is_here else partial(self._send, leader)
-        for start in range(0, len(commits), OFFSETS_PER_CALL):
-            some = commits[start : start + OFFSETS_PER_CALL]
-            offsets = [
-                MirroredOffset(
-                    _sibling(topic, one.partition).full,
-                    one.topic_created_ms,
-                    group,
-                    one.offset,
-                    one.time_ms,
-                )
-                for group, one in some
-            ]
+        self, topic: TopicName, commits: Sequence[GroupCommit], restores: RestorationsRecord
+    ) -> dict[GroupCommit, int]:
+        """Return the commits that were copied, with the offsets from which the groups continue."""
+        by_leader: dict[BrokerRegistration, list[GroupCommit]] = {}
+        for group, one in commits:
+            if leader := await self._leaders.leader_of(_sibling(topic, one.partition)):
+                by_leader.setdefault(leader, []).append((group, one))
+        copied: dict[GroupCommit, int] = {}
+
+        async def copy_to(leader: BrokerRegistration, own: list[GroupCommit]) -> None:
+            is_here = leader.broker_id == self._broker_id
+            receive: Receive = self.receive if is_here else partial(self._send, leader)
             try:
-                async with asyncio.timeout(2 * TIMEOUT_S):
-                    copied += [some[index] for index in await receive(offsets)]
+                for start in range(0, len(own), OFFSETS_PER_CALL):
+                    some = own[start : start + OFFSETS_PER_CALL]
+                    async with asyncio.timeout(2 * TIMEOUT_S):
+                        done = await receive([_mirrored(topic, *one, restores) for one in some])
+                    copied.update((some[index], offset) for index, offset in done.items())
             except (MagnetarError, TimeoutError) as error:
                 _log.info("%s got no copies of committed offsets: %r", leader.broker_id, error)
-                return
 
-    async def receive(self, offsets: Sequence[MirroredOffset]) -> list[int]:
-        """Store copies in this broker's partitions. Return the indexes of those that are done."""
-        stored: list[int] = []
+        await all_done(copy_to(*pair) for pair in by_leader.items())
+        return copied
+
+    async def receive(self, offsets: Sequence[MirroredOffset]) -> dict[int, int]:
+        """Store copies in this broker's partitions.
+
+        Return the indexes of those that are done, with the offsets from which the groups continue.
+        """
+        stored: dict[int, int] = {}
 
         async def store(index: int, offset: MirroredOffset) -> None:
             with suppress(MagnetarError):
-                await self._store(offset)
-                stored.append(index)
+                stored[index] = await self._store(offset)
 
         with suppress(TimeoutError):
             async with asyncio.timeout(TIMEOUT_S):
                 await all_done(store(*pair) for pair in enumerate(offsets))
         return stored
 
-    async def _store(self, offset: MirroredOffset) -> None:
+    async def _store(self, offset: MirroredOffset) -> int:
         name = TopicName.parse(offset.topic)
         with suppress(TopicNotFound):
             topic = await self._leaders.open(name)
             whole = await self._leaders.describe(name.base)
             if offset.topic_created_ms in (whole.created_ms, topic.log.managed.record.created_ms):
-                await topic.open_fetcher().position_group(offset)
+                return await topic.open_fetcher().position_group(offset)
+        return offset.offset
+
+
+def _mirrored(
+    topic: TopicName, group: str, commit: Commit, restores: RestorationsRecord
+) -> MirroredOffset:
+    return MirroredOffset(
+        _sibling(topic, commit.partition).full,
+        commit.topic_created_ms,
+        group,
+        commit.offset,
+        commit.time_ms,
+        restores.first_id_after(commit.time_ms),
+    )
 
 
 def _sibling(topic: TopicName, local: str) -> TopicName:

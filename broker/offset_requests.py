@@ -9,7 +9,7 @@ from broker.access.rules import CONSUME, LOOKUP, Resource
 from broker.api import NotServing, Principal, TopicDescription
 from broker.catalog.topic_pattern import TopicPattern
 from broker.fetching.fetcher import Fetcher
-from broker.group_api import AssignedDescription, GroupDescription
+from broker.group_api import AssignedDescription, Commit, GroupDescription
 from broker.groups.coordinator import TOPIC_NAMES, Coordinator, topic_of
 from broker.parts import BrokerParts
 from magnetar.errors import TopicNotFound
@@ -94,6 +94,13 @@ class OffsetRequests:
         await self._authorize(principal, CONSUME, _group_resource(namespace, group))
         topic = await self._leaders.open_hidden(_topic(namespace, topic_of(group)))
         return topic.open_coordinator()
+
+    async def committed(
+        self, namespace: Resource, coordinator: Coordinator, group: str
+    ) -> dict[str, Commit | None]:
+        """Return the commits of the group for which `coordinator` was returned. None is unknown."""
+        topic = _topic(namespace, topic_of(group))
+        return await self._parts.offset_mirror.committed(topic, coordinator, group)
 
     async def list_groups(
         self, principal: Principal, namespace: Resource

@@ -65,6 +65,10 @@ class RestorationsRecord:
         """
         return max((one.end for one in self.restorations), default=LedgerId(0))
 
+    def first_id_after(self, time_ms: int) -> int:
+        """Return the `end` of the first restore since this time, or 0 if there was none."""
+        return next((one.end for one in self.restorations if one.noticed_ms >= time_ms), 0)
+
     def may_lack(self, ledger_id: LedgerId) -> bool:
         """Return whether any restore may have lost the ledger's record."""
         return any(one.may_lack(ledger_id) for one in self.restorations)

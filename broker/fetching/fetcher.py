@@ -22,6 +22,7 @@ from broker.traffic import TrafficCounter
 from ledger.position import Position
 from magnetar.entry import EntryView, indexes_of, parse_header, parse_prefix
 from magnetar.entry.foreign import kafka_part
+from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import Clock, yield_to_loop
 
 MAX_POSITIONS: Final = 256
@@ -228,14 +229,24 @@ class Fetcher:
         await self._store(StartMoved(offset))
         return await self.start_offset()
 
-    async def position_group(self, mirrored: MirroredOffset) -> None:
-        """Durably note a group's committed offset, unless a later one is known."""
+    async def position_group(self, mirrored: MirroredOffset) -> int:
+        """Durably note a group's committed offset, unless a later one is known.
+
+        Return the offset from which the group continues, which is lower if a restore has given its
+        offsets to new records (K9).
+        """
         self._host.refuse_if_closing()
+        offset = mirrored.offset
+        if mirrored.first_new_ledger_id:
+            restored = Position(LedgerId(mirrored.first_new_ledger_id), EntryId(-1))
+            offset = min(offset, await self._log.ordinal_after(restored))
+            self._host.refuse_if_closing()
         known = self._offsets.groups.get(mirrored.group)
         if known is None or known.time_ms <= mirrored.time_ms:
             # Loading moves the log's end offset up to this copy, and clients may commit any offset.
-            offset = min(mirrored.offset, self.end_offset)
-            await self._store(GroupPositioned(mirrored.group, offset, mirrored.time_ms))
+            copy = GroupPositioned(mirrored.group, min(offset, self.end_offset), mirrored.time_ms)
+            await self._store(copy)
+        return offset
 
     async def _store(self, record: PartitionRecord) -> None:
         self._offsets.apply(record)  # first, because a snapshot replaces the earlier records

@@ -318,6 +318,12 @@ class Coordinator:
         await self._host.write_checkpoint()  # fails if the topic has another owner
         return found
 
+    def correct(self, name: str, commit: Commit, offset: int) -> None:
+        """Replace a result of `offsets`, unless the group has committed since (K9)."""
+        self._host.refuse_if_closing()
+        if self._store.commits.get(name, {}).get(commit.partition) is commit:
+            self._write(self._committed(name, [commit._replace(offset=offset)]))
+
     async def delete_offsets(self, name: str, partitions: Sequence[str]) -> None:
         self._check_request(name)
         if not self.pending_partitions(name).isdisjoint(partitions):

@@ -71,7 +71,10 @@ class Commits:
         try:
             coordinator = await self._client.coordinator(group)
             pending = coordinator.pending_partitions(group) if require_stable else set()
-            commits = await coordinator.offsets(group)
+            commits = await self._client.requests.committed(
+                self._client.namespace, coordinator, group
+            )
+            pending.update(partition for partition, one in commits.items() if one is None)
             known = map(self._client.topic_of, [*commits, *sorted(pending)])
             names = known if wanted is None else (one.name for one in wanted)
             topics = await self._client.existing(names)
@@ -119,7 +122,7 @@ class Commits:
         self,
         topic: TopicDescription | None,
         index: int,
-        commits: dict[str, Commit],
+        commits: dict[str, Commit | None],
         pending: set[str],
     ) -> wire.PartitionOffset:
         if topic is not None and index in topic.indexes:

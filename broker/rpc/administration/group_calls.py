@@ -21,18 +21,26 @@ class GroupCalls:
     ) -> None:
         offsets = [
             MirroredOffset(
-                one.topic, one.topic_created_ms, one.group, max(one.offset, -1), max(one.time_ms, 0)
+                one.topic,
+                one.topic_created_ms,
+                one.group,
+                max(one.offset, -1),
+                max(one.time_ms, 0),
+                max(one.first_new_ledger_id, 0),
             )
             for one in request.offsets
         ]
-        reply.done.extend(await self._mirror.receive(offsets))
+        done = await self._mirror.receive(offsets)
+        reply.done.extend(done)
+        reply.offsets.extend(done.values())
 
 
 async def send_offsets(
     peers: Peers, broker: BrokerRegistration, offsets: Sequence[MirroredOffset]
-) -> Sequence[int]:
+) -> dict[int, int]:
     request = pb.MirrorOffsetsRequest(
         offsets=[pb.MirroredOffset(**one._asdict()) for one in offsets]
     )
     transport = peers.transport(str(broker.address))
-    return (await invoke(transport, "MirrorOffsets", request, pb.MirrorOffsetsReply)).done
+    reply = await invoke(transport, "MirrorOffsets", request, pb.MirrorOffsetsReply)
+    return dict(zip(reply.done, reply.offsets, strict=False))

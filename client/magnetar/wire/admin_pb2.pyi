@@ -4850,6 +4850,7 @@ class MirroredOffset(_message.Message):
     GROUP_FIELD_NUMBER: _builtins.int
     OFFSET_FIELD_NUMBER: _builtins.int
     TIME_MS_FIELD_NUMBER: _builtins.int
+    FIRST_NEW_LEDGER_ID_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     """The full name of a partition or plain topic."""
     topic_created_ms: _builtins.int
@@ -4858,6 +4859,8 @@ class MirroredOffset(_message.Message):
     """-1 removes the group from the partition."""
     time_ms: _builtins.int
     """An offset does not replace a later one."""
+    first_new_ledger_id: _builtins.int
+    """If the metadata was restored after the commit: the first ledger id since that restore."""
     def __init__(
         self,
         *,
@@ -4866,10 +4869,11 @@ class MirroredOffset(_message.Message):
         group: _builtins.str = ...,
         offset: _builtins.int = ...,
         time_ms: _builtins.int = ...,
+        first_new_ledger_id: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "offset", b"offset", "time_ms", b"time_ms", "topic", b"topic", "topic_created_ms", b"topic_created_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["first_new_ledger_id", b"first_new_ledger_id", "group", b"group", "offset", b"offset", "time_ms", b"time_ms", "topic", b"topic", "topic_created_ms", b"topic_created_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -5073,21 +5077,27 @@ class MirrorOffsetsReply(_message.Message):
 
     ERROR_FIELD_NUMBER: _builtins.int
     DONE_FIELD_NUMBER: _builtins.int
+    OFFSETS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def error(self) -> _broker_pb2.Error: ...
     @_builtins.property
     def done(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The indexes of the offsets that need not be sent again."""
 
+    @_builtins.property
+    def offsets(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """For each of them, the offset from which the group continues."""
+
     def __init__(
         self,
         *,
         error: _broker_pb2.Error | None = ...,
         done: _abc.Iterable[_builtins.int] | None = ...,
+        offsets: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["done", b"done", "error", b"error"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["done", b"done", "error", b"error", "offsets", b"offsets"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

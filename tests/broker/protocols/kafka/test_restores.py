@@ -7,12 +7,17 @@ import subprocess
 import sys
 from contextlib import asynccontextmanager
 from functools import partial
+from unittest.mock import AsyncMock
 
 import pytest
 
+from broker.fetching.fetcher import Fetcher
+from broker.groups.coordinator import topic_of
 from broker.protocols.kafka.errors import Code
 from magnetar import Client
 from magnetar.entry import kafka
+from magnetar.errors import NotOwner
+from magnetar.topic import TopicName
 from tests.broker.administration.test_unclaimed_ledgers import with_messages
 from tests.broker.peers.sites import eventually
 from tests.broker.protocols.kafka.raw import connected
@@ -61,7 +66,8 @@ async def transact(producer: Producer, commits: bool, *values: bytes) -> None:
 
 async def commit_and_wait_for_copy(cluster, raw, offset: int) -> None:
     async def is_copied() -> bool:
-        return "g" in cluster.loaded().log.offsets.groups
+        copy = cluster.loaded().log.offsets.groups.get("g")
+        return copy is not None and copy.offset == min(offset, cluster.loaded().log.end_ordinal)
 
     assert not await raw.commit("g", "t", offset)
     await eventually(is_copied)
@@ -131,6 +137,74 @@ async def test_the_offsets_of_a_lost_ledger_hide_no_new_record(cluster, last):
         await transact(await Producer.start(raw), True, b"b")
 
         assert await committed_values(raw, max(start, 1)) == ([b"b"], 4)
+
+
+async def commit_in_lost_ledgers(cluster, raw):
+    """Return a backup that has the coordinator's ledger, but not the partition's last ledgers."""
+    await raw.create("t")
+    await raw.produce("t", wire.batch(b"a"))
+    assert not await raw.commit("g", "t", 0)
+    backup = await cluster.backup()
+    await cluster.brokers[BROKER].broker.unload(cluster.loaded())
+    await eventually(lambda: _serves(raw))
+    await raw.produce("t", wire.batch(b"lost", b"lost"))
+    await commit_and_wait_for_copy(cluster, raw, 3)
+    return backup
+
+
+@pytest.mark.parametrize("first", ["producer", "consumer"])
+async def test_a_group_whose_copy_was_lost_continues_at_the_first_new_record(cluster, first):
+    async with cluster.connected() as raw:
+        backup = await commit_in_lost_ledgers(cluster, raw)
+
+    async with cluster.restored(backup) as raw:
+        if first == "consumer":
+            assert (await raw.committed("g", "t")).offset == 1
+        await raw.produce("t", wire.batch(b"b", b"c", b"d"))
+
+        assert (await raw.committed("g", "t")).offset == 1
+        assert await committed_values(raw, 1) == ([b"b", b"c", b"d"], 4)
+        assert not await raw.commit("g", "t", 3)
+        assert (await raw.committed("g", "t")).offset == 3
+
+
+async def test_a_commit_from_before_a_restore_is_withheld_until_its_partition_responds(
+    cluster, monkeypatch
+):
+    async with cluster.connected() as raw:
+        backup = await commit_in_lost_ledgers(cluster, raw)
+
+    async with cluster.restored(backup) as raw:
+        with monkeypatch.context() as patch:
+            patch.setattr(Fetcher, "position_group", AsyncMock(side_effect=NotOwner("moving")))
+            found = await raw.committed("g", "t")
+            assert (found.error, found.offset) == (Code.UNSTABLE_OFFSET_COMMIT, -1)
+        assert (await raw.committed("g", "t")).offset == 1
+
+
+async def test_a_partition_at_another_broker_corrects_a_commit(cluster):
+    async with cluster.connected() as raw:
+        backup = await commit_in_lost_ledgers(cluster, raw)
+
+    async with cluster.restored(backup) as raw:
+        await raw.produce("t", wire.batch(b"b", b"c", b"d"))
+        here = cluster.brokers[BROKER].broker
+        await here.parts.leaders.open_hidden(TopicName.parse(topic_of("g")))
+        await cluster.restart(BROKERS[1])
+        there = cluster.brokers[BROKERS[1]].broker.parts.membership.me()
+
+        async def has_joined() -> bool:
+            return here.directory.get(there.broker_id) is not None
+
+        await eventually(has_joined)
+        await here.registry.unload(cluster.loaded(), there)
+
+        async def is_known() -> bool:
+            return not (await raw.committed("g", "t")).error
+
+        await eventually(is_known)
+        assert cluster.loaded() is None
+        assert (await raw.committed("g", "t")).offset == 1
 
 
 async def test_a_commit_beyond_the_end_does_not_move_the_end(cluster):
