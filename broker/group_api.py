@@ -206,7 +206,7 @@ class Commit(NamedTuple):
     offset: int
     metadata: str = ""
     time_ms: int = 0
-    """The coordinator sets it. It never decreases."""
+    """The coordinator sets it. It never decreases for one group and partition."""
     leader_epoch: int = -1
     """Like `metadata`, it is only returned to clients."""
 

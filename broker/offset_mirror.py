@@ -97,14 +97,15 @@ class OffsetMirror:
         partition has not responded.
         """
         commits = await coordinator.offsets(group)
-        restores = await self._restorations.read_shared() if commits else RestorationsRecord()
+        restores = await self._restorations.read_shared()
         older = [(group, one) for one in commits.values() if restores.first_id_after(one.time_ms)]
         found: dict[str, Commit | None] = {**commits, **{one.partition: None for _, one in older}}
-        with acting_as(SYSTEM):
-            checked = await self._copy(topic, older, restores)
-        for (_, one), offset in checked.items():
-            coordinator.correct(group, one, offset)
-            found[one.partition] = one._replace(offset=offset)
+        if older:
+            with acting_as(SYSTEM):
+                checked = await self._copy(topic, older, restores)
+            offsets = {one: offset for (_, one), offset in checked.items()}
+            coordinator.correct(group, offsets)
+            found.update((one.partition, one._replace(offset=offsets[one])) for one in offsets)
         return found
 
     async def _copy(

@@ -298,13 +298,17 @@ class Coordinator:
         }
 
     def apply_pending(self, name: str, commits: Iterable[Commit]) -> None:
-        """Write the commits of a committed transaction, unless the group has moved on since."""
+        """Write the commits of a committed transaction, unless the group has moved on since.
+
+        They keep their time, which tells whether they are from before a restore (K9).
+        """
         known, latest = self._store.commits.get(name, {}), []
         for one in commits:
             stored = known.get(one.partition, one)
             if stored.time_ms <= one.time_ms or stored.offset < one.offset:
-                latest.append(one)
-        self._write(self._committed(name, latest))
+                latest.append(one._replace(time_ms=max(one.time_ms, stored.time_ms)))
+        self._context.on_commit()
+        self._write([*committed(name, latest)])
 
     def _committed(self, name: str, commits: Iterable[Commit]) -> list[GroupRecord]:
         time_ms = max(self._clock.wall_ms(), self._store.time_ms)
@@ -318,11 +322,16 @@ class Coordinator:
         await self._host.write_checkpoint()  # fails if the topic has another owner
         return found
 
-    def correct(self, name: str, commit: Commit, offset: int) -> None:
-        """Replace a result of `offsets`, unless the group has committed since (K9)."""
+    def correct(self, name: str, offsets: Mapping[Commit, int]) -> None:
+        """Replace results of `offsets`, except where the group has a later commit (K9)."""
         self._host.refuse_if_closing()
-        if self._store.commits.get(name, {}).get(commit.partition) is commit:
-            self._write(self._committed(name, [commit._replace(offset=offset)]))
+        known, pending = self._store.commits.get(name, {}), self.pending_partitions(name)
+        corrected = [
+            one._replace(offset=offset)
+            for one, offset in offsets.items()
+            if known.get(one.partition) is one and one.partition not in pending
+        ]
+        self._write(self._committed(name, corrected))
 
     async def delete_offsets(self, name: str, partitions: Sequence[str]) -> None:
         self._check_request(name)

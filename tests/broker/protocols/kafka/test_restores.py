@@ -168,6 +168,20 @@ async def test_a_group_whose_copy_was_lost_continues_at_the_first_new_record(clu
         assert (await raw.committed("g", "t")).offset == 3
 
 
+async def test_a_commit_that_was_pending_at_the_restore_is_corrected_too(cluster):
+    async with cluster.connected() as raw:
+        producer = await Producer.start(raw)
+        backup = await commit_in_lost_ledgers(cluster, raw)
+        await producer.commit_offset(3)
+
+    async with cluster.restored(backup) as producer.raw:
+        await producer.raw.produce("t", wire.batch(b"b", b"c", b"d"))
+        assert await stable_offset(producer.raw) == (Code.UNSTABLE_OFFSET_COMMIT, -1)
+        assert not await producer.end(True)
+
+        assert await stable_offset(producer.raw) == (0, 1)
+
+
 async def test_a_commit_from_before_a_restore_is_withheld_until_its_partition_responds(
     cluster, monkeypatch
 ):
