@@ -25,8 +25,11 @@ from magnetar.concurrency.together import all_done
 from magnetar.errors import MagnetarError, TopicNotFound
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
+from metadata import paths
 from metadata.brokers import BrokerRegistration
 from metadata.restorations import Restorations, RestorationsRecord
+from metadata.store import MetadataStore
+from tenants.record_cache import RecordCache
 
 INTERVAL_S: Final = 1.0
 TIMEOUT_S: Final = 5.0
@@ -45,7 +48,7 @@ class OffsetMirror:
         registry: TopicRegistry,
         send: SendOffsets,
         offsets_topic: OffsetsTopic,
-        restorations: Restorations,
+        store: MetadataStore,
         clock: Clock,
         broker_id: str,
     ) -> None:
@@ -53,13 +56,21 @@ class OffsetMirror:
         self._registry = registry
         self._send = send
         self._offsets_topic = offsets_topic
-        self._restorations = restorations
+        self._metadata = store
+        self._cache: RecordCache[RestorationsRecord] = RecordCache(1)
         self._clock = clock
         self._broker_id = broker_id
         self._due = asyncio.Event()
 
     def wake(self) -> None:
         self._due.set()
+
+    def stop(self) -> None:
+        self._cache.stop()
+
+    async def _restores(self) -> RestorationsRecord:
+        watch = partial(self._metadata.watch, paths.RESTORATIONS)
+        return await self._cache.get(paths.RESTORATIONS, Restorations(self._metadata).read, watch)
 
     async def run(self) -> None:
         while True:
@@ -77,7 +88,7 @@ class OffsetMirror:
         try:
             if not (commits := await coordinator.unmirrored()):
                 return
-            restores = await self._restorations.read_shared()
+            restores = await self._restores()
             copied = [*await self._copy(topic, commits, restores)]
             async with asyncio.timeout(2 * TIMEOUT_S):
                 await self._offsets_topic.publish(topic, copied)
@@ -97,7 +108,7 @@ class OffsetMirror:
         partition has not responded.
         """
         commits = await coordinator.offsets(group)
-        restores = await self._restorations.read_shared()
+        restores = await self._restores()
         older = [(group, one) for one in commits.values() if restores.first_id_after(one.time_ms)]
         found: dict[str, Commit | None] = {**commits, **{one.partition: None for _, one in older}}
         if older:

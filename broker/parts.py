@@ -71,7 +71,6 @@ from magnetar.topic import TopicName
 from metadata.deletion_marks import DeletionMarks
 from metadata.ledgers import LedgerRepository
 from metadata.levels import SteadyLevel
-from metadata.restorations import Restorations
 from metadata.topics import TopicRepository
 
 _log = logging.getLogger(__name__)
@@ -262,7 +261,7 @@ class BrokerParts:
             self.registry,
             context.send_offsets,
             OffsetsTopic(self.leaders, context.forwarder, context.clock),
-            Restorations(context.store),
+            context.store,
             context.clock,
             context.settings.broker_id,
         )

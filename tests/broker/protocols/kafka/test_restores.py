@@ -221,6 +221,18 @@ async def test_a_partition_at_another_broker_corrects_a_commit(cluster):
         assert (await raw.committed("g", "t")).offset == 1
 
 
+async def test_the_check_for_restores_needs_no_connection_to_the_metadata(cluster):
+    async with cluster.connected() as raw:
+        await raw.create("t")
+        await raw.produce("t", wire.batch(b"a"))
+        await commit_and_wait_for_copy(cluster, raw, 1)
+        assert (await raw.committed("g", "t")).offset == 1
+
+        cluster.suspend_sessions()
+
+        assert (await raw.committed("g", "t")).offset == 1
+
+
 async def test_a_commit_beyond_the_end_does_not_move_the_end(cluster):
     async with cluster.connected() as raw:
         await raw.create("t")
