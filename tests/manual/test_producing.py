@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from magnetar import Client, ProducerAccessMode, ScheduleOutcome
-from magnetar.errors import InvalidArgument, MagnetarError, ProducerBusy
+from magnetar.errors import ConnectionFailed, InvalidArgument, MagnetarError, ProducerBusy
 from tests.broker.peers.sites import eventually
 from tests.broker.replication.clusters import TOPIC as REPLICATED
 from tests.broker.replication.clusters import clusters
@@ -71,6 +71,22 @@ async def test_an_exclusive_producer_has_partitions_that_are_added(server: Serve
 
     await asyncio.gather(*(leader.send(b"%d" % n, partition_key=str(n)) for n in range(30)))
     assert sorted(numbers(await stored(client))) == [*range(30)]
+
+
+async def test_a_refused_lookup_does_not_disconnect_an_exclusive_producer(
+    server: Server, client: Client, monkeypatch: pytest.MonkeyPatch
+):
+    leader = await client.create_producer(TOPIC, access_mode=ProducerAccessMode.Exclusive)
+    topic = server.node.broker.registry.get(f"persistent://public/default/{TOPIC}-partition-0")
+    [session] = topic.publishing.producers.values()
+
+    with monkeypatch.context() as patch:
+        patch.setattr(server.node.broker.parts.membership, "stopping", True)
+        with pytest.raises(ConnectionFailed, match="leaving"):
+            await client._connections.owner_of("other")
+
+    await asyncio.gather(*(leader.send(b"%d" % n, partition_key=key_of(n)) for n in range(10)))
+    assert [*topic.publishing.producers.values()] == [session]
 
 
 async def test_cancelled_and_moved_are_certain(server: Server, client: Client):

@@ -47,7 +47,7 @@ class Channels:
         self._file_versions: object = None
         self._certificates: WeakKeyDictionary[grpc.aio.Channel, bytes] = WeakKeyDictionary()
         self._retired: set[grpc.aio.Channel] = set()
-        """Channels with an outdated certificate. Each is closed when its last call ends."""
+        """Channels that take no new calls. Each is closed when its last call ends."""
 
     def certificate(self) -> bytes:
         """Return the client certificate for new connections, or empty bytes if there is none."""
@@ -78,8 +78,7 @@ class Channels:
             return None
         if self.certificate_of(channels[0]) != self.certificate():
             for channel in self._by_address.pop(address):
-                self._retired.add(channel)
-                self._close_if_retired(channel)
+                self._retire(channel)
             return None
         for channel in channels:
             if self._calls[channel] < MAX_CALLS_PER_CONNECTION:
@@ -135,18 +134,17 @@ class Channels:
         return kept
 
     def forget(self, address: str) -> None:
-        """Close the channels to an address after a failed call.
+        """Close the disconnected channels to an address after a failed call.
 
         The next call then opens a new channel instead of waiting for gRPC's own backoff. If the
-        address has several channels, only the disconnected channels are closed.
+        only channel is connected, it is replaced too, so that a load balancer can choose another
+        broker. Its streams stay open, because an exclusive producer could lose its access.
         """
         channels = self._by_address.pop(address, [])
-        connected = (
-            []
-            if len(channels) == 1
-            else [one for one in channels if one.get_state() is grpc.ChannelConnectivity.READY]
-        )
-        if connected:
+        connected = [one for one in channels if one.get_state() is grpc.ChannelConnectivity.READY]
+        if connected and len(channels) == 1:
+            self._retire(connected[0])
+        elif connected:
             self._by_address[address] = connected
         for channel in channels:
             if channel not in connected:
@@ -176,6 +174,10 @@ class Channels:
         if not self._calls[channel]:
             del self._calls[channel]
             self._close_if_retired(channel)
+
+    def _retire(self, channel: grpc.aio.Channel) -> None:
+        self._retired.add(channel)
+        self._close_if_retired(channel)
 
     def _close_if_retired(self, channel: grpc.aio.Channel) -> None:
         if channel in self._retired and not self._calls[channel]:

@@ -821,5 +821,5 @@ class Connections:
         return self._channels.keep(address, channel)
 
     def forget(self, address: str) -> None:
-        """Close the channels to an address after a failed call."""
+        """Use a new channel to an address after a failed call."""
         self._channels.forget(address)

@@ -219,6 +219,7 @@ async def test_a_client_reconnects_while_its_certificate_is_half_renewed(
         producer = await user.create_producer("t")
         Path(authority.issue("renewed").key).replace(alice.key)
 
+        await user._connections._channels.known(str(node.address)).close()
         user._connections.forget(str(node.address))
 
         await user.create_producer("u")
