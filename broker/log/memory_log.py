@@ -91,6 +91,7 @@ class MemorySchedule:
 
     ledger_ids: tuple[LedgerId, ...] = ()
     pending_bytes = size_bytes = 0
+    last_confirmed = BEFORE_FIRST
     blocked_reason: str | None = None
 
     def __init__(self) -> None:

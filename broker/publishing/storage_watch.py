@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Final
 
 from broker.log.topic_log import TopicLog
+from ledger.position import Position
 
 REPORT_AFTER_S: Final = 1.0
 """How long a write must be blocked before the broker notifies producers.
@@ -34,15 +35,26 @@ class StorageWatch:
         self._report = report
         self._timer: asyncio.TimerHandle | None = None
         self._reported = ""
+        self._was_blocked = False
+        self._confirmed_before = self._confirmed()
+
+    def _confirmed(self) -> tuple[Position, Position]:
+        return self._log.managed.last_confirmed, self._log.managed.schedule.last_confirmed
 
     def appended(self) -> None:
         """Start the periodic check for blocked writes. Call this after each append."""
         if self._timer is None:
+            self._confirmed_before = self._confirmed()
             self._timer = asyncio.get_running_loop().call_later(REPORT_AFTER_S, self._check)
 
     def _check(self) -> None:
         self._timer = None
         reason = self._log.managed.blocked_reason or ""
+        is_new = bool(reason) and not self._was_blocked
+        self._was_blocked = bool(reason)
+        if is_new and self._confirmed() != self._confirmed_before:
+            self.appended()  # the failure may be a moment old
+            return
         name = self._log.managed.record.name
         if reason and not self._reported:
             _log.warning("%s: messages wait to be stored: %s", name, reason)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 
 from broker.publishing import storage_watch
@@ -34,3 +36,25 @@ async def test_producers_hear_which_bookies_are_missing_and_go_on_when_they_are_
         await until(lambda: len(publisher.receipts) == 2)
         await until(lambda: "messages are stored again" in caplog.text)
         assert len(told) <= 3, "once for each reason"
+
+
+@pytest.mark.parametrize("stored", ["message", "delayed message"])
+async def test_a_failure_just_before_a_check_is_reported_only_if_it_lasts(stored: str) -> None:
+    schedule, told = SimpleNamespace(last_confirmed=0), list[str]()
+    managed = SimpleNamespace(
+        last_confirmed=0, schedule=schedule, blocked_reason=None, record=SimpleNamespace(name="t")
+    )
+    watch = storage_watch.StorageWatch(SimpleNamespace(managed=managed), lambda: 1, told.append)
+    watch.appended()
+
+    def check(reason: str | None) -> list[str]:
+        (managed if stored == "message" else schedule).last_confirmed += 1
+        managed.blocked_reason = reason
+        watch.close()
+        watch._check()
+        return told
+
+    assert check("a bookie failed") == check(None) == check("a bookie failed") == []
+    assert check("a bookie failed") == ["a bookie failed"]
+    assert check(None) == ["a bookie failed", ""]
+    watch.close()
