@@ -168,6 +168,23 @@ async def test_a_group_whose_copy_was_lost_continues_at_the_first_new_record(clu
         assert (await raw.committed("g", "t")).offset == 3
 
 
+@pytest.mark.parametrize(("change", "expected"), [("grown", 1), ("created again", -1)])
+async def test_a_commit_from_before_a_restore_in_a_changed_topic(cluster, change, expected):
+    async with cluster.connected() as raw:
+        backup = await commit_in_lost_ledgers(cluster, raw)
+
+    async with cluster.restored(backup) as raw, Client(cluster.service_url) as client:
+        if change == "grown":
+            await client.admin.topics.grow("t", 2)
+        else:
+            await client.admin.topics.delete("t", force=True)
+            await raw.create("t")
+        await raw.produce("t", wire.batch(b"b", b"c", b"d"))
+
+        found = await raw.committed("g", "t")
+        assert (found.error, found.offset) == (Code.NONE, expected)
+
+
 async def test_a_commit_that_was_pending_at_the_restore_is_corrected_too(cluster):
     async with cluster.connected() as raw:
         producer = await Producer.start(raw)
