@@ -1,7 +1,8 @@
 """Copies committed offsets from this broker's coordinators to the leaders of their partitions.
 
-The coordinator remains the authority. A partition uses its copies to report the backlog of groups,
-and to keep their messages if it has no retention (K6).
+A partition uses its copies to report the backlog of groups, and to keep their messages if it has no
+retention (K6). Clients get offsets from the coordinator, but a partition may lower an offset that
+was committed before a restore (K9).
 """
 
 from __future__ import annotations

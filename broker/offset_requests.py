@@ -98,7 +98,7 @@ class OffsetRequests:
     async def committed(
         self, namespace: Resource, coordinator: Coordinator, group: str
     ) -> dict[str, Commit | None]:
-        """Return the commits of the group for which `coordinator` was returned. None is unknown."""
+        """Call `OffsetMirror.committed`. Getting the coordinator has authorized the caller."""
         topic = _topic(namespace, topic_of(group))
         return await self._parts.offset_mirror.committed(topic, coordinator, group)
 

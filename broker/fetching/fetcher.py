@@ -232,8 +232,8 @@ class Fetcher:
     async def position_group(self, mirrored: MirroredOffset) -> int:
         """Durably note a group's committed offset, unless a later one is known.
 
-        Return the offset from which the group continues, which is lower if a restore has given its
-        offsets to new records (K9).
+        Return the offset from which the group continues. For a commit from before a restore, that
+        is at most the first offset written after the restore (K9).
         """
         self._host.refuse_if_closing()
         offset = mirrored.offset

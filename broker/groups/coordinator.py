@@ -323,7 +323,7 @@ class Coordinator:
         return found
 
     def correct(self, name: str, offsets: Mapping[Commit, int]) -> None:
-        """Replace results of `offsets`, except where the group has a later commit (K9)."""
+        """Give these commits new offsets, unless a later commit is stored or pending (K9)."""
         self._host.refuse_if_closing()
         known, pending = self._store.commits.get(name, {}), self.pending_partitions(name)
         corrected = [

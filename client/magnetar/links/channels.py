@@ -138,7 +138,7 @@ class Channels:
 
         The next call then opens a new channel instead of waiting for gRPC's own backoff. If the
         only channel is connected, it is replaced too, so that a load balancer can choose another
-        broker. Its streams stay open, because an exclusive producer could lose its access.
+        broker. Its streams stay open, so that an exclusive producer keeps its access.
         """
         channels = self._by_address.pop(address, [])
         connected = [one for one in channels if one.get_state() is grpc.ChannelConnectivity.READY]
