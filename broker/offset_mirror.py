@@ -69,7 +69,8 @@ class OffsetMirror:
     def stop(self) -> None:
         self._cache.stop()
 
-    async def _restores(self) -> RestorationsRecord:
+    async def restores(self) -> RestorationsRecord:
+        """Return the cached record of metadata restores."""
         watch = partial(self._metadata.watch, paths.RESTORATIONS)
         return await self._cache.get(paths.RESTORATIONS, Restorations(self._metadata).read, watch)
 
@@ -89,7 +90,7 @@ class OffsetMirror:
         try:
             if not (commits := await coordinator.unmirrored()):
                 return
-            restores = await self._restores()
+            restores = await self.restores()
             copied = [*await self._copy(topic, commits, restores)]
             async with asyncio.timeout(2 * TIMEOUT_S):
                 await self._offsets_topic.publish(topic, copied)
@@ -109,7 +110,7 @@ class OffsetMirror:
         partition has not responded.
         """
         commits = await coordinator.offsets(group)
-        restores = await self._restores()
+        restores = await self.restores()
         older = [(group, one) for one in commits.values() if restores.first_id_after(one.time_ms)]
         found: dict[str, Commit | None] = {**commits, **{one.partition: None for _, one in older}}
         if older:

@@ -92,8 +92,11 @@ class OffsetRequests:
     ) -> Coordinator:
         """Return a group's coordinator, for one request that concerns only that group."""
         await self._authorize(principal, CONSUME, _group_resource(namespace, group))
+        restored_ms = (await self._parts.offset_mirror.restores()).last_noticed_ms
         topic = await self._leaders.open_hidden(_topic(namespace, topic_of(group)))
-        return topic.open_coordinator()
+        coordinator = topic.open_coordinator()
+        coordinator.fence_restored_members(group, restored_ms)
+        return coordinator
 
     async def committed(
         self, namespace: Resource, coordinator: Coordinator, group: str

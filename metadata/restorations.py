@@ -65,6 +65,11 @@ class RestorationsRecord:
         """
         return max((one.end for one in self.restorations), default=LedgerId(0))
 
+    @property
+    def last_noticed_ms(self) -> int:
+        """The time of the latest metadata restore, or 0."""
+        return self.restorations[-1].noticed_ms if self.restorations else 0
+
     def first_id_after(self, time_ms: int) -> int:
         """Return the `end` of the first restore since this time, or 0 if there was none."""
         return next((one.end for one in self.restorations if one.noticed_ms >= time_ms), 0)

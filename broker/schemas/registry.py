@@ -188,7 +188,7 @@ class SchemaRegistry:
         restored = await self._restorations.read()
         if not restored.restorations or not topic.persistent:
             return 0
-        noticed_ms = restored.restorations[-1].noticed_ms
+        noticed_ms = restored.last_noticed_ms
         with suppress(NotFound):
             record = await self._topics.read(topic.base.full)
             ledgers = record.ledgers if isinstance(record, TopicRecord) else ()

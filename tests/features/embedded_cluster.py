@@ -59,8 +59,9 @@ class EmbeddedCluster:
 
     in_process = True
 
-    def __init__(self, directory: Path, options: Options | None = None) -> None:
+    def __init__(self, directory: Path, options: Options | None = None, brokers=BROKERS) -> None:
         self._directory = directory
+        self._started_brokers = brokers
         self._options = options or Options()
         self._network, self.clock = TcpNetwork(), MovedClock()
         self._chance = random.Random(1)
@@ -76,7 +77,7 @@ class EmbeddedCluster:
         session = self.metadata.open_session()
         await initialize_cluster(session, random_bytes=self._chance.randbytes, clock=self.clock)
         await session.close()
-        for name in (*BOOKIES, *BROKERS):
+        for name in (*BOOKIES, *self._started_brokers):
             await self.restart(name)
         return self
 

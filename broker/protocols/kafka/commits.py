@@ -50,6 +50,7 @@ class Commits:
             participant = await client.broker.transactions.group_participant(
                 client.principal, client.namespace, request.group
             )
+            await client.coordinator(request.group)  # fences members from before a restore (K10)
             commits = await self._commits(request, results)
             await participant.commit_offsets(producer, request.group, _caller(request), commits)
         except FAILURES as error:

@@ -44,18 +44,17 @@ class Cluster(EmbeddedCluster):
     async def restored(self, backup):
         await self.restore(backup)
         async with self.connected() as raw:
-            await eventually(lambda: _serves(raw))
+            await eventually(lambda: serves(raw))
             yield raw
 
 
-async def _serves(raw) -> bool:
+async def serves(raw) -> bool:
     return (await raw.offset("t", -1)).error in (Code.NONE, Code.UNKNOWN_TOPIC_OR_PARTITION)
 
 
 @pytest.fixture
 async def cluster(tmp_path):
-    async with Cluster(tmp_path, Options(kafka_port=0)) as running:
-        await running._stop(BROKERS[1])
+    async with Cluster(tmp_path, Options(kafka_port=0), [BROKER]) as running:
         yield running
 
 
@@ -146,7 +145,7 @@ async def commit_in_lost_ledgers(cluster, raw):
     assert not await raw.commit("g", "t", 0)
     backup = await cluster.backup()
     await cluster.brokers[BROKER].broker.unload(cluster.loaded())
-    await eventually(lambda: _serves(raw))
+    await eventually(lambda: serves(raw))
     await raw.produce("t", wire.batch(b"lost", b"lost"))
     await commit_and_wait_for_copy(cluster, raw, 3)
     return backup
@@ -258,7 +257,7 @@ async def test_a_commit_beyond_the_end_does_not_move_the_end(cluster):
 
         await cluster.brokers[BROKER].broker.unload(cluster.loaded())
 
-        await eventually(lambda: _serves(raw))
+        await eventually(lambda: serves(raw))
         assert (await raw.offset("t", -1)).offset == 1
         assert (await raw.committed("g", "t")).offset == 10**12
 
