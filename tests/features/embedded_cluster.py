@@ -59,9 +59,9 @@ class EmbeddedCluster:
 
     in_process = True
 
-    def __init__(self, directory: Path, options: Options | None = None, brokers=BROKERS) -> None:
+    def __init__(self, directory: Path, options: Options | None = None, brokers=()) -> None:
         self._directory = directory
-        self._started_brokers = brokers
+        self._started_brokers = brokers or BROKERS
         self._options = options or Options()
         self._network, self.clock = TcpNetwork(), MovedClock()
         self._chance = random.Random(1)
