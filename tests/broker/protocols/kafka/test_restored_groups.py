@@ -13,6 +13,8 @@ from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.messages.consumers import ConsumerGroupHeartbeatRequest
 from broker.protocols.kafka.messages.groups import HeartbeatRequest
 from demo.ports import free_port
+from magnetar import Client
+from magnetar.topic import TopicName
 from tests.broker.peers.sites import eventually
 from tests.broker.protocols.kafka.test_groups import joining
 from tests.broker.protocols.kafka.test_restores import Cluster, commit_in_lost_ledgers, serves
@@ -59,6 +61,39 @@ async def test_a_member_from_before_a_restore_is_unknown(cluster, protocol, firs
 
         assert error == Code.UNKNOWN_MEMBER_ID
         assert (await raw.committed("g", "t")).offset == 1
+
+
+@pytest.mark.parametrize("protocol", ["classic", "consumer"])
+@pytest.mark.parametrize("change", ["grown", "created again", "coordinator moved"])
+async def test_a_change_after_a_restore_does_not_prevent_fencing(cluster, protocol, change):
+    async with cluster.connected() as raw:
+        backup = await commit_in_lost_ledgers(cluster, raw)
+        member = await join(raw, protocol)
+
+    async with cluster.restored(backup) as raw, Client(cluster.service_url) as client:
+        if change == "grown":
+            await client.admin.topics.grow("t", 2)
+        elif change == "created again":
+            await client.admin.topics.delete("t", force=True)
+            await raw.create("t")
+        else:
+            broker = cluster.brokers[BROKERS[0]].broker
+            hidden = await broker.parts.leaders.open_hidden(TopicName.parse(topic_of("g")))
+            await broker.unload(hidden)
+
+        assert await heartbeat(raw, protocol, member) == Code.UNKNOWN_MEMBER_ID
+
+
+@pytest.mark.parametrize("protocol", ["classic", "consumer"])
+async def test_a_slow_clock_does_not_fence_a_member_that_joined_after_a_restore(cluster, protocol):
+    async with cluster.connected() as raw:
+        backup = await commit_in_lost_ledgers(cluster, raw)
+
+    async with cluster.restored(backup) as raw:
+        cluster.clock.wall_offset_ms -= 600_000
+        member = await join(raw, protocol)
+
+        assert await heartbeat(raw, protocol, member) == Code.NONE
 
 
 @pytest.mark.parametrize("first", ["heartbeat", "commit"])
