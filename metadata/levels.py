@@ -75,7 +75,9 @@ FIFO_SUBSCRIPTIONS: Final = 12
 """The format version from which a subscription can deliver one message per key at a time."""
 HALF_MESSAGES: Final = 12
 """The format version from which brokers hide and decide half messages."""
-LEVEL: Final = KAFKA_DATA
+TIMED_COMPACTION: Final = 13
+"""The format version from which compaction can be due by age and combined with retention."""
+LEVEL: Final = 13
 """The newest format version that this release can read."""
 
 NO_BOUND: Final = 1 << 30
