@@ -110,11 +110,10 @@ async def run(form: Form, plan: Plan, folder: Path) -> Result:
             for site in sites:
                 site.peers = [other for other in sites if other is not site]
                 site.workload.timeout_s += max(one.outage_s for one in plan.scenarios)
-                if not plan.layout.release:
-                    site.transfers = Transfers(
-                        site.url(), site.cluster.token, site.folder, site.workload.timeout_s
-                    )
-                    stack.callback(site.transfers.close)
+                site.transfers = Transfers(
+                    site.url(), site.cluster.token, site.folder, site.workload.timeout_s
+                )
+                stack.callback(site.transfers.close)
                 await _prepare(site, plan.layout)
             await _start_workloads(sites)
             result.start_s = time.monotonic()

@@ -45,7 +45,7 @@ class Site:
         self.faults: list[Fault] = []
         self.workload = Workload(self.url(), cluster.token, folder, rate)
         self.transfers: Transfers | None = None
-        """None in a cluster of the previous release, which has no transactions."""
+        """None until a run has set up its workloads."""
 
     def _nodes(self, role: Role) -> list[Node]:
         return [node for node in self.cluster.nodes if node.role is role]

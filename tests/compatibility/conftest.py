@@ -14,11 +14,12 @@ HERE = Path(__file__).parent
 RELEASES = tuple(sorted(path.name.removesuffix(".tar.xz") for path in HERE.glob("*.tar.xz")))
 SINCE_0_2 = pytest.mark.parametrize("release", RELEASES[1:], indirect=True)
 """A mark for tests of data that only the archives from 0.2.0 on contain."""
+SINCE_0_3 = pytest.mark.parametrize("release", RELEASES[2:], indirect=True)
 
 
 @pytest.fixture(params=RELEASES)
 def release(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
-    """Unpack a release's `data` folder, `expected.json`, `offer.json` and `sites`."""
+    """Unpack a release's `data`, `expected.json`, `offer.json`, `sites` and `protocols`."""
     with tarfile.open(HERE / f"{request.param}.tar.xz") as archive:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
         archive.extractall(tmp_path)

@@ -1,4 +1,4 @@
-"""Prints the public interface of this tree: names, arguments, commands, options and metrics.
+"""Prints the public interface of this tree: names, commands, settings, routes and metrics.
 
     python -m tests.compatibility.offer > offer.json
 
@@ -17,6 +17,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+from broker.http.rest.routes import ROUTES
+from server.configuration import PROCESSES
 from tests.compatibility.metrics import metrics
 
 MODULES = (
@@ -39,6 +41,18 @@ MODULES = (
     "magnetar.admin.permissions",
     "magnetar.identity",
     "magnetar.tracing",
+    "magnetar.admin.exchange_values",
+    "magnetar.admin.exchanges",
+    "magnetar.admin.inspection_values",
+    "magnetar.admin.queues",
+    "magnetar.admin.schemas",
+    "magnetar.authorization",
+    "magnetar.many_topics.multi_topic_reader",
+    "magnetar.mqtt_filters",
+    "magnetar.request_id",
+    "magnetar.schema",
+    "magnetar.schema_info",
+    "magnetar.testing",
 )
 SPECIAL = ("__init__", "__aenter__", "__enter__", "__aiter__", "__iter__", "__await__")
 
@@ -135,11 +149,25 @@ def commands() -> dict[str, Any]:
     return found
 
 
+def settings() -> dict[str, Any]:
+    """Return the default, minimum and maximum of each setting, by process."""
+    return {
+        process: {one.key: [one.default, one.minimum, one.maximum] for one in declared}
+        for process, declared in PROCESSES.items()
+    }
+
+
+def routes() -> list[str]:
+    return sorted(f"{one.method} {one.path}" for group in ROUTES.values() for one in group)
+
+
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as folder:
         offer = {
             "python": python_names(),
             "commands": commands(),
+            "settings": settings(),
+            "routes": routes(),
             "metrics": asyncio.run(metrics(Path(folder))),
         }
     print(json.dumps(offer, indent=0, sort_keys=True))

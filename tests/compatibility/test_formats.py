@@ -10,7 +10,7 @@ from ledger.handshake import ClientHandshake, ServerHandshake, encode_error
 from ledger.wire import Status
 from magnetar import MessageId, ScheduledId
 from magnetar.runtime.network import Address
-from magnetar.wire import admin_pb2, broker_pb2
+from magnetar.wire import admin_pb2, broker_pb2, messaging_pb2
 from metadata import bookies, brokers, cluster, key_rotation, ledgers, restorations
 from metadata.credentials import Login
 from metadata.embedded.store import EmbeddedStore
@@ -48,7 +48,7 @@ def test_the_grpc_schema_of_a_release_is_only_added_to(name):
     released = FileDescriptorSet.FromString((HERE / f"{name}.binpb").read_bytes()).file
     today = [
         FileDescriptorProto.FromString(module.DESCRIPTOR.serialized_pb)
-        for module in (broker_pb2, admin_pb2)
+        for module in (broker_pb2, admin_pb2, messaging_pb2)
     ]
 
     before, now = ({one for file in files for one in schema(file)} for files in (released, today))

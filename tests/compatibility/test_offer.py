@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 
 from magnetar.cli.parsing.words import canonical_spelling
-from tests.compatibility.offer import commands, python_names
+from tests.compatibility.conftest import SINCE_0_3
+from tests.compatibility.offer import commands, python_names, routes, settings
 
 MADE_BY_THE_SDK = (
     "Acknowledgement",
@@ -37,6 +38,14 @@ MADE_BY_THE_SDK = (
     "Bookies",
     "Clusters",
     "Permissions",
+    "Exchanges",
+    "Queues",
+    "Schemas",
+    "Ledgers",
+    "Access",
+    "MultiTopicReader",
+    "TableView",
+    "Transaction",
 )
 """Nobody else calls their constructors."""
 
@@ -195,6 +204,20 @@ def test_commands_and_options(release: Path):
         ] or any(required for _, required in now[path]["arguments"][len(arguments) :]):
             problems.append(f"{path} takes other arguments")
     assert problems == []
+
+
+@SINCE_0_3
+def test_settings_keep_their_defaults_and_bounds(release: Path):
+    now = settings()
+    for process, then in offered(release, "settings").items():
+        assert {key: now[process].get(key) for key in then} == then
+
+
+@SINCE_0_3
+def test_rest_routes(release: Path):
+    then = json.loads((release / "offer.json").read_text())["routes"]
+
+    assert then and set(then) - set(routes()) == set()
 
 
 def test_metrics(release: Path, cluster_metrics: dict[str, list[str]]):

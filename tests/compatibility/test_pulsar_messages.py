@@ -1,4 +1,4 @@
-"""The SDK of release 0.2.0, which git provides, reads what other systems' clients have written."""
+"""The SDKs of earlier releases, from git, read what other systems' clients have written."""
 
 from __future__ import annotations
 
@@ -14,7 +14,12 @@ import pytest
 
 from tests.broker.protocols.pulsar.cluster import BATCHED, new_topic, running_cluster
 
-pytestmark = pytest.mark.slow
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.parametrize(
+        ("revision", "version"), [("01a0faf", "0.2.0"), ("946a2738", "0.3.0.dev0")]
+    ),
+]
 
 ROOT = Path(__file__).resolve().parents[2]
 PROGRAM = """
@@ -31,8 +36,8 @@ print(json.dumps([magnetar.__version__, *found]))
 """
 
 
-def read_with_old_sdk(folder: Path, cluster, topic: str, count: int) -> list:
-    archive = subprocess.check_output(["git", "-C", ROOT, "archive", "01a0faf", "client"])
+def read_with_old_sdk(folder: Path, revision: str, cluster, topic: str, count: int) -> list:
+    archive = subprocess.check_output(["git", "-C", ROOT, "archive", revision, "client"])
     subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
     url = f"magnetar://{cluster.nodes[0].address}"
     output = subprocess.check_output(
@@ -43,7 +48,7 @@ def read_with_old_sdk(folder: Path, cluster, topic: str, count: int) -> list:
     return json.loads(output)
 
 
-def test_consumers_and_readers_get_every_compression_of_kafka(tmp_path):
+def test_consumers_and_readers_get_every_compression_of_kafka(tmp_path, revision, version):
     with running_cluster(kafka_port=0) as cluster:
         sent, settings = [], {"bootstrap.servers": str(cluster.nodes[0].kafka_address)}
         for compression in ("none", "gzip", "snappy", "lz4", "zstd"):
@@ -53,12 +58,12 @@ def test_consumers_and_readers_get_every_compression_of_kafka(tmp_path):
                 producer.produce("t", *sent[-1][:2], headers=sent[-1][2])
             assert not producer.flush(30)
 
-        found = read_with_old_sdk(tmp_path, cluster, "t-partition-0", len(sent))
+        found = read_with_old_sdk(tmp_path, revision, cluster, "t-partition-0", len(sent))
 
-    assert found == ["0.2.0", sent, sent]
+    assert found == [version, sent, sent]
 
 
-def test_consumers_and_readers_get_every_compression_of_pulsar(tmp_path):
+def test_consumers_and_readers_get_every_compression_of_pulsar(tmp_path, revision, version):
     with running_cluster() as cluster:
         client, topic, sent = cluster.pulsar_client(), new_topic(), []
         for compression in pulsar.CompressionType.__members__.values():
@@ -70,6 +75,6 @@ def test_consumers_and_readers_get_every_compression_of_pulsar(tmp_path):
                     producer.send_async(text.encode(), None, properties, key)
                 producer.flush()
 
-        found = read_with_old_sdk(tmp_path, cluster, topic, len(sent))
+        found = read_with_old_sdk(tmp_path, revision, cluster, topic, len(sent))
 
-    assert found == ["0.2.0", sent, sent]
+    assert found == [version, sent, sent]

@@ -15,9 +15,10 @@ from bench.peers.servers import System, run_tool, start_zookeeper
 from bench.peers.servers.rabbitmq import quorum_queue
 from demo.cluster import ROOT, ProcessCluster
 from magnetar import __version__, sync
+from magnetar.cli.server_packages import SERVER_PACKAGES
 
-LAST_RELEASE: Final = ("0.2.0", "01a0faf")
-_PACKAGES: Final = ("client", "metadata", "ledger", "bookie", "tenants", "broker", "server")
+LAST_RELEASE: Final = ("0.3.0", "946a2738")
+_PACKAGES: Final = ("client", *SERVER_PACKAGES)
 
 
 @contextmanager

@@ -13,8 +13,8 @@ from tests.chaos.cluster import Feature, Layout
 from tests.chaos.scenarios import clients, crashes, disks, links, metadata, operations, sites
 from tests.chaos.site import Site
 
-RELEASE: Final = "01a0fafd32b7d0ef34225792c07fb8c5c93d71e7"
-"""The previous release, 0.2.0."""
+RELEASE: Final = "946a27381cdfa6b80dbe6bb0349a360fcbf91957"
+"""The previous release, 0.3.0."""
 
 
 @dataclass(frozen=True, slots=True)
