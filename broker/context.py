@@ -25,7 +25,7 @@ from metadata.brokers import BrokerRegistration
 from metadata.store import MetadataStore
 from tenants.resolver import PolicyResolver
 
-SendOffsets = Callable[[BrokerRegistration, Sequence[MirroredOffset]], Awaitable[Mapping[int, int]]]
+SendOffsets = Callable[[BrokerRegistration, Sequence[MirroredOffset]], Awaitable[Sequence[int]]]
 """Calls `OffsetMirror.receive` at another broker."""
 SendStep = Callable[
     [BrokerRegistration, Step, Sequence[str]], Awaitable[Mapping[str, StepResult | MagnetarError]]

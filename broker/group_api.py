@@ -219,5 +219,3 @@ class MirroredOffset(NamedTuple):
     group: str
     offset: int
     time_ms: int
-    first_new_ledger_id: int = 0
-    """If the metadata was restored after the commit: the first ledger id since that restore."""

@@ -217,8 +217,7 @@ class BrokerNode:
             self._clock,
             self._random,
             self.settings.ledger,
-            # Unlike the SDK, Pulsar's clients identify a message by its position alone.
-            ids_follow_clock=self.settings.pulsar_port is not None,
+            ids_follow_clock=True,
         )
         for handler in self._handlers:
             await self._open(handler)

@@ -1,15 +1,14 @@
 """Copies committed offsets from this broker's coordinators to the leaders of their partitions.
 
 A partition uses its copies to report the backlog of groups, and to keep their messages if it has no
-retention (K6). Clients get offsets from the coordinator, but a partition may lower an offset that
-was committed before a restore (K9).
+retention (K6). Clients get offsets from the coordinator.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -26,17 +25,13 @@ from magnetar.concurrency.together import all_done
 from magnetar.errors import MagnetarError, TopicNotFound
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
-from metadata import paths
 from metadata.brokers import BrokerRegistration
-from metadata.restorations import Restorations, RestorationsRecord
-from metadata.store import MetadataStore
-from tenants.record_cache import RecordCache
 
 INTERVAL_S: Final = 1.0
 TIMEOUT_S: Final = 5.0
 OFFSETS_PER_CALL: Final = 200
 
-Receive = Callable[[Sequence[MirroredOffset]], Awaitable[Mapping[int, int]]]
+Receive = Callable[[Sequence[MirroredOffset]], Awaitable[Sequence[int]]]
 GroupCommit = tuple[str, Commit]
 
 _log = logging.getLogger(__name__)
@@ -49,7 +44,6 @@ class OffsetMirror:
         registry: TopicRegistry,
         send: SendOffsets,
         offsets_topic: OffsetsTopic,
-        store: MetadataStore,
         clock: Clock,
         broker_id: str,
     ) -> None:
@@ -57,22 +51,12 @@ class OffsetMirror:
         self._registry = registry
         self._send = send
         self._offsets_topic = offsets_topic
-        self._metadata = store
-        self._cache: RecordCache[RestorationsRecord] = RecordCache(1)
         self._clock = clock
         self._broker_id = broker_id
         self._due = asyncio.Event()
 
     def wake(self) -> None:
         self._due.set()
-
-    def stop(self) -> None:
-        self._cache.stop()
-
-    async def restores(self) -> RestorationsRecord:
-        """Return the cached record of metadata restores."""
-        watch = partial(self._metadata.watch, paths.RESTORATIONS)
-        return await self._cache.get(paths.RESTORATIONS, Restorations(self._metadata).read, watch)
 
     async def run(self) -> None:
         while True:
@@ -90,8 +74,7 @@ class OffsetMirror:
         try:
             if not (commits := await coordinator.unmirrored()):
                 return
-            restores = await self.restores()
-            copied = [*await self._copy(topic, commits, restores)]
+            copied = await self._copy(topic, commits)
             async with asyncio.timeout(2 * TIMEOUT_S):
                 await self._offsets_topic.publish(topic, copied)
             coordinator.mirrored(copied)
@@ -101,35 +84,13 @@ class OffsetMirror:
             _log.info("%s: copying committed offsets was postponed: %r", topic, error)
             self.wake()
 
-    async def committed(
-        self, topic: TopicName, coordinator: Coordinator, group: str
-    ) -> dict[str, Commit | None]:
-        """Return a group's commits by partition. `topic` is any topic of the group's namespace.
-
-        A commit from before a restore is first checked by its partition (K9). It is None if the
-        partition has not responded.
-        """
-        commits = await coordinator.offsets(group)
-        restores = await self.restores()
-        older = [(group, one) for one in commits.values() if restores.first_id_after(one.time_ms)]
-        found: dict[str, Commit | None] = {**commits, **{one.partition: None for _, one in older}}
-        if older:
-            with acting_as(SYSTEM):
-                checked = await self._copy(topic, older, restores)
-            offsets = {one: offset for (_, one), offset in checked.items()}
-            coordinator.correct(group, offsets)
-            found.update((one.partition, one._replace(offset=offsets[one])) for one in offsets)
-        return found
-
-    async def _copy(
-        self, topic: TopicName, commits: Sequence[GroupCommit], restores: RestorationsRecord
-    ) -> dict[GroupCommit, int]:
-        """Return the commits that were copied, with the offsets from which the groups continue."""
+    async def _copy(self, topic: TopicName, commits: Sequence[GroupCommit]) -> list[GroupCommit]:
+        """Return the commits that were copied."""
         by_leader: dict[BrokerRegistration, list[GroupCommit]] = {}
         for group, one in commits:
             if leader := await self._leaders.leader_of(_sibling(topic, one.partition)):
                 by_leader.setdefault(leader, []).append((group, one))
-        copied: dict[GroupCommit, int] = {}
+        copied: list[GroupCommit] = []
 
         async def copy_to(leader: BrokerRegistration, own: list[GroupCommit]) -> None:
             is_here = leader.broker_id == self._broker_id
@@ -138,50 +99,44 @@ class OffsetMirror:
                 for start in range(0, len(own), OFFSETS_PER_CALL):
                     some = own[start : start + OFFSETS_PER_CALL]
                     async with asyncio.timeout(2 * TIMEOUT_S):
-                        done = await receive([_mirrored(topic, *one, restores) for one in some])
-                    copied.update((some[index], offset) for index, offset in done.items())
+                        done = await receive([_mirrored(topic, *one) for one in some])
+                    copied.extend(some[index] for index in done)
             except (MagnetarError, TimeoutError) as error:
                 _log.info("%s got no copies of committed offsets: %r", leader.broker_id, error)
 
         await all_done(copy_to(*pair) for pair in by_leader.items())
         return copied
 
-    async def receive(self, offsets: Sequence[MirroredOffset]) -> dict[int, int]:
-        """Store copies in this broker's partitions.
-
-        Return the indexes of those that are done, with the offsets from which the groups continue.
-        """
-        stored: dict[int, int] = {}
+    async def receive(self, offsets: Sequence[MirroredOffset]) -> Sequence[int]:
+        """Store copies in this broker's partitions, and return the indexes of those done."""
+        stored: list[int] = []
 
         async def store(index: int, offset: MirroredOffset) -> None:
             with suppress(MagnetarError):
-                stored[index] = await self._store(offset)
+                await self._store(offset)
+                stored.append(index)
 
         with suppress(TimeoutError):
             async with asyncio.timeout(TIMEOUT_S):
                 await all_done(store(*pair) for pair in enumerate(offsets))
         return stored
 
-    async def _store(self, offset: MirroredOffset) -> int:
+    async def _store(self, offset: MirroredOffset) -> None:
         name = TopicName.parse(offset.topic)
         with suppress(TopicNotFound):
             topic = await self._leaders.open(name)
             whole = await self._leaders.describe(name.base)
             if offset.topic_created_ms in (whole.created_ms, topic.log.managed.record.created_ms):
-                return await topic.open_fetcher().position_group(offset)
-        return offset.offset
+                await topic.open_fetcher().position_group(offset)
 
 
-def _mirrored(
-    topic: TopicName, group: str, commit: Commit, restores: RestorationsRecord
-) -> MirroredOffset:
+def _mirrored(topic: TopicName, group: str, commit: Commit) -> MirroredOffset:
     return MirroredOffset(
         _sibling(topic, commit.partition).full,
         commit.topic_created_ms,
         group,
         commit.offset,
         commit.time_ms,
-        restores.first_id_after(commit.time_ms),
     )
 
 

@@ -9,7 +9,7 @@ from broker.access.rules import CONSUME, LOOKUP, Resource
 from broker.api import NotServing, Principal, TopicDescription
 from broker.catalog.topic_pattern import TopicPattern
 from broker.fetching.fetcher import Fetcher
-from broker.group_api import AssignedDescription, Commit, GroupDescription
+from broker.group_api import AssignedDescription, GroupDescription
 from broker.groups.coordinator import TOPIC_NAMES, Coordinator, topic_of
 from broker.parts import BrokerParts
 from magnetar.errors import TopicNotFound
@@ -92,18 +92,8 @@ class OffsetRequests:
     ) -> Coordinator:
         """Return a group's coordinator, for one request that concerns only that group."""
         await self._authorize(principal, CONSUME, _group_resource(namespace, group))
-        restored_ms = (await self._parts.offset_mirror.restores()).last_noticed_ms
         topic = await self._leaders.open_hidden(_topic(namespace, topic_of(group)))
-        coordinator = topic.open_coordinator()
-        coordinator.fence_restored_members(group, restored_ms)
-        return coordinator
-
-    async def committed(
-        self, namespace: Resource, coordinator: Coordinator, group: str
-    ) -> dict[str, Commit | None]:
-        """Call `OffsetMirror.committed`. Getting the coordinator has authorized the caller."""
-        topic = _topic(namespace, topic_of(group))
-        return await self._parts.offset_mirror.committed(topic, coordinator, group)
+        return topic.open_coordinator()
 
     async def list_groups(
         self, principal: Principal, namespace: Resource

@@ -261,7 +261,6 @@ class BrokerParts:
             self.registry,
             context.send_offsets,
             OffsetsTopic(self.leaders, context.forwarder, context.clock),
-            context.store,
             context.clock,
             context.settings.broker_id,
         )

@@ -135,7 +135,6 @@ class BrokerRunner:
             cancel()
         self._parts.takeovers.stop()
         self._parts.leaders.stop()
-        self._parts.offset_mirror.stop()
         self._parts.router.close()
         for link in [*self._parts.mqtt_links.values()]:
             link.close()

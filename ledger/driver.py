@@ -143,7 +143,7 @@ class LedgerStore:
         self._health = BookieHealth(bookies, clock, self.limits)
         self._records = LedgerRecords(ledgers, clock, self.limits)
         self.range_reader = RangeReader(client, self._health)
-        self._fresh_ids = FreshIds(ledgers, client, clock, follows_clock=ids_follow_clock)
+        self.fresh_ids = FreshIds(ledgers, client, clock, follows_clock=ids_follow_clock)
         self._restorations = Restorations(ledgers.store)
         self._unclaimed = UnclaimedLedgers(ledgers.store)
 
@@ -159,7 +159,7 @@ class LedgerStore:
         ConnectionLoss and SessionExpired.
         """
         ledger_id = None
-        if reserved is not None and reserved.connection == self._fresh_ids.connection:
+        if reserved is not None and reserved.connection == self.fresh_ids.connection:
             ledger_id = reserved.ledger_id
         metadata = await self._planned(quorums, properties, ledger_id)
         try:
@@ -187,7 +187,7 @@ class LedgerStore:
 
         Raises the same errors as `create`.
         """
-        connection = self._fresh_ids.connection
+        connection = self.fresh_ids.connection
         return ReservedId((await self._planned(quorums, ())).ledger_id, connection)
 
     async def _planned(
@@ -214,7 +214,7 @@ class LedgerStore:
             chosen += self._placement.extend(chosen, writable, fitted.ensemble_size - len(chosen))
         ensemble = tuple(one.bookie_id for one in chosen)
         if ledger_id is None:
-            ledger_id = await self._fresh_ids.allocate(ensemble, fitted.ack_quorum)
+            ledger_id = await self.fresh_ids.allocate(ensemble, fitted.ack_quorum)
         return LedgerMetadata(
             ledger_id=ledger_id,
             ensemble_size=fitted.ensemble_size,

@@ -6,7 +6,7 @@ connection to the store. So the first id after each reconnect is used only if th
 ledger with that id.
 
 If the bookies were restored too, no server can notice. A client could then acknowledge a new
-message by the id of an old one, so ids can also be made to follow the clock.
+message by the id of an old one, so the ids of a broker's ledgers also follow the clock.
 """
 
 from __future__ import annotations
@@ -21,14 +21,10 @@ from magnetar.errors import ConnectionLoss, NotEnoughBookies
 from magnetar.ids import BookieId, LedgerId
 from magnetar.runtime.clock import Clock
 from metadata.ledgers import LedgerRepository
-from metadata.restorations import Restorations
+from metadata.restorations import FIRST_CLOCK_ID, IDS_PER_MS, Restorations, RestorationsRecord
 from metadata.store import SessionState
 
 _MAX_ATTEMPTS: Final = 10
-IDS_PER_MS: Final = 1_000
-"""Far more than a cluster can create. Ids still fit into a JavaScript number."""
-FIRST_CLOCK_ID: Final = 10**15
-"""A counter of this size was set by the clock, and keeps following it."""
 
 
 class ReservedId(NamedTuple):
@@ -64,11 +60,29 @@ class FreshIds:
         self._clock = clock
         self._verified = False
         self.connection = 0
+        self._known = RestorationsRecord()
+        self._known_in = -1
         ledgers.store.on_session(self._session_changed)
 
     def _session_changed(self, _: SessionState) -> None:
         self._verified = False
         self.connection += 1
+
+    @property
+    def restored_below(self) -> LedgerId:
+        """The first id after the latest restore, as of the last allocation."""
+        return self._known.end
+
+    async def restorations(self) -> RestorationsRecord:
+        """Return the restores as they were last read since the store was connected."""
+        return self._known if self._known_in == self.connection else await self._read()
+
+    async def _read(self) -> RestorationsRecord:
+        connection = self.connection
+        found = await self._restorations.read_shared()
+        if connection != self._known_in or found.end > self._known.end:
+            self._known, self._known_in = found, connection
+        return found
 
     async def allocate(self, ensemble: Sequence[BookieId], ack_quorum: int) -> LedgerId:
         """Return an unused ledger id.
@@ -89,8 +103,7 @@ class FreshIds:
             if ledger_id < self._lowest:
                 await self._ledgers.skip_to(LedgerId(self._lowest))
                 continue
-            restorations = await self._restorations.read_shared()
-            if not restorations.may_lack(ledger_id):
+            if not (await self._read()).may_lack(ledger_id):
                 return ledger_id
         raise ConnectionLoss(
             "the metadata store repeatedly returned ids of ledgers that already exist"

@@ -36,6 +36,7 @@ from magnetar.errors import EntryNotFound, LedgerError, LedgerFenced, LedgerNotF
 from magnetar.ids import BrokerId, EntryId, LedgerId
 from magnetar.runtime.clock import Clock
 from metadata.brokers import BrokerRegistration
+from metadata.restorations import Restoration
 from metadata.topics import LedgerInfo, Owner, TopicRecord, TopicRepository
 
 MAX_OPEN_READERS: Final = 64
@@ -76,6 +77,7 @@ class ManagedLog(LogPositions):
         self._on_fenced = on_fenced
         self._fenced = False
         self._handing_over = False
+        self._restored_below: LedgerId | None = None
         self._unrecorded: list[EndedLedger] = []
         self._readers: OrderedDict[LedgerId, ReadHandle] = OrderedDict()
         self._chain = LedgerChain(
@@ -182,6 +184,16 @@ class ManagedLog(LogPositions):
         return (
             self._chain.blocked_reason or self.state.blocked_reason or self.schedule.blocked_reason
         )
+
+    async def last_restoration(self) -> Restoration | None:
+        """Return the latest restore from a backup, if there was one.
+
+        If an even later one is noticed, the log opens no more ledgers and is fenced, so that the
+        topic is loaded again. Raises ConnectionLoss or SessionExpired.
+        """
+        found = await self._ledgers.fresh_ids.restorations()
+        self._restored_below = found.end
+        return found.restorations[-1] if found.restorations else None
 
     def compacted_store(self) -> CompactedStore:
         """Return access to the ledgers of the topic's compacted messages."""
@@ -383,6 +395,9 @@ class ManagedLog(LogPositions):
         During a hand-off to another broker, closing the last ledger causes no write here. Instead,
         `close` records the closed ledger and the new owner in a single write.
         """
+        known, latest = self._restored_below, self._ledgers.fresh_ids.restored_below
+        if opened is not None and known is not None and known < latest:
+            raise LedgerFenced(f"a restore was noticed after {self.record.name} was loaded")
         self._unrecorded += ended
         if opened is not None or not self._handing_over:
             await self._record_ends(opened, self.owner)

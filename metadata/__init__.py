@@ -44,6 +44,7 @@ Upgrades, backups and security:
 - `held_level`: keeps brokers on the old data format for a while after a rolling upgrade
 - `bookie_marks`: detects that a bookie's disk or the metadata was restored from a backup
 - `restorations`: records each time that the metadata was restored from a backup
+- `gaps`: the offsets that a topic has skipped after such restores
 - `unclaimed_ledgers`: tracks ledgers whose records were lost in such a restore
 - `credentials`: logins for the metadata store
 - `key_rotation`: replaces the cluster's secret key without downtime

@@ -18,15 +18,28 @@ from magnetar.ids import LedgerId
 from metadata import paths
 from metadata.cas import MAX_ATTEMPTS, create_settled, put_settled
 from metadata.ledgers import LedgerRepository
-from metadata.records import RecordReader, encode_record
+from metadata.levels import FIRST_LEVEL, LEVEL
+from metadata.records import Json, RecordReader, encode_record
 from metadata.store import MetadataStore
 
+IDS_PER_MS: Final = 1_000
+"""Far more ledgers than a cluster can create. Ids still fit into a JavaScript number."""
+FIRST_CLOCK_ID: Final = 10**15
+"""A ledger id counter of this size was set by the clock, and keeps following it."""
 ID_GAP: Final = 1 << 32
-"""The number of ledger ids that are skipped after a metadata restore.
+"""More ledgers than can have been created since a backup."""
+CLOCK_ID_GAP: Final = 1 << 16
+"""More ledgers than can have been created since a bookie last saw the counter."""
 
-The gap is larger than the number of ledgers that can have been created since the backup, so no id
-is used twice.
-"""
+
+def first_id_after_restore(seen: int, now_ms: int) -> LedgerId:
+    """Return an id above all that were used, of which those below `seen` are known.
+
+    The result must not be far ahead of the clock. After a restore that no server notices, the clock
+    alone keeps ids from repeating.
+    """
+    gap = CLOCK_ID_GAP if seen >= FIRST_CLOCK_ID else ID_GAP
+    return LedgerId(max(seen + gap, now_ms * IDS_PER_MS))
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +55,8 @@ class Restoration:
     first: LedgerId
     end: LedgerId
     noticed_ms: int
+    level: int = FIRST_LEVEL
+    """The format level of the process that noticed it. Releases before 0.4 do not record it."""
 
     def may_lack(self, ledger_id: LedgerId) -> bool:
         """Return whether the restore may have lost the ledger's record, because the ledger may be
@@ -70,20 +85,17 @@ class RestorationsRecord:
         """The time of the latest metadata restore, or 0."""
         return self.restorations[-1].noticed_ms if self.restorations else 0
 
-    def first_id_after(self, time_ms: int) -> int:
-        """Return the `end` of the first restore since this time, or 0 if there was none."""
-        return next((one.end for one in self.restorations if one.noticed_ms >= time_ms), 0)
-
     def may_lack(self, ledger_id: LedgerId) -> bool:
         """Return whether any restore may have lost the ledger's record."""
         return any(one.may_lack(ledger_id) for one in self.restorations)
 
 
 def encode_restorations(record: RestorationsRecord) -> bytes:
-    return encode_record(
-        {"restorations": [[one.first, one.end, one.noticed_ms] for one in record.restorations]},
-        record.unknown_fields,
-    )
+    parts: list[Json] = [
+        [one.first, one.end, one.noticed_ms, *([one.level] if one.level > FIRST_LEVEL else [])]
+        for one in record.restorations
+    ]
+    return encode_record({"restorations": parts}, record.unknown_fields)
 
 
 def decode_restorations(value: bytes) -> RestorationsRecord:
@@ -96,7 +108,7 @@ def decode_restorations(value: bytes) -> RestorationsRecord:
     for part in reader.items("restorations"):
         if not isinstance(part, list) or len(part) < 3 or not all(type(n) is int for n in part):
             raise InvalidFrame("malformed entry in the stored restorations record")
-        found.append(Restoration(LedgerId(part[0]), LedgerId(part[1]), part[2]))
+        found.append(Restoration(LedgerId(part[0]), LedgerId(part[1]), *part[2:4]))
     return RestorationsRecord(tuple(found), reader.rest())
 
 
@@ -123,7 +135,7 @@ class Restorations:
         """Record that the metadata was restored from a backup, and return the updated record.
 
         Ledgers with ids from `first` upwards may have lost their records. `seen` must be higher
-        than every ledger id that the caller knows. The method advances the ledger id counter far
+        than every ledger id that the caller knows. The method advances the ledger id counter
         beyond `seen`, so that no id is used twice. If another process has already recorded the same
         restore, it is not recorded again.
         """
@@ -134,8 +146,8 @@ class Restorations:
                 if known.end > seen:
                     await self._ledgers.skip_to(known.end)
                     return known
-                end = LedgerId(max(await self._ledgers.next_id(), seen) + ID_GAP)
-                ranges = (*known.restorations, Restoration(first, end, now_ms))
+                end = first_id_after_restore(max(await self._ledgers.next_id(), seen), now_ms)
+                ranges = (*known.restorations, Restoration(first, end, now_ms, LEVEL))
                 noted = replace(known, restorations=ranges)
                 encoded = encode_restorations(noted)
                 if value:
@@ -151,6 +163,12 @@ class Restorations:
         raise ConnectionLoss(
             "cannot record that the metadata was restored: too many concurrent writers"
         )
+
+    async def note_whole(self, now_ms: int) -> RestorationsRecord:
+        """Record that the metadata and the bookies were restored together. No server may run."""
+        known = await self.read()
+        next_id = max(await self._ledgers.next_id(), known.end)
+        return await self.note(next_id, next_id, now_ms)
 
     async def _stored(self) -> tuple[bytes, int]:
         try:

@@ -13,6 +13,7 @@ from magnetar.errors import AlreadyClosed, InvalidArgument, InvalidFrame, Metada
 from magnetar.ids import BrokerId, LedgerId
 from metadata import paths
 from metadata.compaction import NOT_COMPACTED, Compaction, decode_compaction, encode_compaction
+from metadata.gaps import NO_GAPS, Gaps, decode_gaps, encode_gaps
 from metadata.layouts import Marks, decode_mark, encode_mark
 from metadata.ledger_pages import (
     PAGE_LEDGERS,
@@ -117,6 +118,7 @@ class TopicRecord:
     layout_marks: Marks = field(default=(), kw_only=True)
     """In a partition of a resized topic, the ordinals at which the layout epochs begin."""
     compaction: Compaction = field(default=NOT_COMPACTED, kw_only=True)
+    gaps: Gaps = field(default=NO_GAPS, kw_only=True)
 
     @property
     def has_schedule(self) -> bool:
@@ -170,6 +172,8 @@ def encode_topic(record: TopicRecord) -> bytes:
         fields["layout_marks"] = [encode_mark(mark) for mark in record.layout_marks]
     if record.compaction != NOT_COMPACTED:
         fields["compaction"] = encode_compaction(record.compaction)
+    if record.gaps != NO_GAPS:
+        fields["gaps"] = encode_gaps(record.gaps)
     fields |= _encode_schedule(record)
     if not record.pages:
         return encode_record(fields, record.unknown_fields)
@@ -210,6 +214,7 @@ def decode_topic(value: bytes) -> TopicRecord:
     owner, unloaded = _decode_owner(reader.take("owner")), decode_unloaded(reader.take("unloaded"))
     marks = tuple(map(decode_mark, reader.items("layout_marks")))
     compaction = decode_compaction(reader.take("compaction"))
+    gaps = decode_gaps(reader.take("gaps"))
     return TopicRecord(
         reader.text("name"),
         owner,
@@ -232,6 +237,7 @@ def decode_topic(value: bytes) -> TopicRecord:
         unloaded=unloaded if unloaded and owner and unloaded.epoch == owner.epoch else None,
         layout_marks=marks,
         compaction=compaction,
+        gaps=gaps,
     )
 
 

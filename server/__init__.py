@@ -13,6 +13,7 @@ Modules, in reading order:
 - `security`: builds TLS, access control and logins from options
 - `advertised`: chooses the address that a process advertises
 - `interfaces`: finds this machine's addresses
+- `folder_identity`: detects that a standalone's folder was put back from a copy
 - `waiting`: waits for the metadata store at startup
 - `logs`: configures logging
 - `metadata_http`: the HTTP port of the metadata server

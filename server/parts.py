@@ -8,6 +8,7 @@ overview of a whole cluster.
 from __future__ import annotations
 
 import asyncio
+import logging
 import random
 import secrets
 import socket
@@ -41,9 +42,11 @@ from metadata.credentials import passwords_only
 from metadata.embedded.store import EmbeddedStore
 from metadata.key_rotation import following_keys
 from metadata.limits import MetadataLimits
+from metadata.restorations import Restorations
 from metadata.served.client import MetadataServer
 from metadata.store import MetadataStore
 from server.advertised import warn_if_loopback
+from server.folder_identity import is_copy, renew_identity
 from server.interfaces import boot_id
 from server.metadata_http import MetadataHttp
 from server.process import end_process
@@ -60,6 +63,8 @@ _ID_FILE: Final = "bookie-id"
 
 Settings = Mapping[str, Number]
 """The settings that an operator changed, by their keys in `server.configuration`."""
+
+_log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -352,6 +357,13 @@ def _other_protocols(node: BrokerNode) -> str:
     return "".join(f"{text}{address}\n" for text, address in lines.items() if address is not None)
 
 
+async def _note_restore(data: Path, store: MetadataStore, clock: Clock) -> None:
+    if is_copy(data):
+        await Restorations(store).note_whole(clock.wall_ms())
+        _log.warning("%s was restored or copied, so its topics continue at higher offsets", data)
+    renew_identity(data)
+
+
 @asynccontextmanager
 async def serve_standalone(settings: Standalone) -> AsyncIterator[str]:
     """Run a metadata store, a bookie and a broker in one process.
@@ -367,6 +379,7 @@ async def serve_standalone(settings: Standalone) -> AsyncIterator[str]:
         stack.push_async_callback(embedded.close)
         store = embedded.open_session()
         await initialize_cluster(store, random_bytes=secrets.token_bytes, clock=clock)
+        await _note_restore(settings.data, store, clock)
         bookie = Bookie(
             metadata_url="",
             session_timeout_s=0,

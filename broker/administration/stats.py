@@ -80,7 +80,9 @@ async def topic_stats(topic: Topic, owner: str, now_s: float) -> TopicStats:
         origins=topic.replication.origins(),
         draining=_draining(topic),
         groups=tuple(GroupStats(*one) for one in sorted(topic.group_backlogs().items())),
-        mqtt=mqtt_stats(topic.mqtt, topic.state.mqtt) if topic.mqtt and topic.state.mqtt else None,
+        mqtt=mqtt_stats(topic.mqtt, topic.state.mqtt, topic.log.gaps)
+        if topic.mqtt and topic.state.mqtt
+        else None,
     )
 
 
@@ -132,7 +134,7 @@ async def _stored_messages(topic: Topic) -> int:
         first = await topic.log.first_ordinal_of(ledgers[0].ledger_id)
     except MagnetarError:  # the bookies are unavailable; `blocked` may give the reason
         return UNKNOWN
-    return 0 if first is None else topic.log.end_ordinal - first
+    return 0 if first is None else topic.log.messages_between(first, topic.log.end_ordinal)
 
 
 def _producers(topic: Topic) -> tuple[ProducerStats, ...]:

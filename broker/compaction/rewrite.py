@@ -74,10 +74,10 @@ class Rewrite:
         if not first or first[0].first_ordinal >= target:  # deleted before the first compaction
             await log.compacted_blocks.store.change(lambda now: _reached(now, target))
             return
-        start = first[0].first_ordinal
+        start, target = next(log.gaps.outside(first[0].first_ordinal, target))  # ends at a gap
         keys = max(min(self._limits.compaction_keys, target - start), first[0].count)
         salt = repr(self._clock.monotonic_s()).encode()[-16:]
-        marks = {mark.ordinal for mark in log.layout_marks}
+        marks = {log.gaps.end_before(mark.ordinal) for mark in log.layout_marks}
         survivors = Survivors(start, keys, salt, marks, rules)
         async with aclosing(self._log_entries(after, start, target)) as entries:
             async for entry in entries:

@@ -22,7 +22,6 @@ from broker.traffic import TrafficCounter
 from ledger.position import Position
 from magnetar.entry import EntryView, indexes_of, parse_header, parse_prefix
 from magnetar.entry.foreign import kafka_part
-from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import Clock, yield_to_loop
 
 MAX_POSITIONS: Final = 256
@@ -109,6 +108,10 @@ class Fetcher:
             return self._log.end_ordinal
         return max(self._log.stable_ordinal, self._offsets.start)  # its start may be deleted
 
+    def after_gap(self, offset: int) -> int:
+        """Return this offset, or if it is in a gap, the first one after the gap."""
+        return self._log.gaps.skip(offset)
+
     @property
     def is_in_use(self) -> bool:
         return bool(self.waiting) or self._clock.monotonic_s() < self._in_use_until_s
@@ -120,9 +123,10 @@ class Fetcher:
     async def start_offset(self) -> int:
         self._host.refuse_if_closing()
         self._host.touch()
-        if (run := self._log.compacted_run) is not None:
-            return max(self._offsets.start, run.start)
-        return max(self._offsets.start, await self._log.first_stored_ordinal() or 0)
+        run = self._log.compacted_run
+        first = await self._log.first_stored_ordinal() or 0 if run is None else run.start
+        # A consumer in a gap has missed no record, so its offset stays in range.
+        return max(self._offsets.start, self._log.gaps.end_before(first))
 
     def throttle_s(self) -> float:
         """Return how long the topic's dispatch rate allows no fetch."""
@@ -140,7 +144,7 @@ class Fetcher:
             await self._host.write_checkpoint()  # another owner may have stored more (K3)
         await self._check_range(offset)
         self._in_use_until_s = self._clock.monotonic_s() + IN_USE_S
-        if offset == self.end_offset:
+        if (offset := self._log.gaps.skip(offset)) == self.end_offset:
             self._remember(offset, self._compacted.last_position)
         if offset >= (end := self.readable_end(committed)):
             return []
@@ -195,7 +199,8 @@ class Fetcher:
     def served(self, first_offset: int, last: Fetched, size_bytes: int) -> None:
         """Count the entries that a client gets, and prepare for its next fetch."""
         self._remember(last.entry.end_ordinal, last.entry.position)
-        messages, rate = last.entry.end_ordinal - first_offset, self._host.dispatch_rate.rate
+        messages = self._log.messages_between(first_offset, last.entry.end_ordinal)
+        rate = self._host.dispatch_rate.rate
         self.traffic.count(messages, size_bytes)
         self._host.meters.outgoing.count(messages, size_bytes)
         if rate.limit:
@@ -229,24 +234,14 @@ class Fetcher:
         await self._store(StartMoved(offset))
         return await self.start_offset()
 
-    async def position_group(self, mirrored: MirroredOffset) -> int:
-        """Durably note a group's committed offset, unless a later one is known.
-
-        Return the offset from which the group continues. For a commit from before a restore, that
-        is at most the first offset written after the restore (K9).
-        """
+    async def position_group(self, mirrored: MirroredOffset) -> None:
+        """Durably note a group's committed offset, unless a later one is known."""
         self._host.refuse_if_closing()
-        offset = mirrored.offset
-        if mirrored.first_new_ledger_id:
-            restored = Position(LedgerId(mirrored.first_new_ledger_id), EntryId(-1))
-            offset = min(offset, await self._log.ordinal_after(restored))
-            self._host.refuse_if_closing()
         known = self._offsets.groups.get(mirrored.group)
         if known is None or known.time_ms <= mirrored.time_ms:
             # Loading moves the log's end offset up to this copy, and clients may commit any offset.
-            copy = GroupPositioned(mirrored.group, min(offset, self.end_offset), mirrored.time_ms)
-            await self._store(copy)
-        return offset
+            offset = min(mirrored.offset, self.end_offset)
+            await self._store(GroupPositioned(mirrored.group, offset, mirrored.time_ms))
 
     async def _store(self, record: PartitionRecord) -> None:
         self._offsets.apply(record)  # first, because a snapshot replaces the earlier records

@@ -194,12 +194,6 @@ class AssignedGroup:
         self._remove(member.member_id)
         self._begin_epoch()
 
-    def fence_members(self, _now_s: float) -> None:
-        """Remove every member, so that its client joins again (K10)."""
-        for key in [*self._members]:
-            self._remove(key)
-        self._begin_epoch()
-
     def advance(self, now_s: float) -> None:
         """Remove the members that are silent, or that have not given up partitions in time."""
         ends_s = (*self._session_ends_s.items(), *self._revoke_by_s.items())

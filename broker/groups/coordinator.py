@@ -52,8 +52,6 @@ TOPIC_NAMES: Final = tuple(f"{TOPIC_PREFIX}{number}" for number in range(16))
 """The hidden topics of a namespace. Their number is part of the stored format."""
 MAX_NAME_BYTES: Final = 1_024
 MAX_METADATA_BYTES: Final = 4_096
-REJOIN_TIMEOUT_S: Final = 30.0
-"""How long a group refuses commits without a member id after it has refused a member (K10)."""
 EXPIRY_INTERVAL_S: Final = 600.0
 """How often unused groups are looked for. One without commits is kept at least this long."""
 
@@ -109,9 +107,6 @@ class Coordinator:
         self._waiting: dict[asyncio.Future[Any], None] = {}
         self._next_expiry_s = 0.0
         self._unconfirmed_records = 0
-        self._restored_ms = 0
-        self._rejoin_by_s: dict[str, float] = {}
-        """Until when each group refuses commits without a member id. The earliest is first."""
         self._is_closed = False
         for name in sorted({*store.groups, *store.members}):
             with self._changing(name, self._group(name)):
@@ -144,8 +139,7 @@ class Coordinator:
 
     def heartbeat(self, name: str, caller: Caller) -> None:
         self._check_request(name)
-        with self._checking_member(name, caller):
-            self._classic(name).heartbeat(caller, self._clock.monotonic_s())
+        self._classic(name).heartbeat(caller, self._clock.monotonic_s())
 
     def leave(self, name: str, caller: Caller) -> None:
         self._check_request(name)
@@ -187,46 +181,12 @@ class Coordinator:
         def written(_error: MagnetarError | None) -> None:
             self._unconfirmed_records -= 1
 
-        if record.group not in self._store.members:  # no member is older than this record (K10)
-            self._write([GroupStored(record.group, CONSUMER, time_ms=self._group_time_ms())])
         self._unconfirmed_records += 1
         self._write([record], written)
         if record.group not in self._store.members:  # the retention of its offsets begins
-            self._write([GroupStored(record.group, CONSUMER, time_ms=self._group_time_ms())])
+            self._write([GroupStored(record.group, CONSUMER, time_ms=self._clock.wall_ms())])
 
     # --- both kinds
-
-    def fence_restored_members(self, name: str, restored_ms: int) -> None:
-        """Fence a group's members if they joined before the last restore of the metadata (K10)."""
-        self._restored_ms = restored_ms
-        stored = self._store.groups.get(name) or GroupStored(name)
-        if stored.time_ms < restored_ms and (stored.members or name in self._store.members):
-            with self._changing(name, self._group(name)) as group:
-                group.fence_members(self._clock.monotonic_s())
-
-    @contextmanager
-    def _checking_member(self, name: str, caller: Caller) -> Iterator[None]:
-        """After a restore, keep an unknown member from trying again without its id (K10).
-
-        aiokafka commits its positions in that way before it joins again, and an empty group would
-        accept them.
-        """
-        now_s, rejoin_by_s = self._clock.monotonic_s(), self._rejoin_by_s
-        if not caller.member_id and now_s < rejoin_by_s.get(name, -math.inf):
-            raise GroupError(Problem.UNKNOWN_MEMBER)
-        try:
-            yield
-        except GroupError as error:
-            if self._restored_ms and caller.member_id and error.problem is Problem.UNKNOWN_MEMBER:
-                rejoin_by_s.pop(name, None)
-                rejoin_by_s[name] = now_s + REJOIN_TIMEOUT_S
-                if len(rejoin_by_s) > self._context.limits.max_groups:
-                    del rejoin_by_s[next(iter(rejoin_by_s))]
-            raise
-
-    def _group_time_ms(self) -> int:
-        """Return the time for a group's record. The restore was timed by another server's clock."""
-        return max(self._clock.wall_ms(), self._restored_ms)
 
     def _new_id(self, client_id: str) -> str:
         return f"{client_id[:200]}-{self._context.random.getrandbits(128):032x}"
@@ -288,7 +248,7 @@ class Coordinator:
                 with self._changing(record.group, self._group(record.group)):
                     on_stored(self._clock.monotonic_s())
 
-        self._write([replace(record, time_ms=self._group_time_ms())], written)
+        self._write([replace(record, time_ms=self._clock.wall_ms())], written)
 
     def _write(self, records: Sequence[GroupRecord], on_done: OnDone = lambda _error: None) -> None:
         for record in records:  # all at once, because a snapshot replaces the earlier records
@@ -300,8 +260,7 @@ class Coordinator:
     async def commit(self, name: str, caller: Caller, commits: Sequence[Commit]) -> None:
         """Store offsets, and return once they are durable (K5)."""
         self._check_request(name, creates=True)
-        with self._checking_member(name, caller):
-            self._group(name).check_commit(caller, self._clock.monotonic_s())
+        self._group(name).check_commit(caller, self._clock.monotonic_s())
         self._check_count(name, commits)
         if commits:
             await done(partial(self._write, self._committed(name, commits)))
@@ -339,10 +298,7 @@ class Coordinator:
         }
 
     def apply_pending(self, name: str, commits: Iterable[Commit]) -> None:
-        """Write the commits of a committed transaction, unless the group has moved on since.
-
-        They keep their time, which tells whether they are from before a restore (K9).
-        """
+        """Write the commits of a committed transaction, unless the group has moved on since."""
         known, latest = self._store.commits.get(name, {}), []
         for one in commits:
             stored = known.get(one.partition, one)
@@ -362,17 +318,6 @@ class Coordinator:
         found = dict(self._store.commits.get(name, {}))
         await self._host.write_checkpoint()  # fails if the topic has another owner
         return found
-
-    def correct(self, name: str, offsets: Mapping[Commit, int]) -> None:
-        """Give these commits new offsets, unless a later commit is stored or pending (K9)."""
-        self._host.refuse_if_closing()
-        known, pending = self._store.commits.get(name, {}), self.pending_partitions(name)
-        corrected = [
-            one._replace(offset=offset)
-            for one, offset in offsets.items()
-            if known.get(one.partition) is one and one.partition not in pending
-        ]
-        self._write(self._committed(name, corrected))
 
     async def delete_offsets(self, name: str, partitions: Sequence[str]) -> None:
         self._check_request(name)

@@ -302,12 +302,6 @@ class Group:
         self._remove(self._member(caller), Problem.UNKNOWN_MEMBER, now_s)
         self._rebalance(now_s)
 
-    def fence_members(self, now_s: float) -> None:
-        """Remove every member, so that its client joins again (K10)."""
-        for one in [*self._members.values()]:
-            self._remove(one, Problem.UNKNOWN_MEMBER, now_s)
-        self._rebalance(now_s)
-
     def advance(self, now_s: float) -> None:
         """Remove the members whose time is up, and complete a rebalance that is due."""
         self._pending = {key: end_s for key, end_s in self._pending.items() if end_s > now_s}

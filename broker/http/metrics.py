@@ -228,7 +228,9 @@ def _of_topics(topics: list[Topic]) -> dict[str, Value]:
         "blocked_topics": sum(one.log.managed.blocked_reason is not None for one in topics),
         "stored_bytes": sum(one.log.managed.size_bytes for one in topics),
         "unfinished_transactions": sum(len(one.state.transactions.unfinished) for one in topics),
-        "unstable_messages": sum(one.log.end_ordinal - one.log.stable_ordinal for one in topics),
+        "unstable_messages": sum(
+            one.log.messages_between(one.log.stable_ordinal, one.log.end_ordinal) for one in topics
+        ),
         "held_topics": sum(one.publish_gate.holds for one in topics),
         "evicted_messages": sum(sum(one.quota.evicted.values()) for one in topics),
         "scheduled_messages": sum(one.schedule.count for one in topics),

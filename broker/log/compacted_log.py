@@ -12,6 +12,7 @@ from ledger.position import BEFORE_FIRST, Position
 from magnetar.errors import InvalidArgument, MagnetarError
 from magnetar.ids import EntryId, LedgerId
 from metadata.compaction import CompactedRun
+from metadata.gaps import Gaps
 
 
 def last_entry_of(run: CompactedRun | None) -> Position:
@@ -50,6 +51,10 @@ class CompactedLog:
     @property
     def end_ordinal(self) -> int:
         return self._log.end_ordinal
+
+    @property
+    def gaps(self) -> Gaps:
+        return self._log.gaps
 
     @property
     def last_position(self) -> Position:

@@ -162,7 +162,7 @@ class LogIndex:
         found = 0
         end = self.end_ordinal
         for info in reversed(self._log.record.ledgers):
-            size_bytes = self._log.bytes_of(info)
+            size_bytes, end = self._log.bytes_of(info), self._log.record.gaps.end_before(end)
             first = self.first_ordinal_of(info.ledger_id)
             if end <= ordinal:
                 break
@@ -240,7 +240,7 @@ class LogIndex:
         """
         samples = self._samples.get(info.ledger_id)
         if samples is None or not samples.ordinals:
-            return (first, end), (0, self._log.bytes_of(info))
+            return (first, self._log.record.gaps.end_before(end)), (0, self._log.bytes_of(info))
         return (
             [*samples.ordinals, samples.end_ordinal],
             [*samples.bytes_before, samples.end_bytes],

@@ -169,7 +169,7 @@ class LogReader:
             return None
         following, last = hole.following, self.log.last_position
         end = self.log.end_ordinal if following is None else following.first_ordinal
-        messages = end - max(self._next_ordinal, self._given_up_below())
+        messages = self.log.gaps.count(max(self._next_ordinal, self._given_up_below()), end)
         attempts_left = LOST_RETRY_S / self._limits.read_retry_s
         while self._given_up_below() < end:
             if self.problem is None or attempts_left <= 0:

@@ -35,6 +35,7 @@ from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Buffer
 from metadata.compaction import CompactedRun
+from metadata.gaps import Gaps
 from metadata.layouts import Marks
 
 OnStored = Callable[[StoredEntry | MagnetarError], None]
@@ -71,6 +72,8 @@ class TopicLog:
         self._cache = cache
         self._clock = clock
         self.epoch = log.owner.epoch
+        self.load_id = f"{self.epoch}.{clock.wall_ms():x}"
+        """Differs for each load of the topic. The epoch alone goes back in a restore."""
         self._pending: deque[_Appended] = deque()
         self.next_ordinal = 0
         self.end_ordinal = 0
@@ -109,7 +112,19 @@ class TopicLog:
     @property
     def visible_end(self) -> int:
         """The ordinal after the last message that consumers get."""
-        return self.transactions.aborted.last_outside(self.stable_ordinal - 1) + 1
+        aborted, end = self.transactions.aborted, self.stable_ordinal
+        while (earlier := aborted.last_outside(self.gaps.end_before(end) - 1) + 1) < end:
+            end = earlier
+        return end
+
+    @property
+    def gaps(self) -> Gaps:
+        """The ordinals that were skipped after restores. They change only while the topic loads."""
+        return self.managed.record.gaps
+
+    def messages_between(self, first: int, end: int) -> int:
+        """Return the number of messages with ordinals in `range(first, end)`, which omits gaps."""
+        return self.managed.record.gaps.count(first, end)
 
     @property
     def layout_marks(self) -> Marks:
@@ -293,7 +308,7 @@ class TopicLog:
         return MessagePosition(entry.ledger_id, entry.entry_id, entry.count - 1)
 
     async def last_entry(self) -> StoredEntry | None:
-        if (end := self.visible_end) < self.end_ordinal:
+        if (end := self.visible_end) < self.gaps.end_before(self.end_ordinal):
             entry = await self.next_readable(await self.before_ordinal(end - 1))
             return entry if entry is not None and entry.first_ordinal < end else None
         last = self.last_position

@@ -83,7 +83,9 @@ class Routing:
         if entries:
             size_bytes = sum(len(one.entry.body) for one in entries)
             self._fetcher.served(ordinal, entries[-1], size_bytes)
-        return entries, entries[-1].entry.end_ordinal if entries else ordinal
+        return entries, self._fetcher.after_gap(
+            entries[-1].entry.end_ordinal if entries else ordinal
+        )
 
     def _messages(self, entries: list[Fetched], first: int, end: int) -> Iterator[_Found]:
         for fetched in entries:

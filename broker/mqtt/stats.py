@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from broker.state.mqtt_store import MqttStore
 from magnetar.admin.topic_values import MqttStats
+from metadata.gaps import Gaps
 
 if TYPE_CHECKING:
     from broker.mqtt.coordinator import MqttCoordinator
@@ -21,7 +22,7 @@ def slowest_session(store: MqttStore) -> tuple[int, str]:
     return min(floors, default=(store.routed_ordinal, ""))
 
 
-def mqtt_stats(coordinator: MqttCoordinator, store: MqttStore) -> MqttStats:
+def mqtt_stats(coordinator: MqttCoordinator, store: MqttStore, gaps: Gaps) -> MqttStats:
     sessions = [one for one in store.sessions.values() if not one.share]
     floor, slowest = slowest_session(store)
     return MqttStats(
@@ -32,6 +33,6 @@ def mqtt_stats(coordinator: MqttCoordinator, store: MqttStore) -> MqttStats:
         retained_messages=len(store.retained_by_ordinal),
         retained_bytes=store.retained_bytes,
         slowest_session=slowest,
-        backlog_messages=store.routed_ordinal - floor,
+        backlog_messages=gaps.count(floor, store.routed_ordinal),
         problem=coordinator.problem,
     )

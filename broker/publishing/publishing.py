@@ -259,7 +259,7 @@ class Publishing:
         new_name = not name or access.has_generated_name
         if not name:
             self._generated_names += 1
-            name = f"~{self._log.managed.owner.epoch}-{self._generated_names}"
+            name = f"~{self._log.load_id}-{self._generated_names}"
         elif len(name.encode()) > 1024:
             raise InvalidArgument("the producer name is longer than 1024 bytes")
         if len(self.producers) >= self._limits.producers_per_topic and name not in self.producers:

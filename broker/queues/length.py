@@ -20,6 +20,7 @@ from broker.state.state_records import Acknowledged
 from broker.subscriptions.subscription import Subscription
 from magnetar.entry import EntryView, indexes_of
 from magnetar.errors import InvalidFrame
+from metadata.gaps import Gaps
 
 READ_ENTRIES: Final = 100
 READ_BYTES: Final = 1 << 20
@@ -28,40 +29,41 @@ READ_BYTES: Final = 1 << 20
 class _Sizes:
     """The sizes of the unacknowledged payloads from an ordinal on."""
 
-    def __init__(self, start: int) -> None:
-        self._start = self._floor = start
+    def __init__(self, start: int, gaps: Gaps) -> None:
+        self._start = self._floor = self.end = start
+        self._gaps = gaps
         self._sizes = array("I")
         self.total_bytes = 0
 
-    @property
-    def end(self) -> int:
-        return self._start + len(self._sizes)
+    def _index(self, ordinal: int) -> int:
+        return self._gaps.count(self._start, ordinal)
 
     def add(self, entry: StoredEntry, unacknowledged: int) -> None:
-        self._sizes.extend([0] * (entry.end_ordinal - self.end))
+        self._sizes.extend([0] * self._gaps.count(self.end, entry.end_ordinal))
+        self.end = self._gaps.skip(entry.end_ordinal)
         try:
             view = entry.view()
         except InvalidFrame:
             return
+        first = len(self._sizes) - entry.count
         for index in indexes_of(unacknowledged):
-            self._sizes[entry.first_ordinal + index - self._start] = size = payload_bytes(
-                view, index
-            )
+            self._sizes[first + index] = size = payload_bytes(view, index)
             self.total_bytes += size
 
     def of(self, masks: Iterable[tuple[int, int]]) -> int:
         ordinals = (first + index for first, mask in masks for index in indexes_of(mask))
-        return sum(self._sizes[at - self._start] for at in ordinals if self._floor <= at < self.end)
+        return sum(self._sizes[self._index(at)] for at in ordinals if self._floor <= at < self.end)
 
     def acknowledged(self, record: Acknowledged) -> None:
         for chunk, bits in record.chunks:
             for index in indexes_of(bits):
                 if self._floor <= (ordinal := (chunk << CHUNK_BITS) + index) < self.end:
-                    self.total_bytes -= self._sizes[ordinal - self._start]
-                    self._sizes[ordinal - self._start] = 0
-        passed = max(record.floor, self._floor) - self._start
-        self.total_bytes -= sum(self._sizes[self._floor - self._start : passed])
-        self._floor = self._start + passed
+                    self.total_bytes -= self._sizes[at := self._index(ordinal)]
+                    self._sizes[at] = 0
+        before, self._floor = self._index(self._floor), max(record.floor, self._floor)
+        passed = self._index(self._floor)
+        self.total_bytes -= sum(self._sizes[before:passed])
+        self.end = max(self.end, self._floor)
         if 2 * passed > len(self._sizes):
             del self._sizes[:passed]
             self._start = self._floor
@@ -77,7 +79,7 @@ class QueueLength:
         self._max_messages = MAX_NUMBER if rules.max_length is None else rules.max_length
         self._max_bytes = rules.max_length_bytes
         self.is_limited = rules.max_length is not None or self._max_bytes is not None
-        self._sizes = _Sizes(subscription.cursor.floor)
+        self._sizes = _Sizes(subscription.cursor.floor, log.gaps)
         self._epoch = subscription.epoch
         self._head = self._restarts = 0
         """No message before this ordinal was waiting at the last drop."""
@@ -108,7 +110,8 @@ class QueueLength:
     async def _read_sizes(self) -> None:
         subscription, end = self._subscription, self._log.end_ordinal
         if self._epoch != subscription.epoch:
-            self._epoch, self._sizes = subscription.epoch, _Sizes(subscription.cursor.floor)
+            self._epoch = subscription.epoch
+            self._sizes = _Sizes(subscription.cursor.floor, self._log.gaps)
         while self._sizes.end < end and (entries := await self._read(self._sizes.end)):
             for entry in entries:
                 if entry.end_ordinal > self._sizes.end:

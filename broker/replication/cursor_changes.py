@@ -21,6 +21,7 @@ from broker.state.replication_state import Watermarks
 from broker.subscriptions.subscription import Subscription
 from magnetar.admin.topic_values import SubscriptionLag
 from magnetar.wire import broker_pb2 as pb
+from metadata.gaps import Gaps
 
 MAX_SAMPLES: Final = 256
 """The maximum number of timestamps kept for measuring the replication lag of acknowledgements.
@@ -48,18 +49,18 @@ class _PeerView:
     A sample is kept until the peer has confirmed that many acknowledgements.
     """
 
-    def age_s(self, size: int, now_s: float) -> float:
+    def age_s(self, size: int, confirmed: int, now_s: float) -> float:
         """Return the age of the oldest acknowledgement that the peer has not confirmed.
 
-        `size` is the current number of acknowledged messages. An acknowledgement's age counts from
-        the first call of this method after the acknowledgement. Frequent calls therefore give a
-        more precise result.
+        `size` is the current number of acknowledged messages, and the peer has `confirmed`. An
+        acknowledgement's age counts from the first call of this method after the acknowledgement.
+        Frequent calls therefore give a more precise result.
         """
         if len(self.samples) == MAX_SAMPLES:
             self.samples[-1] = size, self.samples[-1][1]
         elif not self.samples or size > self.samples[-1][0]:
             self.samples.append((size, now_s))
-        while self.samples and self.samples[0][0] <= _size(self.confirmed):
+        while self.samples and self.samples[0][0] <= confirmed:
             self.samples.popleft()
         return now_s - self.samples[0][1] if self.samples else 0.0
 
@@ -134,14 +135,15 @@ class CursorChanges:
 
     def _lag(self, subscription: Subscription, view: _PeerView) -> SubscriptionLag:
         log, floor = self._replica.log, view.confirmed.floor
-        size, confirmed = _size(subscription.cursor), _size(view.confirmed)
+        size, confirmed = _size(subscription.cursor, log.gaps), _size(view.confirmed, log.gaps)
+        behind = log.messages_between(floor, log.end_ordinal)
         pending = max(size - confirmed, 0 if view.known else 1)
         return SubscriptionLag(
             subscription.name,
             pending,
             confirmed,
-            pending and log.index.bytes_from(floor) * pending // max(log.end_ordinal - floor, 1),
-            view.age_s(size, self._replica.clock.monotonic_s()),
+            pending and log.index.bytes_from(floor) * pending // max(behind, 1),
+            view.age_s(size, confirmed, self._replica.clock.monotonic_s()),
         )
 
     def take(self, below: int) -> Iterator[tuple[pb.SubscriptionUpdate, OnConfirmed]]:
@@ -248,5 +250,5 @@ def _new_chunks(cursor: Cursor, sent: Cursor, below: int) -> Iterator[tuple[int,
             yield chunk, new
 
 
-def _size(cursor: Cursor) -> int:
-    return cursor.floor + cursor.acknowledged_above_floor
+def _size(cursor: Cursor, gaps: Gaps) -> int:
+    return gaps.count(0, cursor.floor) + cursor.acknowledged_above_floor

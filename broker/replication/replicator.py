@@ -232,8 +232,7 @@ class Replicator:
         The ranges start at the first unconfirmed message and stop before the offset `end`.
         """
         first, origins = self.cursor.confirmed.ordinal, self._replica.state.log
-        if first < min(origins.first, end):
-            yield first, min(origins.first, end)
+        yield from self._replica.log.gaps.outside(first, min(origins.first, end))
         for run in origins.between(first, end):
             if self._selection.may_want(run):
                 yield run.first, run.end
@@ -342,7 +341,9 @@ class Replicator:
             self._peer,
             connected=sender is not None,
             backlog_messages=messages,
-            backlog_bytes=log.index.bytes_from(first) * logged // max(log.end_ordinal - first, 1),
+            backlog_bytes=log.index.bytes_from(first)
+            * logged
+            // max(log.messages_between(first, log.end_ordinal), 1),
             backlog_seconds=max(age_ms, 0) / 1000,
             pending_acknowledgements=sum(one.pending_acknowledgements for one in lags),
             subscriptions=lags,

@@ -274,7 +274,8 @@ class Sender:
             added = self._selection.add_entry(frame, entry)
             self._count(pending, added, len(entry.body), entry.append_time_ms)
             ordinal, remaining_bytes = entry.end_ordinal, remaining_bytes - len(entry.body)
-        self._sent = self._sent._replace(ordinal=max(ordinal, self._sent.ordinal))
+        ordinal = self._replica.log.gaps.skip(max(ordinal, self._sent.ordinal))
+        self._sent = self._sent._replace(ordinal=ordinal)
 
     def _add_changes(self, frame: pb.ReplicateRequest, pending: PendingFrame) -> None:
         remaining_bytes = self._limits.frame_bytes

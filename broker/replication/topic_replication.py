@@ -126,7 +126,9 @@ class TopicReplication:
         ]
         ends = [*(first for first, _ in starts), log.end_ordinal][1:]
         for (first, ledger_id), end in zip(starts, ends, strict=True):
-            state.log.add(Run(first, end - first, state.own_ledger(ledger_id), first))
+            state.log.add(
+                Run(first, log.messages_between(first, end), state.own_ledger(ledger_id), first)
+            )
         state.tracking, state.own_origin = True, self._replica.origin
         log.on_entry = self._entry_stored
         self._replica.ledger.checkpoint(lambda _error: None)

@@ -2,13 +2,15 @@
 
 Messages are identified by their offsets, called *ordinals*. All ordinals below the cursor's `floor`
 are acknowledged. Higher ordinals are tracked in bitmaps (*chunks*) of `CHUNK_ORDINALS` bits. A
-chunk exists only if one of its messages is acknowledged. A million scattered gaps therefore cost a
-few hundred kilobytes, and a range without gaps costs almost nothing.
+chunk exists only if one of its messages is acknowledged. A million scattered holes therefore cost a
+few hundred kilobytes, and a range without holes costs almost nothing.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+
+from metadata.gaps import NO_GAPS, Gaps
 
 CHUNK_BITS = 12
 CHUNK_ORDINALS = 1 << CHUNK_BITS
@@ -117,13 +119,15 @@ class OrdinalBitmap:
 class Cursor:
     """The message offsets (ordinals) that one subscription has acknowledged.
 
-    `floor` is the first unacknowledged offset. Only `reset` can lower it.
+    `floor` is the first unacknowledged offset. Only `reset` can lower it. The offsets in the
+    topic's `gaps` count as acknowledged, but have no bits.
     """
 
-    __slots__ = ("_above", "_chunks", "_floor")
+    __slots__ = ("_above", "_chunks", "_floor", "gaps")
 
-    def __init__(self, floor: int = 0) -> None:
-        self._floor = floor
+    def __init__(self, floor: int = 0, gaps: Gaps = NO_GAPS) -> None:
+        self.gaps = gaps
+        self._floor = gaps.skip(floor)
         self._chunks: dict[int, int] = {}
         self._above = 0
 
@@ -159,8 +163,15 @@ class Cursor:
         if first <= self._floor:
             self.advance(end)
             return
-        for chunk, bits in _range_pieces(first, end):
-            self._join(chunk, bits)
+        for start, stop in self.gaps.outside(first, end):
+            for chunk, bits in _range_pieces(start, stop):
+                self._join(chunk, bits)
+
+    def set_gaps(self, gaps: Gaps) -> None:
+        """Pass a new gap, and forget the acknowledgements of the lost messages in it."""
+        chunks, self.gaps = self.chunks(), gaps
+        self.reset(self._floor)
+        self.add_chunks(chunks)
 
     def add_mask(self, first: int, mask: int) -> None:
         """Acknowledge the message at offset `first + i` for every set bit i of `mask`."""
@@ -203,7 +214,7 @@ class Cursor:
         All earlier messages become acknowledged, and all messages from `floor` on become
         unacknowledged.
         """
-        self._floor = floor
+        self._floor = self.gaps.skip(floor)
         self._chunks.clear()
         self._above = 0
 
@@ -215,6 +226,8 @@ class Cursor:
         if below >= count:
             return (1 << count) - 1
         found = (1 << below) - 1 if below > 0 else 0
+        if self.gaps.ranges:
+            found |= self.gaps.mask(first, count)
         if not self._above:
             return found
         end = first + count
@@ -233,6 +246,8 @@ class Cursor:
         return sorted(self._chunks.items())
 
     def _join(self, chunk: int, bits: int) -> None:
+        if self.gaps.ranges:
+            bits &= ~self.gaps.mask(chunk << CHUNK_BITS, CHUNK_ORDINALS)
         old = self._chunks.get(chunk, 0)
         new = old | bits
         if new != old:
@@ -250,6 +265,8 @@ class Cursor:
     def _settle(self) -> None:
         """Advance `floor` to the offset of the first unacknowledged message."""
         while True:
+            if self.gaps.ranges:
+                self._floor = self.gaps.skip(self._floor)
             chunk, offset = self._floor >> CHUNK_BITS, self._floor & CHUNK_MASK
             bits = self._chunks.get(chunk)
             if not bits or not bits >> offset & 1:

@@ -42,11 +42,7 @@ class GroupPositioned:
 
 @dataclass(frozen=True, slots=True)
 class GroupStored:
-    """A record of a generation of a group, once it has its assignments or is empty.
-
-    If the coordinator assigns the partitions, it is written when the first member joins and when
-    the last one leaves.
-    """
+    """A record of a generation of a group, once it has its assignments or is empty."""
 
     group: str
     protocol_type: str = ""

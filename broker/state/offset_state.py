@@ -12,6 +12,7 @@ from magnetar.entry import FORMAT_VERSION, parse_header
 from magnetar.entry.foreign import kafka_part
 from magnetar.entry.layout import VERSION_AT
 from magnetar.runtime.network import Buffer
+from metadata.gaps import NO_GAPS
 
 MAX_MARKS: Final = 1_024
 
@@ -24,7 +25,7 @@ class OffsetState:
     their append time.
     """
 
-    __slots__ = ("_gap", "_marks", "groups", "is_indexed", "latest_ms", "start")
+    __slots__ = ("_marks", "_spacing", "gaps", "groups", "is_indexed", "latest_ms", "start")
 
     def __init__(self) -> None:
         self.start = 0
@@ -32,7 +33,8 @@ class OffsetState:
         self.is_indexed = False
         self.latest_ms = 0
         self._marks: list[TimeMarked] = []
-        self._gap = 1
+        self.gaps = NO_GAPS
+        self._spacing = 1
         """The smallest number of messages between two marks, except for the last."""
 
     def appended(self, batch: Buffer, append_time_ms: int) -> None:
@@ -66,12 +68,12 @@ class OffsetState:
         del self._marks[: max(at - 1, 0)]
 
     def _add(self, mark: TimeMarked) -> None:
-        marks = self._marks
-        if len(marks) > 1 and marks[-1].ordinal - marks[-2].ordinal < self._gap:
+        marks, count = self._marks, self.gaps.count
+        if len(marks) > 1 and count(marks[-2].ordinal, marks[-1].ordinal) < self._spacing:
             marks.pop()
         marks.append(mark)
         if len(marks) > MAX_MARKS:
-            self._gap = 1 + 2 * (mark.ordinal - marks[0].ordinal) // MAX_MARKS
+            self._spacing = 1 + 2 * count(marks[0].ordinal, mark.ordinal) // MAX_MARKS
             self._marks = []
             for one in marks:
                 self._add(one)

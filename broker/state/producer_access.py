@@ -12,6 +12,7 @@ next state.
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from dataclasses import dataclass
 from enum import Enum
 
@@ -151,7 +152,8 @@ class AccessResult:
 class ProducerAccess:
     """One topic's access state, latest epoch, and producers waiting for exclusive access."""
 
-    def __init__(self, waiting_limit: int) -> None:
+    def __init__(self, waiting_limit: int, wall_ms: Callable[[], int]) -> None:
+        self._wall_ms = wall_ms
         self._waiting_limit = waiting_limit
         self.state = AccessState.FREE
         self.epoch = 0
@@ -286,7 +288,7 @@ class ProducerAccess:
         return (before,)
 
     def _set_holder(self, grant: ProducerGrant) -> None:
-        self.epoch += 1
+        self.epoch = max(self.epoch + 1, self._wall_ms())  # so it also grows after a restore
         grant.topic_epoch = self.epoch
         self.claimant = grant.name
         self._holder = grant

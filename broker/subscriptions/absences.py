@@ -65,12 +65,12 @@ class Absences:
                 " credentials (policy consumer_return_ms); try again"
             )
 
-    def admit(self, consumer: ConsumerSession, request: OpenConsumer, epoch: int) -> None:
+    def admit(self, consumer: ConsumerSession, request: OpenConsumer, load_id: str) -> None:
         """Add a consumer. A reconnecting consumer keeps the messages that it was processing."""
         dispatcher = self._subscription.dispatcher
         consumer.reports_begun = request.reports_begun
         consumer.return_token = (
-            f"{epoch}-{consumer.consumer_id}" if request.reports_begun else _identity(request)
+            f"{load_id}-{consumer.consumer_id}" if request.reports_begun else _identity(request)
         )
         consumer.begin(request.unacknowledged)
         before = self._returning(request)

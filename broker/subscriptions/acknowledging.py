@@ -232,7 +232,7 @@ class Acknowledging:
         if first < end:
             self._host.cursor.add_range(first, end)
             self._outcomes.settle_range(first, end)
-            self._record_skipped(lambda delta: delta.add_range(first, end))
+            self._record_skipped(lambda _delta: self._note_range(first, end))
 
     def acknowledge_mask(self, key: Key, first: int, count: int, mask: int) -> None:
         """Acknowledge the entry's messages in the bitmap `mask` without delivering them."""
@@ -259,11 +259,16 @@ class Acknowledging:
                 self._delta.add_mask(first, mask)
             else:
                 cursor.add_range(first, end)
-                self._delta.add_range(max(first, cursor.floor), end)
+                self._note_range(first, end)
         if before != (cursor.floor, cursor.acknowledged_above_floor):
             self._outcomes.settle_acknowledged(cursor)
             self._record_skipped(lambda _delta: None)
             self._host.wake()
+
+    def _note_range(self, first: int, end: int) -> None:
+        cursor = self._host.cursor
+        for start, stop in cursor.gaps.outside(max(first, cursor.floor), end):
+            self._delta.add_range(start, stop)
 
     def _record_skipped(self, note: Callable[[OrdinalBitmap], None]) -> None:
         self._host.counts.forget_below(self._host.cursor.floor)

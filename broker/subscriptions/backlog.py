@@ -64,22 +64,20 @@ def ordinal_after_unacknowledged(cursor: Cursor, messages: int) -> int:
 
     N is the value of `messages`.
     """
-    at, left = cursor.floor, messages
-    for chunk, bits in cursor.chunks():
+    at, left, gaps = cursor.floor, messages, cursor.gaps
+    for chunk, _ in cursor.chunks():
         start = chunk << CHUNK_BITS
-        if start - at >= left:
+        if (before := gaps.count(at, start)) >= left:
             break
-        if start > at:
-            left -= start - at
-            at = start
-        inside = at - start
-        open_bits = ~(bits >> inside) & ((1 << (CHUNK_ORDINALS - inside)) - 1)
+        at, left = max(at, start), left - before
+        length = start + CHUNK_ORDINALS - at
+        open_bits = ~cursor.mask(at, length) & ((1 << length) - 1)
         count = open_bits.bit_count()
         if count >= left:
             return at + _place_of_bit(open_bits, left) + 1
         left -= count
         at = start + CHUNK_ORDINALS
-    return at + left
+    return gaps.moved(at, left)
 
 
 def _place_of_bit(bits: int, number: int) -> int:

@@ -39,7 +39,8 @@ async def kept_from(log: TopicLog, initial: InitialPosition, time_ms: int = 0) -
 async def stored_messages(log: TopicLog) -> int:
     """Return the number of messages that the topic stores, or 0 if the log cannot be read."""
     with suppress(MagnetarError):  # unreadable old messages must not make subscribing fail
-        return log.end_ordinal - (await log.locate(None, InitialPosition.EARLIEST, 0))[1]
+        _, first = await log.locate(None, InitialPosition.EARLIEST, 0)
+        return log.messages_between(first, log.end_ordinal)
     return 0
 
 

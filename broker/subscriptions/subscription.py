@@ -186,7 +186,7 @@ class Subscription:
         self.is_reader = not name
         """Also true for Pulsar's readers, whose subscriptions have a name."""
         self.created_ms = created_ms
-        self.cursor = Cursor(floor)
+        self.cursor = Cursor(floor, log.gaps)
         self.start = floor
         """The message offset at which the subscription started.
 
@@ -206,7 +206,7 @@ class Subscription:
             self, log, self.expiry, self.dispatcher.in_flight, clock
         )
         self._acknowledging = Acknowledging(
-            self, self.dispatcher.outcomes, log, limits, clock, floor
+            self, self.dispatcher.outcomes, log, limits, clock, self.cursor.floor
         )
         self._bound_monitor = BoundMonitor(self, clock)
         self.dead_letter_recovery = DeadLetterRecovery(
@@ -307,9 +307,8 @@ class Subscription:
     @property
     def backlog_messages(self) -> int:
         """The exact number of unacknowledged messages."""
-        return max(
-            0, self._log.end_ordinal - self.cursor.floor - self.cursor.acknowledged_above_floor
-        )
+        behind = self._log.messages_between(self.cursor.floor, self._log.end_ordinal)
+        return max(0, behind - self.cursor.acknowledged_above_floor)
 
     @property
     def max_deliveries(self) -> int:
@@ -485,7 +484,7 @@ class Subscription:
             session.entry_formats = request.entry_formats
             session.whole_entries = request.whole_entries
             session.priority_level = request.priority_level
-            self.absences.admit(session, request, self._log.epoch)
+            self.absences.admit(session, request, self._log.load_id)
             self.epoch_order.refresh()
             self.read_epoch(request.layout_epoch)
             if request.joining is Joining.RECONNECTING:
@@ -728,7 +727,7 @@ class Subscription:
 
         Call this after the cursor has skipped these messages.
         """
-        if not self.consumers or ordinal < 1:
+        if not self.consumers or (ordinal := self._log.gaps.end_before(ordinal)) < 1:
             return
         entry = await self._readable.next_readable(await self._readable.before_ordinal(ordinal - 1))
         if entry is not None and entry.first_ordinal < ordinal <= self.cursor.floor:
@@ -821,6 +820,11 @@ class Subscription:
             case Suspected():
                 for first, mask in record.marks:
                     self.counts.suspects.restore(first, mask)
+        self._acknowledging.durable_floor = self.cursor.floor
+
+    def pass_gaps(self) -> None:
+        """Apply a gap that the topic has stored after the last `restore`."""
+        self.cursor.set_gaps(self._log.gaps)
         self._acknowledging.durable_floor = self.cursor.floor
 
     def loaded(self, *, replicated: bool = False) -> None:
@@ -995,6 +999,7 @@ class Subscription:
         self.dispatcher.restart(after)
         self.epoch_order.set_epoch(0)
         self.cursor.reset(floor)
+        floor = self.cursor.floor
         self.counts.clear()
         self.forward_plans.clear()
         self.dispatcher.outcomes.forget_dead_lettering()

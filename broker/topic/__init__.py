@@ -4,6 +4,7 @@
 - `context`: the objects that all topics of a broker share.
 - `factory`: creates `Topic` objects.
 - `topic_state`: stores and recovers the state of subscriptions and producers.
+- `restore_gap`: skips offsets after a restore from a backup.
 - `partition_layout`: marks where a resize takes effect, and drains a removed partition.
 - `queue_roles`: makes a topic a queue, or the coordinator of a namespace's exchanges.
 - `retention`: deletes consumed ledgers.

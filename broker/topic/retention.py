@@ -125,7 +125,7 @@ class Retention:
         if (uncompacted := self._host.compactor.needed_from) is not None:
             consumed = min(consumed, uncompacted)
         consumed = min(consumed, self._log.transactions.open_from)
-        return min([consumed, *self._host.replication.floors().values()])
+        return self._log.gaps.skip(min([consumed, *self._host.replication.floors().values()]))
 
     def group_floors(self) -> dict[str, int]:
         """Return the committed offsets of the consumer groups that keep messages (K6)."""

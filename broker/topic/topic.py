@@ -133,7 +133,9 @@ class Topic:
         self._on_closed = on_closed
         self.dispatch_rate = RateQueue(topic_limit(policies), clock)
         self.subscribe_rate = SubscribeRate(policies, limits.consumers_per_subscription)
-        self.state = TopicState(log, limits, self._restored_subscription, self.fail, context.level)
+        self.state = TopicState(
+            log, limits, self._restored_subscription, self.fail, context.level, clock
+        )
         self.write_state = self.state.write
         self.compactor = Compactor(self, context.compaction)
         self.retention = Retention(self, log, self.state, clock)
@@ -379,7 +381,7 @@ class Topic:
         """Return the number of messages after each consumer group's committed offset."""
         end, offsets = self.log.end_ordinal, self.log.offsets
         return {
-            name: max(end - max(one.offset, offsets.start), 0)
+            name: self.log.messages_between(max(one.offset, offsets.start), end)
             for name, one in offsets.groups.items()
         }
 
@@ -464,7 +466,7 @@ class Topic:
             self.refuse_if_closing()
         session.skipped_messages = skipped
         if subscription.is_new and is_later_topic(request, self.log.managed.record.created_ms):
-            session.missed_messages = subscription.start
+            session.missed_messages = self.log.messages_between(0, subscription.start)
         subscription.is_new = False
         return session
 

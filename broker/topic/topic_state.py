@@ -52,10 +52,12 @@ from broker.state.transaction_state import Ranges, range_records
 from broker.state.transaction_store import TransactionStore
 from broker.subscriptions.by_name import Subscriptions
 from broker.subscriptions.subscription import Subscription
+from broker.topic.restore_gap import add_gap_if_restored
 from ledger.position import BEFORE_FIRST, Position
 from magnetar.entry import MAX_MESSAGES_A_BATCH, parse_header, parse_prefix, transaction_of
 from magnetar.errors import LedgerClosed, MagnetarError
 from magnetar.ids import EntryId, LedgerId
+from magnetar.runtime.clock import Clock
 from metadata.levels import SOURCE_DETAILS, STORED_ROLES, SUSPECTS, TOPIC_SUBSCRIPTIONS
 
 _log = logging.getLogger(__name__)
@@ -76,7 +78,9 @@ class TopicState:
         make: MakeSubscription,
         on_failed: Callable[[MagnetarError], None],
         level: Callable[[], int],
+        clock: Clock,
     ) -> None:
+        self._clock = clock
         self._log = log
         self._level = level
         self._limits = limits
@@ -84,7 +88,7 @@ class TopicState:
         self._on_failed = on_failed
         self.subscriptions: Subscriptions[Subscription] = Subscriptions()
         self.sources = Deduplication(limits.remembered_batches, limits.automatic_sources)
-        self.access = ProducerAccess(limits.waiting_producers_per_topic)
+        self.access = ProducerAccess(limits.waiting_producers_per_topic, clock.wall_ms)
         self.schedule = SchedulePositions(limits)
         self.replication = ReplicationState()
         self.groups = GroupStore()
@@ -102,6 +106,7 @@ class TopicState:
 
     async def load(self) -> None:
         """Replay the state ledger, then the log's entries after the last checkpoint."""
+        self._log.offsets.gaps = self._log.gaps
         for data in await self._log.managed.state.replay():
             self._apply(decode(data))
         after = self.checkpoint_position
@@ -151,6 +156,10 @@ class TopicState:
         if (run := self._log.compacted_run) is not None:
             self._log.resume(run.horizon, 0)  # an adopted run may have no log and no checkpoint
         self._skip_used_ordinals()
+        if await add_gap_if_restored(self._log, self._level(), self._clock.wall_ms()):
+            for subscription in self.subscriptions.values():
+                subscription.pass_gaps()
+        self._log.offsets.gaps = self._log.gaps
         self._log.restore_ledger_sizes()
         self._log.transactions.loaded()
         self._log.forget_priorities()
@@ -173,7 +182,8 @@ class TopicState:
         acknowledged += [one.offset for one in log.offsets.groups.values()]
         if self.mqtt is not None:
             acknowledged.append(self.mqtt.routed_ordinal)
-        log.resume(max([log.offsets.start, log.transactions.end_ordinal, *acknowledged]), 0)
+        ends = log.offsets.start, log.transactions.end_ordinal, log.gaps.end
+        log.resume(max([*ends, *acknowledged]), 0)
 
     def _skip_lost_end(self, hole: Hole) -> None:
         """Skip every ordinal (message number) that the lost entries at the end of the log could

@@ -58,7 +58,7 @@ async def truncate(
     last = closed[-1]
     await log.managed.trim(Position(last.ledger_id, EntryId(last.entries)))
     log.forget_ledgers()
-    return end - (end if first is None else first)
+    return 0 if first is None else log.messages_between(first, end)
 
 
 async def _ordinal_after(log: TopicLog, ledgers: int) -> int:

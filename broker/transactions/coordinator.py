@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Final, Protocol
 
+from broker.log.topic_log import TopicLog
 from broker.on_done import OnDone, done
 from broker.state.state_records import StateRecord
 from broker.state.transaction_records import (
@@ -58,6 +59,8 @@ _log = logging.getLogger(__name__)
 class CoordinatorHost(Protocol):
     """The members of `Topic` that `TransactionCoordinator` uses."""
 
+    log: TopicLog
+
     @property
     def name(self) -> str: ...
 
@@ -79,6 +82,7 @@ class TransactionCoordinator:
         context: TransactionContext,
     ) -> None:
         self._host = host
+        self.restored_ms = host.log.gaps.restored_ms
         self.store = store
         self.context = context
         self._write_record = write

@@ -68,7 +68,9 @@ class TransactionalIds:
             )
 
     def _following(self, stored: ProducerStored | None) -> ProducerEpoch:
-        if stored is not None and stored.producer.epoch < MAX_EPOCH:
+        # After a restore, a running producer may have the next epoch of the stored producer id.
+        restored_ms = self._coordinator.restored_ms
+        if stored and stored.producer.epoch < MAX_EPOCH and stored.used_ms >= restored_ms:
             return stored.producer._replace(epoch=stored.producer.epoch + 1)
         context = self._context
         return ProducerEpoch((context.random.getrandbits(62) ^ context.clock.wall_ms()) + 1, 0)

@@ -9,6 +9,6 @@ Modules, in reading order:
 - `decommission`: moves all data off a bookie, so that the bookie can be removed
 - `ledgers`: inspects and reads one ledger
 - `log_scan`: checks the log files of a stopped bookie
-- `metadata_transfer`: exports and imports the metadata of a stopped cluster
+- `metadata_transfer`: exports and imports the metadata of a stopped cluster, or marks it restored
 - `export_file`: the file format of exported metadata
 """

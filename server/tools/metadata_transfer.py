@@ -1,4 +1,4 @@
-"""Moves the metadata of a stopped cluster to another store, with all ids unchanged."""
+"""Moves the metadata of a stopped cluster to another store, or marks it as restored."""
 
 from __future__ import annotations
 
@@ -11,11 +11,13 @@ from pathlib import Path
 from typing import Any, Final
 
 from magnetar.errors import AlreadyExists, InvalidArgument, ResourceInUse
+from magnetar.runtime.clock import Clock
 from metadata import paths
 from metadata.cas import create_settled
 from metadata.cluster import read_cluster
 from metadata.embedded.store import EmbeddedStore
 from metadata.ledgers import decode_ledger, encode_ledger
+from metadata.restorations import Restorations
 from metadata.store import MetadataStore, child_names
 from server.security import Security
 from server.tools.export_file import Nodes
@@ -88,6 +90,16 @@ async def import_nodes(store: MetadataStore, nodes: Nodes) -> None:
 
     for _, some in groupby(sorted(nodes.keys() - present.keys(), key=stage), stage):
         await _for_each(create, list(some))
+
+
+async def mark_restored(store: MetadataStore, clock: Clock) -> None:
+    """Record a restore that no server can notice, because all disks went back together.
+
+    Raises ResourceInUse if the cluster is running, and NotFound if there is no cluster.
+    """
+    await read_cluster(store)
+    await _require_stopped(store)
+    await Restorations(store).note_whole(clock.wall_ms())
 
 
 def with_copies(nodes: Nodes, copies: int) -> Nodes:

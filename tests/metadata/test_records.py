@@ -20,6 +20,7 @@ from metadata.bookies import BookieRegistration, decode_bookie, encode_bookie
 from metadata.brokers import BrokerRegistration, decode_broker, encode_broker
 from metadata.cluster import ClusterRecord, decode_cluster, encode_cluster
 from metadata.compaction import CompactedRun, Compaction
+from metadata.gaps import Gaps
 from metadata.ledger_pages import PageName
 from metadata.ledgers import Fragment, LedgerMetadata, LedgerState, decode_ledger, encode_ledger
 from metadata.levels import FIRST_LEVEL
@@ -31,6 +32,12 @@ from metadata.partitioned_topics import (
 )
 from metadata.peers import Peer, PeersRecord, decode_peers, encode_peers
 from metadata.replication_lag import PeerLag, decode_lags, encode_lags
+from metadata.restorations import (
+    Restoration,
+    RestorationsRecord,
+    decode_restorations,
+    encode_restorations,
+)
 from metadata.revoked_tokens import (
     RevokedTokensRecord,
     decode_revoked_tokens,
@@ -112,6 +119,14 @@ RECORDS: dict[str, tuple[Any, Encode, Decode]] = {
             ),
         ),
         encode_topic, decode_topic,
+    ),
+    "topic_gaps": (
+        replace(TOPIC, gaps=Gaps(((7, 1 << 50), ((1 << 50) + 3, 1 << 51)), 1 << 49, 1 << 40)),
+        encode_topic, decode_topic,
+    ),
+    "restorations": (
+        RestorationsRecord((Restoration(1, 2, 3), Restoration(4, 5, 6, 13))),
+        encode_restorations, decode_restorations,
     ),
     "topic_runs": (
         replace(TOPIC, schedule_covered=(31, 7), schedule_covered_sequence=1 << 40),

@@ -314,7 +314,7 @@ CATALOG: tuple[Mutant, ...] = (
         ),
         (
             "ledger/fresh_id.py",
-            "            if not restorations.may_lack(ledger_id):\n",
+            "            if not (await self._read()).may_lack(ledger_id):\n",
             "            if ledger_id >= 0:\n",
         ),
         workload="log",

@@ -66,8 +66,9 @@ class PartitionScan:
         """Count the messages that a search would examine, and list the dead-letter topics."""
         first, end = await self._range()
         subscriptions = self._topic.state.subscriptions.values()
+        delayed = self._topic.schedule.count if self._query.delayed else 0
         return PartitionMatches(
-            total_messages=end - first + (self._topic.schedule.count if self._query.delayed else 0),
+            total_messages=self._topic.log.messages_between(first, end) + delayed,
             dead_letter_topics=tuple(sorted({one.dead_letter_target for one in subscriptions})),
         )
 
@@ -125,7 +126,7 @@ class PartitionScan:
         start = await log.before_time(query.since_ms) if query.since_ms else BEFORE_FIRST
         first = await self._ordinal_after(start)
         if query.newest:
-            first = max(first, end - query.newest)
+            first = max(first, log.gaps.moved(end, -query.newest))
         return min(first, end), end
 
     async def _ordinal_after(self, position: Position) -> int:
@@ -203,12 +204,12 @@ class PartitionScan:
         return [] if hole.following is None else [hole.following]
 
     def _skip_to(self, ordinal: int) -> None:
-        if ordinal > self._ordinal:
+        if missing := self._topic.log.messages_between(self._ordinal, ordinal):
             self._warnings.append(
-                f"{self._name.full}: {ordinal - self._ordinal:,} messages were deleted or lost"
+                f"{self._name.full}: {missing:,} messages were deleted or lost"
                 " before the search reached them"
             )
-            self._ordinal = ordinal
+        self._ordinal = max(self._ordinal, ordinal)
 
     async def _scan_entry(self, entry: StoredEntry, end: int) -> None:
         if entry.removed:

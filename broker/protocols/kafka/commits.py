@@ -50,7 +50,6 @@ class Commits:
             participant = await client.broker.transactions.group_participant(
                 client.principal, client.namespace, request.group
             )
-            await client.coordinator(request.group)  # fences members from before a restore (K10)
             commits = await self._commits(request, results)
             await participant.commit_offsets(producer, request.group, _caller(request), commits)
         except FAILURES as error:
@@ -72,10 +71,7 @@ class Commits:
         try:
             coordinator = await self._client.coordinator(group)
             pending = coordinator.pending_partitions(group) if require_stable else set()
-            commits = await self._client.requests.committed(
-                self._client.namespace, coordinator, group
-            )
-            pending.update(partition for partition, one in commits.items() if one is None)
+            commits = await coordinator.offsets(group)
             known = map(self._client.topic_of, [*commits, *sorted(pending)])
             names = known if wanted is None else (one.name for one in wanted)
             topics = await self._client.existing(names)
@@ -123,7 +119,7 @@ class Commits:
         self,
         topic: TopicDescription | None,
         index: int,
-        commits: dict[str, Commit | None],
+        commits: dict[str, Commit],
         pending: set[str],
     ) -> wire.PartitionOffset:
         if topic is not None and index in topic.indexes:

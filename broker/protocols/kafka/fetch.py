@@ -140,7 +140,7 @@ class Fetch:
         max_bytes, size_bytes, last = min(read.left_bytes, self._left_bytes), 0, None
         end = read.fetcher.readable_end(self._committed)
         entries = await read.fetcher.read(read.offset, max_bytes, self._committed)
-        if not entries and read.offset < end:  # restored metadata lack the ledger of these offsets
+        if not entries and read.offset < end:  # the log ends with a gap
             read.parts.append(marker := marker_at(end - 1, 0))
             read.offset = end
             self._size_bytes += len(marker)

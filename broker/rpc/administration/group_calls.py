@@ -26,21 +26,20 @@ class GroupCalls:
                 one.group,
                 max(one.offset, -1),
                 max(one.time_ms, 0),
-                max(one.first_new_ledger_id, 0),
             )
             for one in request.offsets
         ]
         done = await self._mirror.receive(offsets)
         reply.done.extend(done)
-        reply.offsets.extend(done.values())
+        reply.offsets.extend(offsets[index].offset for index in done)  # for release 0.3
 
 
 async def send_offsets(
     peers: Peers, broker: BrokerRegistration, offsets: Sequence[MirroredOffset]
-) -> dict[int, int]:
+) -> Sequence[int]:
     request = pb.MirrorOffsetsRequest(
         offsets=[pb.MirroredOffset(**one._asdict()) for one in offsets]
     )
     transport = peers.transport(str(broker.address))
     reply = await invoke(transport, "MirrorOffsets", request, pb.MirrorOffsetsReply)
-    return dict(zip(reply.done, reply.offsets, strict=False))
+    return reply.done

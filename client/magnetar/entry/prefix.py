@@ -54,7 +54,7 @@ class Prefix:
     """The broker's metadata for one entry.
 
     A message's ordinal is its consecutive number in the partition, like a Kafka offset. Ordinals
-    have no gaps, and `append_time_ms` never decreases within a partition.
+    have gaps only after a restore, and `append_time_ms` never decreases within a partition.
     """
 
     owner_epoch: int

@@ -46,7 +46,7 @@ async def test_waiting_goes_on_beyond_the_operation_timeout() -> None:
         await first.close()
 
         second = await waiting
-        assert (first.topic_epoch, second.topic_epoch) == (1, 2)
+        assert 0 < first.topic_epoch < second.topic_epoch
         await second.send(b"mine")
 
 
@@ -83,11 +83,12 @@ async def test_an_exclusive_producer_comes_back_after_its_link_broke() -> None:
     async with world() as made, served(made) as broker, Client(broker.url) as client:
         producer = await client.create_producer("orders", access_mode=EXCLUSIVE)
         await producer.send(b"1")
+        epoch = producer.topic_epoch
 
         await lose_link(producer)
         await producer.send(b"2")
 
-        assert producer.topic_epoch == 1
+        assert producer.topic_epoch == epoch
 
 
 async def test_who_came_back_too_late_is_fenced() -> None:
@@ -103,7 +104,7 @@ async def test_who_came_back_too_late_is_fenced() -> None:
 
         await lose_link(producer)
 
-        assert (await waiting).topic_epoch == 2
+        assert (await waiting).topic_epoch > producer.topic_epoch
         with pytest.raises(ProducerFenced):
             await producer.send(b"late")
 
@@ -142,14 +143,15 @@ async def test_waiting_survives_the_loss_of_the_broker_it_waits_at() -> None:
             owner, other = (first, second) if len(first.node.broker.registry) else (second, first)
             await waiting_in(owner, 1)
 
+            epoch = holder.topic_epoch
             await made.kill(owner.node)
             await owner.server.stop(None)
 
             await holder.send(b"still mine")
-            assert holder.topic_epoch == 1
+            assert holder.topic_epoch == epoch
             await waiting_in(other, 1)
             await holder.close()
-            assert (await waiting).topic_epoch == 2
+            assert (await waiting).topic_epoch > epoch
 
 
 async def test_closing_the_client_ends_the_wait() -> None:
@@ -179,7 +181,7 @@ async def test_programs_without_a_loop_have_them_too() -> None:
     async with world() as made, served(made) as broker:
         epoch, said = await asyncio.to_thread(publish, broker.url)
 
-    assert epoch == 1 and "exclusive producer" in said
+    assert epoch > 0 and "exclusive producer" in said
 
 
 async def test_the_command_line_names_the_modes() -> None:

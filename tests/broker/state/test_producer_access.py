@@ -24,6 +24,10 @@ SHARED, EXCLUSIVE = AccessMode.SHARED, AccessMode.EXCLUSIVE
 WAIT, FENCING = AccessMode.WAIT_FOR_EXCLUSIVE, AccessMode.EXCLUSIVE_WITH_FENCING
 
 
+def stopped_clock() -> int:
+    return 0
+
+
 def entered(access: ProducerAccess, name: str, mode: AccessMode, epoch: int = 0) -> ProducerGrant:
     grant = ProducerGrant(name, mode, epoch)
     access.enter(grant)
@@ -31,7 +35,7 @@ def entered(access: ProducerAccess, name: str, mode: AccessMode, epoch: int = 0)
 
 
 def at_the_next_owner(access: ProducerAccess) -> ProducerAccess:
-    successor = ProducerAccess(10)
+    successor = ProducerAccess(10, stopped_clock)
     successor.restore(access.record)
     return successor
 
@@ -42,7 +46,7 @@ def test_the_rule_is_whole() -> None:
 
 
 def test_only_what_fences_puts_anybody_out() -> None:
-    access = ProducerAccess(10)
+    access = ProducerAccess(10, stopped_clock)
     shared = [entered(access, name, SHARED) for name in "ab"]
     waiting = entered(access, "w", WAIT)
     with pytest.raises(ProducerBusy, match="is waiting for exclusive"):
@@ -59,7 +63,7 @@ def test_only_what_fences_puts_anybody_out() -> None:
 
 
 def test_a_link_lost_may_come_back_until_somebody_else_came() -> None:
-    access = ProducerAccess(10)
+    access = ProducerAccess(10, stopped_clock)
     first = entered(access, "e", EXCLUSIVE)
     access.leave(first, permanently=False)
 
@@ -74,7 +78,7 @@ def test_a_link_lost_may_come_back_until_somebody_else_came() -> None:
 
 
 def test_a_consumer_that_closed_does_not_come_back() -> None:
-    access = ProducerAccess(10)
+    access = ProducerAccess(10, stopped_clock)
     first = entered(access, "e", EXCLUSIVE)
     access.leave(first, permanently=True)
 
@@ -84,7 +88,7 @@ def test_a_consumer_that_closed_does_not_come_back() -> None:
 
 
 def test_a_second_stream_of_the_same_one_ends_the_first() -> None:
-    access = ProducerAccess(10)
+    access = ProducerAccess(10, stopped_clock)
     first = entered(access, "e", EXCLUSIVE)
 
     second = entered(access, "e", EXCLUSIVE, first.topic_epoch)
@@ -95,7 +99,7 @@ def test_a_second_stream_of_the_same_one_ends_the_first() -> None:
 
 
 def test_a_name_is_not_enough_to_come_back_with() -> None:
-    access = ProducerAccess(10)
+    access = ProducerAccess(10, stopped_clock)
     entered(access, "e", EXCLUSIVE)
 
     with pytest.raises(ProducerBusy):
@@ -110,7 +114,7 @@ def test_a_name_is_not_enough_to_come_back_with() -> None:
 
 @pytest.mark.parametrize("mode", [SHARED, EXCLUSIVE])
 def test_after_a_change_of_owner_the_exclusive_one_is_expected(mode: AccessMode) -> None:
-    before = ProducerAccess(10)
+    before = ProducerAccess(10, stopped_clock)
     first = entered(before, "e", EXCLUSIVE)
     access = at_the_next_owner(before)
 
@@ -124,7 +128,7 @@ def test_after_a_change_of_owner_the_exclusive_one_is_expected(mode: AccessMode)
 
 
 def test_who_waits_has_the_topic_when_nobody_came_back() -> None:
-    before = ProducerAccess(10)
+    before = ProducerAccess(10, stopped_clock)
     first = entered(before, "e", EXCLUSIVE)
     access = at_the_next_owner(before)
     waiting = entered(access, "w", WAIT)
@@ -136,7 +140,7 @@ def test_who_waits_has_the_topic_when_nobody_came_back() -> None:
 
 
 def test_the_queue_is_bounded() -> None:
-    access = ProducerAccess(2)
+    access = ProducerAccess(2, stopped_clock)
     entered(access, "e", EXCLUSIVE)
     entered(access, "a", WAIT)
     entered(access, "b", WAIT)
@@ -150,7 +154,7 @@ class AccessMachine(RuleBasedStateMachine):
 
     def __init__(self) -> None:
         super().__init__()
-        self.access = ProducerAccess(5)
+        self.access = ProducerAccess(5, stopped_clock)
         self.inside: set[ProducerGrant] = set()
         self.queue: list[ProducerGrant] = []
         self.granted: list[ProducerGrant] = []

@@ -1,4 +1,7 @@
-"""A restored cluster uses message ids again, while a consumer or reader outlives the restore."""
+"""A consumer or reader outlives a restore after which message ids are used again.
+
+That happens with a broker of an older release, or if the clock is behind.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,8 @@ WAIT_MS = 30_000
 
 
 @pytest.fixture
-async def site():
+async def site(monkeypatch):
+    monkeypatch.setattr("ledger.fresh_id.IDS_PER_MS", 0)
     made = Site("east", 1, Random(1))
     await made.start()
     await made.admin.topics.create("t")

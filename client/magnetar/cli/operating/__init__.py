@@ -10,7 +10,7 @@ They import server code only when they run.
 - `doctor`: `magnetar doctor`.
 - `cluster_tools`: `fsck`, `cluster health` and `cluster decommission`.
 - `ledger_tools`: `magnetar ledger`.
-- `offline_tools`: `bookie scan`, `metadata export` and `metadata import`.
+- `offline_tools`: `bookie scan`, and `metadata export`, `import` and `mark-restored`.
 - `token`: `magnetar token`.
 - `new_key`: generates the keys that sign tokens.
 - `users`: `magnetar users`.

@@ -1,4 +1,4 @@
-"""`magnetar bookie scan` and `magnetar metadata export|import`, for stopped servers."""
+"""`magnetar bookie scan` and the tools of `magnetar metadata`, for stopped servers."""
 
 from __future__ import annotations
 
@@ -12,6 +12,13 @@ from magnetar.cli.operating.cluster_tools import with_credentials
 from magnetar.cli.operating.servers import MetadataUrl
 from magnetar.cli.printing import counted, dump, plain, size, table
 from magnetar.cli.server_packages import load_server_packages
+
+StoppedFolder = Annotated[
+    Path | None,
+    typer.Option(
+        help="Data folder of a stopped standalone or metadata server, instead of --metadata."
+    ),
+]
 
 
 @with_json_switch
@@ -48,12 +55,7 @@ def export(
     file: Annotated[
         Path, typer.Argument(help="File to create. It will contain the cluster's secret keys.")
     ],
-    data: Annotated[
-        Path | None,
-        typer.Option(
-            help="Data folder of a stopped standalone or metadata server, instead of --metadata."
-        ),
-    ] = None,
+    data: StoppedFolder = None,
     metadata: MetadataUrl = "",
 ) -> None:
     """Save a stopped cluster's metadata to a file."""
@@ -101,13 +103,37 @@ def import_(
     typer.echo(f"imported {counted(len(nodes), 'node')}; start the bookies, then the brokers")
 
 
+@with_credentials
+def mark_restored(
+    context: typer.Context, data: StoppedFolder = None, metadata: MetadataUrl = ""
+) -> None:
+    """Record that all disks were restored from snapshots, so that no offset is used again."""
+    load_server_packages()
+    import asyncio
+
+    from magnetar.runtime.clock import SystemClock
+    from server.tools import metadata_transfer
+
+    async def run() -> None:
+        async with metadata_transfer.session(context.params) as store:
+            await metadata_transfer.mark_restored(store, SystemClock())
+
+    asyncio.run(run())
+    typer.echo("recorded the restore; the topics will continue at higher offsets")
+
+
 def add_offline_tools(app: typer.Typer) -> None:
-    """Register `bookie scan`, `metadata export` and `metadata import`.
+    """Register `bookie scan` and the tools that begin with `metadata`.
 
     Each is registered as a single command with a space in its name. Real subcommands are not
     possible, because `bookie` and `metadata` are already commands that run servers.
     """
-    tools = {"bookie scan": scan, "metadata export": export, "metadata import": import_}
+    tools = {
+        "bookie scan": scan,
+        "metadata export": export,
+        "metadata import": import_,
+        "metadata mark-restored": mark_restored,
+    }
     for name, tool in tools.items():
-        prefix = f"MAGNETAR_{name.upper().replace(' ', '_')}"
+        prefix = f"MAGNETAR_{name.upper().replace(' ', '_').replace('-', '_')}"
         app.command(name, context_settings={"auto_envvar_prefix": prefix})(tool)

@@ -7,17 +7,13 @@ import subprocess
 import sys
 from contextlib import asynccontextmanager
 from functools import partial
-from unittest.mock import AsyncMock
 
 import pytest
 
-from broker.fetching.fetcher import Fetcher
-from broker.groups.coordinator import topic_of
 from broker.protocols.kafka.errors import Code
+from broker.topic.restore_gap import RE_CREATED_MS
 from magnetar import Client
 from magnetar.entry import kafka
-from magnetar.errors import NotOwner
-from magnetar.topic import TopicName
 from tests.broker.administration.test_unclaimed_ledgers import with_messages
 from tests.broker.peers.sites import eventually
 from tests.broker.protocols.kafka.raw import connected
@@ -63,6 +59,10 @@ async def transact(producer: Producer, commits: bool, *values: bytes) -> None:
     assert not await producer.end(commits)
 
 
+async def end_of(raw) -> int:
+    return (await raw.offset("t", -1)).offset
+
+
 async def commit_and_wait_for_copy(cluster, raw, offset: int) -> None:
     async def is_copied() -> bool:
         copy = cluster.loaded().log.offsets.groups.get("g")
@@ -88,7 +88,7 @@ async def test_transactions_since_the_backup_keep_their_outcomes(cluster):
         assert await committed_values(producer.raw) == ([b"a"], 2)
         assert await stable_offset(producer.raw) == (Code.UNSTABLE_OFFSET_COMMIT, -1)
         assert not await producer.end(True)
-        assert await committed_values(producer.raw) == ([b"a", b"b"], 3)
+        assert await committed_values(producer.raw) == ([b"a", b"b"], await end_of(producer.raw))
         assert await stable_offset(producer.raw) == (0, 3)
 
 
@@ -104,12 +104,12 @@ async def test_a_transaction_whose_coordinator_is_newer_than_the_backup_is_abort
     async with cluster.restored(backup) as producer.raw:
 
         async def is_aborted() -> bool:
-            return await committed_values(producer.raw) == ([b"a"], 2)
+            return await committed_values(producer.raw) == ([b"a"], await end_of(producer.raw))
 
         await eventually(is_aborted)
         assert await producer.end(True) == Code.INVALID_PRODUCER_ID_MAPPING
         await transact(await Producer.start(producer.raw), True, b"b")
-        assert await committed_values(producer.raw) == ([b"a", b"b"], 3)
+        assert await committed_values(producer.raw) == ([b"a", b"b"], await end_of(producer.raw))
 
 
 @pytest.mark.parametrize("last", ["abort", "checkpoint", "deletion", "commit"])
@@ -129,13 +129,12 @@ async def test_the_offsets_of_a_lost_ledger_hide_no_new_record(cluster, last):
             await commit_and_wait_for_copy(cluster, raw, 3)
 
     async with cluster.restored(backup) as raw:
-        start = (await raw.offset("t", -2)).offset
-        assert (await raw.offset("t", -1)).offset == 3
-        if start < 3:  # a consumer gets to the end
-            assert kafka.header_of((await raw.fetch("t", 1)).records).base_offset == 2
+        start, end = max((await raw.offset("t", -2)).offset, 1), await end_of(raw)
+        assert end > 1 << 32
+        assert kafka.header_of((await raw.fetch("t", start)).records).base_offset == end - 1
         await transact(await Producer.start(raw), True, b"b")
 
-        assert await committed_values(raw, max(start, 1)) == ([b"b"], 4)
+        assert await committed_values(raw, start) == ([b"b"], end + 1)
 
 
 async def commit_in_lost_ledgers(cluster, raw):
@@ -151,102 +150,73 @@ async def commit_in_lost_ledgers(cluster, raw):
     return backup
 
 
-@pytest.mark.parametrize("first", ["producer", "consumer"])
-async def test_a_group_whose_copy_was_lost_continues_at_the_first_new_record(cluster, first):
+async def test_a_group_that_had_read_lost_records_continues_at_the_first_new_one(cluster):
     async with cluster.connected() as raw:
         backup = await commit_in_lost_ledgers(cluster, raw)
 
     async with cluster.restored(backup) as raw:
-        if first == "consumer":
-            assert (await raw.committed("g", "t")).offset == 1
         await raw.produce("t", wire.batch(b"b", b"c", b"d"))
 
-        assert (await raw.committed("g", "t")).offset == 1
-        assert await committed_values(raw, 1) == ([b"b", b"c", b"d"], 4)
-        assert not await raw.commit("g", "t", 3)
         assert (await raw.committed("g", "t")).offset == 3
+        assert (await committed_values(raw, 3))[0] == [b"b", b"c", b"d"]
+        await commit_and_wait_for_copy(cluster, raw, 2)
+        assert cluster.loaded().group_backlogs() == {"g": 3}
 
 
-@pytest.mark.parametrize(("change", "expected"), [("grown", 1), ("created again", -1)])
-async def test_a_commit_from_before_a_restore_in_a_changed_topic(cluster, change, expected):
-    async with cluster.connected() as raw:
-        backup = await commit_in_lost_ledgers(cluster, raw)
+async def test_no_offset_is_given_twice_if_one_backup_is_restored_twice(cluster):
+    async def produce(raw) -> int:
+        await cluster.loaded().log.managed.roll()
+        return (await raw.produce("t", wire.batch(b"x"))).base_offset
 
-    async with cluster.restored(backup) as raw, Client(cluster.service_url) as client:
-        if change == "grown":
-            await client.admin.topics.grow("t", 2)
-        else:
-            await client.admin.topics.delete("t", force=True)
-            await raw.create("t")
-        await raw.produce("t", wire.batch(b"b", b"c", b"d"))
-
-        found = await raw.committed("g", "t")
-        assert (found.error, found.offset) == (Code.NONE, expected)
-
-
-async def test_a_commit_that_was_pending_at_the_restore_is_corrected_too(cluster):
-    async with cluster.connected() as raw:
-        producer = await Producer.start(raw)
-        backup = await commit_in_lost_ledgers(cluster, raw)
-        await producer.commit_offset(3)
-
-    async with cluster.restored(backup) as producer.raw:
-        await producer.raw.produce("t", wire.batch(b"b", b"c", b"d"))
-        assert await stable_offset(producer.raw) == (Code.UNSTABLE_OFFSET_COMMIT, -1)
-        assert not await producer.end(True)
-
-        assert await stable_offset(producer.raw) == (0, 1)
-
-
-async def test_a_commit_from_before_a_restore_is_withheld_until_its_partition_responds(
-    cluster, monkeypatch
-):
-    async with cluster.connected() as raw:
-        backup = await commit_in_lost_ledgers(cluster, raw)
-
-    async with cluster.restored(backup) as raw:
-        with monkeypatch.context() as patch:
-            patch.setattr(Fetcher, "position_group", AsyncMock(side_effect=NotOwner("moving")))
-            found = await raw.committed("g", "t")
-            assert (found.error, found.offset) == (Code.UNSTABLE_OFFSET_COMMIT, -1)
-        assert (await raw.committed("g", "t")).offset == 1
-
-
-async def test_a_partition_at_another_broker_corrects_a_commit(cluster):
-    async with cluster.connected() as raw:
-        backup = await commit_in_lost_ledgers(cluster, raw)
-
-    async with cluster.restored(backup) as raw:
-        await raw.produce("t", wire.batch(b"b", b"c", b"d"))
-        here = cluster.brokers[BROKER].broker
-        await here.parts.leaders.open_hidden(TopicName.parse(topic_of("g")))
-        await cluster.restart(BROKERS[1])
-        there = cluster.brokers[BROKERS[1]].broker.parts.membership.me()
-
-        async def has_joined() -> bool:
-            return here.directory.get(there.broker_id) is not None
-
-        await eventually(has_joined)
-        await here.registry.unload(cluster.loaded(), there)
-
-        async def is_known() -> bool:
-            return not (await raw.committed("g", "t")).error
-
-        await eventually(is_known)
-        assert cluster.loaded() is None
-        assert (await raw.committed("g", "t")).offset == 1
-
-
-async def test_the_check_for_restores_needs_no_connection_to_the_metadata(cluster):
     async with cluster.connected() as raw:
         await raw.create("t")
         await raw.produce("t", wire.batch(b"a"))
-        await commit_and_wait_for_copy(cluster, raw, 1)
-        assert (await raw.committed("g", "t")).offset == 1
+        backup = await cluster.backup()
+        offsets = [await produce(raw)]
+    for _ in range(2):
+        async with cluster.restored(backup) as raw:
+            offsets.append(await produce(raw))
 
-        cluster.suspend_sessions()
+    async with cluster.connected() as raw:
+        await cluster.brokers[BROKER].broker.unload(cluster.loaded())
+        await eventually(lambda: serves(raw))
+        assert offsets[0] < offsets[1] < offsets[2] == await end_of(raw) - 1
+        for lost in offsets[:2]:
+            assert await raw.values("t", lost) == {offsets[2]: b"x"}
 
-        assert (await raw.committed("g", "t")).offset == 1
+
+async def test_a_topic_that_the_backup_lacks_is_created_again_above_its_old_offsets(cluster):
+    backup = await cluster.backup()
+    async with cluster.connected() as raw:
+        await raw.create("t")
+        await raw.produce("t", wire.batch(b"lost", b"lost"))
+
+    async with cluster.restored(backup) as raw:
+        await raw.create("t")
+        await raw.produce("t", wire.batch(b"a", b"b", b"c"))
+        assert (await committed_values(raw, 2))[0] == [b"a", b"b", b"c"]
+
+        cluster.clock.wall_offset_ms += RE_CREATED_MS
+        await raw.create("later")
+        assert (await raw.produce("later", wire.batch(b"a"))).base_offset == 0
+
+
+async def test_a_transactional_id_gets_no_epoch_twice(cluster):
+    async with cluster.connected() as raw:
+        await raw.create("t")
+        await transact(await Producer.start(raw), True, b"a")
+        backup = await cluster.backup()
+        broker = cluster.brokers[BROKER].broker
+        for topic in broker.registry.all():
+            await broker.unload(topic)
+        await eventually(lambda: serves(raw))
+        lost = await Producer.start(raw)
+
+    async with cluster.restored(backup) as lost.raw:
+        successor = await Producer.start(lost.raw)
+
+        assert await lost.add()
+        await transact(successor, True, b"b")
 
 
 async def test_a_commit_beyond_the_end_does_not_move_the_end(cluster):
@@ -308,6 +278,6 @@ async def test_an_operator_adopts_transactional_messages_only_by_agreeing_to_ski
         assert done.stdout == "t has 5 messages, including those that are skipped\n"
         await transact(await Producer.start(raw), True, b"new")
         for _ in range(2):
-            assert await committed_values(raw) == ([b"plain", b"new"], 6)
+            assert await committed_values(raw) == ([b"plain", b"new"], await end_of(raw))
             await cluster.brokers[BROKER].broker.unload(cluster.loaded("t"))
         assert await read_log(cluster.service_url, "t") == [b"plain", b"new"]
