@@ -223,6 +223,8 @@ class MessagePosition:
     """If not 0, the entry must have this time, because a restored cluster uses ledger ids again."""
     or_next: bool = False
     """If true, a start or a seek to a message that does not exist goes to the next message."""
+    abort_epoch: int = 0
+    """For a cumulative acknowledgement, the `Aborted.epoch` in which the message was received."""
 
     def mask_of(self, count: int) -> int:
         """Return a bitmap with one bit set for each message that this position selects.
@@ -391,6 +393,8 @@ class OpenConsumer:
 
     A missing partition of an existing topic is still created.
     """
+    follows_aborts: bool = False
+    """Whether the client understands `Aborted`."""
     reports_begun: bool = False
     """True if the client reports when it begins to process a message marked in `Delivery.suspects`.
 
@@ -583,7 +587,19 @@ class EpochReached:
     layout_epoch: int
 
 
-Notification = ConsumerEvent | HeldUp | Withdrawn | Repositioned | EpochReached
+@dataclass(frozen=True, slots=True)
+class Aborted:
+    """A notification that the inputs of an aborted transaction are about to be redelivered.
+
+    With an `epoch`, the consumer must drop all prefetched messages, because they are sent again.
+    Otherwise it must give back those with these keys.
+    """
+
+    epoch: int = 0
+    keys: tuple[str, ...] = ()
+
+
+Notification = ConsumerEvent | HeldUp | Withdrawn | Repositioned | EpochReached | Aborted
 
 
 @dataclass(frozen=True, slots=True)

@@ -79,6 +79,8 @@ TIMED_COMPACTION: Final = 13
 """The format version from which compaction can be due by age and combined with retention."""
 OFFSET_GAPS: Final = 13
 """The format version from which topics skip offsets after a restore from a backup."""
+ABORTED_INPUTS: Final = 13
+"""The format version from which a subscription stores the inputs of aborted transactions."""
 LEVEL: Final = 13
 """The newest format version that this release can read."""
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Protocol
 
 from broker.api import (
@@ -18,9 +19,15 @@ from broker.api import (
 )
 from broker.log.stored_entry import StoredEntry
 from broker.on_done import OnDone
-from broker.state.cursor import Cursor
+from broker.state.cursor import Cursor, full_mask
 from ledger.position import Position
-from magnetar.errors import AlreadyClosed, ConnectionFailed, MagnetarError, Unauthorized
+from magnetar.errors import (
+    AlreadyClosed,
+    ConnectionFailed,
+    InvalidArgument,
+    MagnetarError,
+    Unauthorized,
+)
 
 if TYPE_CHECKING:
     from broker.dispatch.dispatcher import Dispatcher
@@ -50,6 +57,12 @@ class ConsumerHost(Protocol):
 
     @property
     def max_deliveries(self) -> int: ...
+
+    @property
+    def abort_epoch(self) -> int: ...
+
+    def start_again(self, session: ConsumerSession) -> None:
+        """Note that this consumer's client has dropped all its messages."""
 
     def acknowledge(
         self,
@@ -120,6 +133,7 @@ class ConsumerSession:
         "end_notified",
         "entry_formats",
         "exact",
+        "follows_aborts",
         "held",
         "host",
         "lost_access",
@@ -179,6 +193,7 @@ class ConsumerSession:
         The broker uses these reports to find messages that crash consumers. Such a client can also
         resume its session after a reconnect, by presenting `return_token`.
         """
+        self.follows_aborts = False
         self.return_token = ""
         self.lost_access = False
         """Whether the session ended because its credentials or permissions became invalid.
@@ -223,6 +238,11 @@ class ConsumerSession:
         message is acknowledged.
         """
         return not self._subscription.dispatcher.mode.ordered
+
+    @property
+    def abort_epoch(self) -> int:
+        """The current `Aborted.epoch`, or 0 if the client does not follow aborts."""
+        return self._subscription.abort_epoch if self.follows_aborts else 0
 
     @property
     def outgoing_bytes(self) -> int:
@@ -293,7 +313,20 @@ class ConsumerSession:
     def redeliver_all(self, *, counted: bool) -> bool:
         """Redeliver all that this consumer holds. Return False if the broker has not tracked it."""
         self.negative([MessagePosition(*key) for key in self.held], counted=counted)
+        self._subscription.start_again(self)
         return not self._subscription.dispatcher.has_untracked
+
+    def held_through(self, last: MessagePosition) -> list[MessagePosition]:
+        """Return this consumer's messages that a cumulative acknowledgement would cover."""
+        dispatcher, last_key = self._subscription.dispatcher, (last.ledger_id, last.entry_id)
+        if not dispatcher.mode.cumulative:
+            return []
+        found = [MessagePosition(*key) for key in self.held if key < last_key]
+        if last_key in self.held:
+            with suppress(InvalidArgument):
+                count = last.mask_of(dispatcher.in_flight.entries[last_key].count).bit_length()
+                found.append(MessagePosition(*last_key, batch_mask=full_mask(count)))
+        return found
 
     def give_back(self, positions: Sequence[MessagePosition]) -> None:
         """Redeliver prefetched messages in order, without incrementing their redelivery count."""

@@ -73,6 +73,8 @@ class InFlightEntries:
         self._late: list[Key] = []
         """A heap of the entries that were sent out of log order."""
         self.messages = 0
+        self.sent_end = 0
+        """The ordinal after the highest one that a client may have. `clear` keeps it."""
 
     def __len__(self) -> int:
         return len(self.entries)
@@ -107,6 +109,8 @@ class InFlightEntries:
         messages = mask.bit_count()
         self.messages += messages
         consumer.unacknowledged += messages
+        if (end := entry.first_ordinal + mask.bit_length()) > self.sent_end:
+            self.sent_end = end
         key = (entry.ledger_id, entry.entry_id)
         consumer.held[key] = None
         part = Part(consumer, mask, redelivered, reason)

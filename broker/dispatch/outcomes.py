@@ -17,7 +17,7 @@ from broker.dispatch.waiting import Wait, Waiting, WaitingEntry, WaitingPart
 from broker.log.stored_entry import StoredEntry
 from broker.state.cursor import Cursor, full_mask
 from broker.state.redelivery import History, RedeliveryCounts, first_bytes
-from magnetar.dead_letter import MAX_REASON_BYTES
+from magnetar.dead_letter import ABORTED_REASON, MAX_REASON_BYTES
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
 
@@ -57,7 +57,7 @@ application may never have seen them.
 """
 UNUSED = Failure(counted=False, holds=False)
 """The outcome for messages that were only prefetched. They do not count as failed."""
-ABORTED = Failure(reason="the transaction that acknowledged the message was aborted")
+ABORTED = Failure(reason=ABORTED_REASON)
 
 
 class OutcomeHost(Protocol):
@@ -105,6 +105,8 @@ class OutcomeHandler:
         The bitmaps survive `Dispatcher.restart`, which does not stop the dead-lettering.
         """
         self._closed = False
+        self.returned_end = 0
+        """The ordinal after the highest one that may be delivered more than once."""
 
     # --- redelivery
 
@@ -250,6 +252,7 @@ class OutcomeHandler:
         was_in_flight: bool,
     ) -> None:
         reason = first_bytes(failure.reason, MAX_REASON_BYTES) or reason
+        self.returned_end = max(self.returned_end, first + mask.bit_length())
         holds = failure.holds and (failure.counted or failure.delay_s > 0)
         if failure.is_final:
             redelivered = max(redelivered, self._host.max_deliveries - 1)
@@ -493,6 +496,7 @@ class OutcomeHandler:
 
     def clear(self) -> None:
         """Forget all in-flight and waiting messages."""
+        self.returned_end = self._in_flight.sent_end
         self._in_flight.clear()
         self._waiting.clear()
         self._exhausted.clear()

@@ -19,6 +19,7 @@ from broker.pulling.pull_trim import (
     isolate_last_attempt,
     trim_to_bytes,
 )
+from magnetar.dead_letter import ABORTED_REASON
 from magnetar.entry import parse_prefix
 from magnetar.errors import AlreadyClosed, InvalidArgument, MagnetarError
 from magnetar.runtime.clock import Clock
@@ -251,6 +252,10 @@ class PullSession:
     ) -> None:
         """Redeliver these messages after a delay if they are leased, and count a failure."""
         failed = self._end_leases_at(positions, lease_id)
+        if failed and reason == ABORTED_REASON:
+            # For a cumulative acknowledgement, a client returns only the last message.
+            last = max(failed, key=lambda one: (one.ledger_id, one.entry_id))
+            failed += self._end_leases_at(self._attached().held_through(last), lease_id)
         if failed:
             self._attached().negative(failed, delay_ms, reason, is_final=is_final)
 

@@ -72,6 +72,7 @@ class ConsumerStream:
                 acknowledgements_may_wait=session.acknowledgements_may_wait,
                 skipped_messages=session.skipped_messages,
                 missed_messages=session.missed_messages,
+                abort_epoch=session.abort_epoch,
             )
             self._writer.put(pb.ConsumeReply(opened=opened).SerializeToString())
             for event in self._early:

@@ -9,6 +9,7 @@ from typing import cast
 from google.protobuf.message import DecodeError
 
 from broker.api import (
+    Aborted,
     Access,
     AccessMode,
     ChecksumMismatch,
@@ -110,6 +111,7 @@ def position_of(position: pb.Position) -> MessagePosition:
         position.batch_index,
         int.from_bytes(indexes, "little") if indexes else 0,
         position.epoch if position.HasField("epoch") else None,
+        abort_epoch=position.abort_epoch,
     )
 
 
@@ -153,6 +155,7 @@ def open_consumer_of(request: pb.OpenConsumer) -> OpenConsumer:
         max_deliveries=request.max_deliveries,
         dead_letter_topic=request.dead_letter_topic,
         must_exist=request.must_exist,
+        follows_aborts=request.follows_aborts,
         reports_begun=request.tells_beginnings,
         return_token=request.return_token,
         unacknowledged=positions_of(request.in_hand),
@@ -222,6 +225,8 @@ def event_frame(event: Notification) -> bytes:
             ).SerializeToString()
         case Repositioned(epoch):
             return pb.ConsumeReply(epoch=epoch).SerializeToString()
+        case Aborted(epoch, keys):
+            return pb.ConsumeReply(abort_epoch=epoch, aborted_keys=keys).SerializeToString()
         case EpochReached(epoch):
             return pb.ConsumeReply(next_layout_epoch=epoch).SerializeToString()
         case ConsumerEvent.END_OF_TOPIC:

@@ -42,6 +42,15 @@ class Writer:
                 self.blob(value.encode() if isinstance(value, str) else value)
         return self
 
+    def ranges(self, ranges: Sequence[tuple[int, int]]) -> Writer:
+        """Write ascending ranges, each as its distance from the previous one and its length."""
+        self.number(len(ranges))
+        before = 0
+        for first, end in ranges:
+            self.values(first - before, end - first)
+            before = end
+        return self
+
     def bitmap(self, bits: int) -> None:
         """Write a bitmap in little-endian order, compressed if that saves space.
 
@@ -109,6 +118,13 @@ class Reader:
 
     def text(self) -> str:
         return self.blob().decode()
+
+    def ranges(self) -> tuple[tuple[int, int], ...]:
+        found, end = [], 0
+        for _ in range(self.number()):
+            first = end + self.number()
+            found.append((first, end := first + self.number()))
+        return tuple(found)
 
     def bitmap(self) -> int:
         length = self.number()

@@ -178,6 +178,18 @@ class Suspected:
 
 
 @dataclass(frozen=True, slots=True)
+class InputsAborted:
+    """A record of the ordinals that one aborted transaction had acknowledged.
+
+    Without ranges, it cancels the earlier ones, as a `CursorReset` does. It needs level
+    `ABORTED_INPUTS`.
+    """
+
+    name: str
+    ranges: tuple[tuple[int, int], ...]
+
+
+@dataclass(frozen=True, slots=True)
 class StoredBatch:
     """The sequence ids of a producer's batch, and the entry in which it was stored."""
 
@@ -338,6 +350,7 @@ StateRecord = (
     | OptionsSet
     | ForwardPlanned
     | Suspected
+    | InputsAborted
     | ConsumersCounted
     | SeeksCounted
     | EpochPassed
@@ -382,6 +395,7 @@ class _Kind(IntEnum):
     EPOCH_PASSED = 59
     # 64 to 72 are in `offset_records`.
     # 80 to 90 are in `transaction_records`.
+    INPUTS_ABORTED = 91
     SOURCES_WITH_TRANSACTIONS = 95
 
 
@@ -461,7 +475,8 @@ def encode(record: StateRecord) -> bytes:
 
 
 def _write_other(
-    record: PartitionRecord
+    record: InputsAborted
+    | PartitionRecord
     | GroupRecord
     | TransactionRecord
     | PrioritiesMarked
@@ -469,6 +484,8 @@ def _write_other(
     | MqttChanged
     | ReplicationRecord,
 ) -> Writer:
+    if isinstance(record, InputsAborted):
+        return Writer(_Kind.INPUTS_ABORTED).values(record.name).ranges(record.ranges)
     if isinstance(record, MqttChanged):
         return mqtt_records.write_mqtt_record(record)
     if isinstance(record, QueueRecord):
@@ -715,6 +732,7 @@ _READERS: dict[int, Callable[[Reader], StateRecord]] = {
     _Kind.REDELIVERED: _read_redelivered,
     _Kind.FAILED: _read_failed,
     _Kind.SUSPECTED: _read_suspected,
+    _Kind.INPUTS_ABORTED: lambda data: InputsAborted(data.text(), data.ranges()),
     _Kind.SEEKS_COUNTED: lambda data: SeeksCounted(data.text(), data.number()),
     _Kind.EPOCH_PASSED: lambda data: EpochPassed(data.text(), data.number()),
     _Kind.CONSUMERS_COUNTED: lambda data: ConsumersCounted(

@@ -149,11 +149,7 @@ def write_transaction(record: TransactionRecord) -> Writer:
         case TransactionJoined(info):
             return Writer(_Kind.JOINED).values(*info[:-1], *info.producer)
         case RangesWritten(transaction_id, ranges):
-            out, before = Writer(_Kind.RANGES_WRITTEN).values(transaction_id, len(ranges)), 0
-            for first, end in ranges:
-                out.values(first - before, end - first)
-                before = end
-            return out
+            return Writer(_Kind.RANGES_WRITTEN).values(transaction_id).ranges(ranges)
         case AcknowledgementsPending(transaction_id, cursor, entries, floor):
             out = Writer(_Kind.ACKNOWLEDGEMENTS_PENDING)
             out.values(transaction_id, *cursor, len(entries))
@@ -191,14 +187,6 @@ def _read_info(data: Reader) -> TransactionInfo:
     return TransactionInfo(*head, _read_producer(data))
 
 
-def _read_ranges(data: Reader) -> RangesWritten:
-    transaction_id, ranges, end = data.number(), [], 0
-    for _ in range(data.number()):
-        first = end + data.number()
-        ranges.append((first, end := first + data.number()))
-    return RangesWritten(transaction_id, tuple(ranges))
-
-
 def _read_entry(data: Reader) -> PendingEntry:
     head = data.number(), data.number(), data.number(), data.number()
     return PendingEntry(*head, int.from_bytes(data.blob(), "little"))
@@ -206,7 +194,7 @@ def _read_entry(data: Reader) -> PendingEntry:
 
 TRANSACTION_READERS: Final[Mapping[int, Callable[[Reader], TransactionRecord]]] = {
     _Kind.JOINED: lambda data: TransactionJoined(_read_info(data)),
-    _Kind.RANGES_WRITTEN: _read_ranges,
+    _Kind.RANGES_WRITTEN: lambda data: RangesWritten(data.number(), data.ranges()),
     _Kind.ACKNOWLEDGEMENTS_PENDING: lambda data: AcknowledgementsPending(
         data.number(),
         CursorId(data.text(), data.number(), data.number()),

@@ -60,6 +60,26 @@ class Ranges:
         for at in range(bisect_right(self._ends, first), bisect_left(self._firsts, end)):
             yield max(self._firsts[at], first), min(self._ends[at], end)
 
+    def outside(self, first: int, end: int) -> Iterator[tuple[int, int]]:
+        """Yield the parts of a range that are not in the set."""
+        for low, high in (*self.between(first, end), (end, end)):
+            if first < low:
+                yield first, low
+            first = high
+
+    def mask(self, first: int, count: int) -> int:
+        """Return a bitmap of the ordinals from `first` on that are in the set."""
+        found = self.between(first, first + count)
+        return sum((1 << high - first) - (1 << low - first) for low, high in found)
+
+    def add_mask(self, first: int, mask: int) -> None:
+        """Add the ordinal `first + i` for each set bit i."""
+        while mask:
+            lowest = mask & -mask
+            above = (mask + lowest) & ~mask
+            self.add(first + lowest.bit_length() - 1, first + above.bit_length() - 1)
+            mask &= -above
+
     def add(self, first: int, end: int) -> None:
         low, high = bisect_left(self._ends, first), bisect_right(self._firsts, end)
         if low < high:

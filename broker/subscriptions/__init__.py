@@ -5,6 +5,7 @@ Delivery itself is in `broker.dispatch`.
 - `subscription`: the `Subscription` class. Most other modules here are its helpers.
 - `view`: the members of `Subscription` that the helpers use.
 - `acknowledging`: applies acknowledgements and makes them durable.
+- `aborts`: redelivers the inputs of aborted transactions before later messages.
 - `epoch_order`: keeps keys in order across a resize.
 - `start`: chooses the start position of a new subscription.
 - `agreement`: checks a joining consumer's settings against the subscription's settings.

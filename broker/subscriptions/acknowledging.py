@@ -22,6 +22,7 @@ from broker.settings import BrokerLimits
 from broker.state.cursor import Cursor, OrdinalBitmap, full_mask
 from broker.state.redelivery import RedeliveryCounts, records_of
 from broker.state.state_records import Acknowledged, StateRecord
+from broker.state.transaction_state import Ranges
 from magnetar.errors import InvalidArgument, MagnetarError
 from magnetar.runtime.clock import Clock
 
@@ -51,6 +52,9 @@ class AcknowledgingHost(Protocol):
 
     def chunks_needed_before(self, floor: int) -> list[int]:
         """Return the ordinals that a cumulative acknowledgement below `floor` must leave out."""
+
+    def unsettled_before(self, floor: int, abort_epoch: int) -> Ranges:
+        """Return the inputs of transactions that a cumulative acknowledgement must leave out."""
 
     def position_moved(self) -> None:
         """Handle acknowledgements that have become durable."""
@@ -199,14 +203,16 @@ class Acknowledging:
     def _acknowledge_through(self, first: int, count: int, position: MessagePosition) -> None:
         floor, start = first + position.mask_of(count).bit_length(), self._host.cursor.floor
         kept = [one for one in self._host.chunks_needed_before(floor) if one >= start]
-        if not kept:
+        left_out = self._host.unsettled_before(floor, position.abort_epoch)
+        if not (kept or left_out):
             self._advance(floor)
             return
-        start, self._through = max(start, self._through), max(floor, self._through)
-        gaps = zip([start, *(one + 1 for one in kept)], [*kept, floor], strict=True)
-        self.acknowledge_ordinals(
-            (max(begin, start), end, -1) for begin, end in gaps if max(begin, start) < end
-        )
+        start = max(start, self._through)
+        if not left_out:
+            self._through = max(floor, self._through)
+        for one in kept:
+            left_out.add(one, one + 1)
+        self.acknowledge_ordinals((*gap, -1) for gap in left_out.outside(start, floor))
 
     def _advance(self, floor: int) -> None:
         cursor = self._host.cursor

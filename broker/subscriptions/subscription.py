@@ -44,7 +44,7 @@ from broker.on_done import OnDone, done
 from broker.rates.rate_queue import RateQueue
 from broker.settings import BrokerLimits
 from broker.state.cursor import Cursor
-from broker.state.redelivery import RedeliveryCounts, records_of
+from broker.state.redelivery import History, RedeliveryCounts, records_of
 from broker.state.state_records import (
     Acknowledged,
     ConsumersCounted,
@@ -52,6 +52,7 @@ from broker.state.state_records import (
     EpochPassed,
     FilterSet,
     ForwardPlanned,
+    InputsAborted,
     OptionsSet,
     Redelivered,
     SeeksCounted,
@@ -60,6 +61,9 @@ from broker.state.state_records import (
     Suspected,
 )
 from broker.state.subscription_name import group_of, member_of
+from broker.state.transaction_records import PendingEntry
+from broker.state.transaction_state import Ranges
+from broker.subscriptions.aborts import Aborts
 from broker.subscriptions.absences import Absences
 from broker.subscriptions.acknowledging import Acknowledging
 from broker.subscriptions.agreement import agreed_settings, check_read_compacted, settings_of
@@ -213,6 +217,7 @@ class Subscription:
             self, self.dispatcher.outcomes, log, limits, clock
         )
         self.epoch_order = EpochOrder(self, host.until_reached)
+        self.aborts = Aborts(self, log.epoch)
         self.absences = Absences(self)
         self.expected = ExpectedConsumers(self)
         self.delete_record: Callable[[], Awaitable[None]] | None = None
@@ -298,6 +303,10 @@ class Subscription:
             options.dead_letter_topic,
             options.roles,
         )
+
+    @property
+    def abort_epoch(self) -> int:
+        return self.aborts.epoch
 
     @property
     def durable_floor(self) -> int:
@@ -484,7 +493,13 @@ class Subscription:
             session.entry_formats = request.entry_formats
             session.whole_entries = request.whole_entries
             session.priority_level = request.priority_level
+            session.follows_aborts = request.follows_aborts
             self.absences.admit(session, request, self._log.load_id)
+            # Pulsar's clients do not say whether they reconnect.
+            is_new = not (request.whole_entries or request.joining is Joining.RECONNECTING)
+            is_alone = len(self.consumers) == 1 and not (self.absences or self.expected)
+            if is_new and not request.return_token and (mode.single_consumer or is_alone):
+                self.aborts.start_again()
             self.epoch_order.refresh()
             self.read_epoch(request.layout_epoch)
             if request.joining is Joining.RECONNECTING:
@@ -677,14 +692,35 @@ class Subscription:
         """Read the entry at a client's position, or return None if it is deleted."""
         return await self._acknowledging.entry_of(position)
 
-    def release_pending(self, key: tuple[int, int], mask: int) -> None:
-        """Redeliver messages that an aborted transaction had acknowledged."""
+    def release_pending(self, entries: Sequence[PendingEntry], floor: int) -> None:
+        """Redeliver what an aborted transaction had acknowledged, cumulatively below `floor`."""
         outcomes = self.dispatcher.outcomes
-        outcomes.release_pending(key, mask)
-        if self.dispatcher.has_untracked and outcomes.span_of(key) is None:
-            position = MessagePosition(*key, batch_mask=mask)
-            self._acknowledging.spawn(self._take_back_untracked([position], ABORTED))
+        for one in entries:
+            key = one.ledger_id, one.entry_id
+            outcomes.release_pending(key, one.mask)
+            if self.dispatcher.has_untracked and outcomes.span_of(key) is None:
+                for part, before in self.counts.split(one.first_ordinal, one.mask):
+                    failed = History(before.count + 1, reason=ABORTED.reason)
+                    self.counts.set(one.first_ordinal, part, failed)
+        self.aborts.redelivering(entries, floor)
         self._acknowledging.schedule_flush()
+
+    def unsettled_before(self, floor: int, abort_epoch: int) -> Ranges:
+        """Return the inputs of transactions that a cumulative acknowledgement must leave out.
+
+        Those of open transactions count too, because an abort may be on its way.
+        """
+        found = self.aborts.overtaken_by(floor - 1, abort_epoch, is_exact=False)
+        for first, mask in self.counts.pending.items():
+            if first < floor:
+                found.add_mask(first, mask)
+        if self.cursor.floor < self.counts.pending_below:
+            found.add(self.cursor.floor, self.counts.pending_below)
+        return found
+
+    def start_again(self, session: ConsumerSession) -> None:
+        if self.dispatcher.mode.cumulative and self.dispatcher.is_active(session):
+            self.aborts.start_again()
 
     def since_seek(
         self, individual: Sequence[MessagePosition], cumulative: MessagePosition | None
@@ -785,6 +821,7 @@ class Subscription:
             | OptionsSet
             | ForwardPlanned
             | Suspected
+            | InputsAborted
             | ConsumersCounted
             | SeeksCounted
             | EpochPassed
@@ -802,6 +839,9 @@ class Subscription:
                 self.counts.clear()
                 self.forward_plans.clear()
                 self.epoch_order.set_epoch(0)
+                self.aborts.restore(InputsAborted(self.name, ()))
+            case InputsAborted():
+                self.aborts.restore(record)
             case EpochPassed():
                 self.epoch_order.set_epoch(record.layout_epoch)
             case ForwardPlanned():
@@ -830,6 +870,7 @@ class Subscription:
     def loaded(self, *, replicated: bool = False) -> None:
         """Finish recovery after the last `restore`."""
         self.counts.forget_acknowledged(self.cursor)
+        self.aborts.loaded(self._log.end_ordinal)
         if not replicated:
             self.dead_letter_recovery.start()
         self.expected.loaded()
@@ -848,6 +889,7 @@ class Subscription:
         records += self.options.snapshot()
         records += self.expected.snapshot()
         records += self.epoch_order.snapshot()
+        records += self.aborts.snapshot()
         records += self.forward_plans.values()
         chunks = self.cursor.chunks()
         for start in range(0, len(chunks), 256):
@@ -887,10 +929,49 @@ class Subscription:
             return
         session.end_notified = False  # announce the end again after these redeliveries
         failure = Failure(counted, delay_ms / 1000, reason, is_final=is_final)
+        if reason == ABORTED.reason:
+            self._return_aborted(session, positions, failure)
+            return
         limit = self._limits.acknowledge_positions
         self._fail_positions(session, positions[:limit], failure)
         if len(positions) > limit:
             self._acknowledging.spawn(self._fail_in_chunks(session, positions[limit:], failure))
+
+    def _return_aborted(
+        self, session: ConsumerSession, positions: Sequence[MessagePosition], failure: Failure
+    ) -> None:
+        """Redeliver the inputs of a transaction that was aborted before they became pending."""
+        entries, unknown = [], []
+        for position in positions:
+            key = position.ledger_id, position.entry_id
+            if (span := self.dispatcher.outcomes.span_of(key)) is None:
+                unknown.append(position)
+                continue
+            with suppress(InvalidArgument):  # negative acknowledgements get no response
+                entries.append(PendingEntry(*key, *span, position.mask_of(span[1])))
+                self.dispatcher.outcomes.take_back(session, key, entries[-1].mask, failure)
+        if unknown and self.dispatcher.mode.cumulative:
+            unknown = unknown[: self._limits.acknowledge_positions]
+            self._acknowledging.spawn(self._return_untracked(entries, unknown, failure))
+        if entries:
+            self.aborts.redelivering(entries)
+        self._acknowledging.schedule_flush()
+        self.dispatcher.offer_all()
+
+    async def _return_untracked(
+        self, known: Sequence[PendingEntry], positions: Sequence[MessagePosition], failure: Failure
+    ) -> None:
+        epoch, entries = self.epoch, []
+        for position in positions:
+            with suppress(MagnetarError):  # not a message of this topic, or unreadable now
+                if (entry := await self.entry_of(position)) is not None:
+                    span = entry.first_ordinal, entry.count
+                    if mask := position.mask_of(entry.count) & ~self.cursor.mask(*span):
+                        entries.append(PendingEntry(entry.ledger_id, entry.entry_id, *span, mask))
+        if self.dispatcher.has_untracked:
+            await self._take_back_untracked(positions, failure)
+        if entries and epoch == self.epoch:
+            self.aborts.redelivering([*known, *entries])
 
     async def _fail_in_chunks(
         self, session: ConsumerSession, positions: Sequence[MessagePosition], failure: Failure
@@ -1004,6 +1085,7 @@ class Subscription:
         self.forward_plans.clear()
         self.dispatcher.outcomes.forget_dead_lettering()
         self.expiry.reset()
+        self.aborts.start_again()
         self._acknowledging.forget_delta()
         self._started = True
         acknowledging = self._acknowledging

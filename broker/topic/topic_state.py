@@ -30,6 +30,7 @@ from broker.state.state_records import (
     EpochPassed,
     FilterSet,
     ForwardPlanned,
+    InputsAborted,
     LogLength,
     OptionsSet,
     Redelivered,
@@ -58,7 +59,13 @@ from magnetar.entry import MAX_MESSAGES_A_BATCH, parse_header, parse_prefix, tra
 from magnetar.errors import LedgerClosed, MagnetarError
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import Clock
-from metadata.levels import SOURCE_DETAILS, STORED_ROLES, SUSPECTS, TOPIC_SUBSCRIPTIONS
+from metadata.levels import (
+    ABORTED_INPUTS,
+    SOURCE_DETAILS,
+    STORED_ROLES,
+    SUSPECTS,
+    TOPIC_SUBSCRIPTIONS,
+)
 
 _log = logging.getLogger(__name__)
 
@@ -245,6 +252,7 @@ class TopicState:
                 | EpochPassed()
                 | ForwardPlanned()
                 | Suspected()
+                | InputsAborted()
             ):
                 subscription = self.subscriptions.get(record.name)
                 if subscription is not None:  # it may have been deleted during the write
@@ -300,6 +308,8 @@ class TopicState:
     def _is_readable_by_all(self, record: StateRecord) -> bool:
         if isinstance(record, ConsumersCounted | SeeksCounted):
             return self._level() >= TOPIC_SUBSCRIPTIONS
+        if isinstance(record, InputsAborted):
+            return self._level() >= ABORTED_INPUTS
         return not isinstance(record, Suspected) or self._level() >= SUSPECTS
 
     def entry_stored(self, size_bytes: int) -> None:

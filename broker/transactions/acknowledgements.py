@@ -15,7 +15,7 @@ from broker.log.stored_entry import StoredEntry
 from broker.log.topic_log import TopicLog
 from broker.state.cursor import full_mask
 from broker.state.transaction_records import AcknowledgementsPending, CursorId, PendingEntry
-from broker.state.transaction_state import OpenTransaction
+from broker.state.transaction_state import OpenTransaction, Ranges
 from broker.subscriptions.subscription import Subscription
 from magnetar.errors import InvalidArgument, TransactionConflict
 
@@ -54,6 +54,7 @@ def records_for(
     subscription: Subscription,
     individual: Sequence[PendingEntry],
     cumulative: PendingEntry | None,
+    abort_epoch: int,
 ) -> list[AcknowledgementsPending]:
     """Return the records of what the transaction does not have yet. Raises TransactionConflict."""
     cursor, counts = cursor_id(subscription), subscription.counts
@@ -66,7 +67,12 @@ def records_for(
         done = subscription.cursor.mask(cumulative.first_ordinal, cumulative.messages)
         last = 1 << cumulative.mask.bit_length() - 1
         cumulative = cumulative._replace(mask=cumulative.mask & ~done | last)
-    covered = _covered_by(subscription, cumulative, own) if cumulative else ()
+    covered = [*_covered_by(subscription, cumulative, own)] if cumulative else []
+    if cumulative and (aborted := _overtaken_by(subscription, cumulative, abort_epoch)):
+        covered = [
+            x._replace(mask=x.mask & ~aborted.mask(x.first_ordinal, x.messages)) for x in covered
+        ]
+        cumulative = None
     for one in (*individual, *covered):
         first = one.first_ordinal
         if mask := one.mask & ~own.get(first, 0):
@@ -87,6 +93,19 @@ def records_for(
         )
         for at in range(0, len(entries), ENTRIES_PER_RECORD)
     ]
+
+
+def _overtaken_by(subscription: Subscription, last: PendingEntry, abort_epoch: int) -> Ranges:
+    """Return the aborted inputs that are still to reach the application (X8).
+
+    If they may have reached it, to leave them out would repeat their results. That is a conflict.
+    """
+    ordinal = last.first_ordinal + last.mask.bit_length() - 1
+    found = subscription.aborts.overtaken_by(ordinal, abort_epoch)
+    if found and not subscription.aborts.is_first_delivery(ordinal):
+        why = "it may have overtaken the messages of an aborted transaction"
+        raise _conflict(subscription, last[:2], why)
+    return found
 
 
 def _covered_by(
@@ -136,15 +155,24 @@ def apply(subscription: Subscription, record: AcknowledgementsPending) -> None:
     subscription.wake()
 
 
-def release(subscription: Subscription, record: AcknowledgementsPending) -> None:
-    """End the reservation, and redeliver the messages unless they are acknowledged."""
+def protect(subscription: Subscription, records: Sequence[AcknowledgementsPending]) -> None:
+    """Store the inputs of an abort. This precedes the outcome, so that the next owner has both."""
+    entries = (one for record in records for one in record.entries)
+    subscription.aborts.protect(entries, max(one.floor for one in records))
+
+
+def release(subscription: Subscription, records: Sequence[AcknowledgementsPending]) -> None:
+    """End a transaction's reservations, and redeliver the messages unless they are acknowledged."""
     counts, pending = subscription.counts, subscription.counts.pending
-    below = counts.pending_below if record.floor else 0
+    floor = max(one.floor for one in records)
+    below = counts.pending_below if floor else 0
     counts.pending_below -= below
-    for one in record.entries:
+    entries = []
+    for one in (one for record in records for one in record.entries):
         if others := pending.pop(one.first_ordinal, 0) & ~one.mask:
             pending[one.first_ordinal] = others
         if mask := one.mask & ~subscription.cursor.mask(one.first_ordinal, one.messages):
-            subscription.release_pending((one.ledger_id, one.entry_id), mask)
-    for one in _tracked_before(subscription, below) if below else ():
-        subscription.release_pending((one.ledger_id, one.entry_id), one.mask)
+            entries.append(one._replace(mask=mask))
+    entries += _tracked_before(subscription, below) if below else ()
+    if entries or subscription.cursor.floor < floor:
+        subscription.release_pending(entries, floor)

@@ -137,7 +137,8 @@ class Participant:
                 raise TransactionAborted(
                     f"{shown(transaction_id)} is not open in {self._host.name}"
                 )
-            records = acknowledgements.records_for(transaction, subscription, entries, last)
+            epoch = cumulative.abort_epoch if cumulative else 0
+            records = acknowledgements.records_for(transaction, subscription, entries, last, epoch)
         except (TransactionAborted, TransactionConflict):
             await self._host.write_checkpoint()  # another owner may know better
             raise
@@ -160,6 +161,14 @@ class Participant:
             found = self._host.subscription_named(record.cursor.name)
             if found and not found.deleted and acknowledgements.cursor_id(found) == record.cursor:
                 yield found, record
+
+    def _by_subscription(
+        self, transaction: OpenTransaction
+    ) -> dict[Subscription, list[AcknowledgementsPending]]:
+        found: dict[Subscription, list[AcknowledgementsPending]] = {}
+        for subscription, record in self._current(transaction.acknowledgements):
+            found.setdefault(subscription, []).append(record)
+        return found
 
     async def commit_offsets(
         self, producer: ProducerEpoch, group: str, caller: Caller, commits: Sequence[Commit]
@@ -213,12 +222,14 @@ class Participant:
         else:
             for ranges in self._state.unrecorded(transaction, host.log.end_ordinal):
                 host.write_state(ranges, lambda _error: None)
+            for subscription, records in self._by_subscription(transaction).items():
+                acknowledgements.protect(subscription, records)
         transaction.ending = TransactionEnded(transaction.info.transaction_id, transaction.status)
         await done(partial(host.write_state, transaction.ending))
         self._state.apply(transaction.ending)
         self._pending_entries -= _entries_of(transaction.acknowledgements)
-        for subscription, record in self._current(transaction.acknowledgements):
-            acknowledgements.release(subscription, record)
+        for subscription, records in self._by_subscription(transaction).items():
+            acknowledgements.release(subscription, records)
         host.touch()
         host.messages_stored()
 

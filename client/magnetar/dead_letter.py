@@ -46,6 +46,8 @@ later, it is not created again.
 
 MAX_REASON_BYTES: Final = 1024
 """The maximum size of a failure reason. Longer reasons are truncated."""
+ABORTED_REASON: Final = "the transaction that acknowledged the message was aborted"
+"""The failure reason by which a broker recognizes the negative acknowledgements of an abort."""
 DEAD_SUFFIX: Final = "-dead"
 
 

@@ -182,6 +182,10 @@ PROMISES: dict[str, dict[str, str]] = {
         ),
     },
     "cookbook/transactions.md": {
+        "never covers aborted messages": (
+            "broker/transactions/aborted_inputs::a_prefetched_message_does_not_cover_aborted_ones"
+            " broker/transactions/aborted_inputs::the_next_owner_protects_them"
+        ),
         "never see an aborted message": (
             "client/transactions/sending::only_committed_messages_are_delivered_and_in_order"
             " client/transactions/other_features::a_peer_and_a_search_get_only_committed_messages"

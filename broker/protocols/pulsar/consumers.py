@@ -43,8 +43,17 @@ from broker.protocols.pulsar.outbound import (
 from broker.protocols.pulsar.schemas import Schemas, schema_of
 from broker.protocols.pulsar.sent_chunks import SentChunks
 from broker.protocols.pulsar.transactions import transaction_id_of
+from magnetar.dead_letter import ABORTED_REASON
 from magnetar.entry import Formats, parse_header, parse_prefix
-from magnetar.errors import InvalidArgument, InvalidFrame, MagnetarError, NotOwner, NotSupported
+from magnetar.errors import (
+    InvalidArgument,
+    InvalidFrame,
+    MagnetarError,
+    NotOwner,
+    NotSupported,
+    TransactionAborted,
+    TransactionConflict,
+)
 from magnetar.topic import TopicName
 
 MAX_PERMITS: Final = 1 << 31
@@ -379,14 +388,20 @@ class Consumer:
                 " acknowledge without it"
             )
         positions, is_cumulative = _positions(request.message_ids), request.type == CUMULATIVE
-        await self._link.broker.transactions.acknowledge(
-            self._consumers.login.principal,
-            transaction_id_of(request),
-            session.topic,
-            session.subscription_name,
-            () if is_cumulative else positions,
-            positions[-1] if is_cumulative and positions else None,
-        )
+        last = positions[-1] if is_cumulative and positions else None
+        try:
+            await self._link.broker.transactions.acknowledge(
+                self._consumers.login.principal,
+                transaction_id_of(request),
+                session.topic,
+                session.subscription_name,
+                () if is_cumulative else positions,
+                last,
+            )
+        except (TransactionAborted, TransactionConflict):
+            if last is not None:  # unlike the SDK, the client does not return them
+                session.negative(session.held_through(last), 0, ABORTED_REASON, counted=False)
+            raise
 
     def redeliver(self, session: ConsumerSession, request: pb.Redeliver) -> None:
         if request.message_ids:
@@ -470,6 +485,8 @@ class Consumer:
     def _finish(self, *, close_soon: bool = False) -> None:
         if self._is_discarded:
             return
+        if self._close_request is not None and self.session and not self._is_shared:
+            self.session.redeliver_all(counted=False)  # this client will not reconnect
         self.discard(close_soon=close_soon)
         if self._close_request is None:
             self._link.send("close_consumer", stream_id=self.id, request_id=NO_REQUEST)

@@ -30,6 +30,7 @@ class Acknowledgement:
     """
 
     __slots__ = (
+        "_abort_epoch",
         "_future",
         "_on_awaited",
         "cumulative",
@@ -47,6 +48,7 @@ class Acknowledgement:
         self.ids: dict[Position, int | None] = {}
         self.times_ms: dict[Position, int] = {}
         self.cumulative: MessageId | None = None
+        self._abort_epoch = 0
         self.epoch: int | None = None
         """The epoch in which the acknowledged messages were delivered.
 
@@ -211,9 +213,12 @@ class Acknowledger:
         group.add_id(message_id)
         return group
 
-    def add_cumulative(self, message_id: MessageId) -> Acknowledgement:
+    def add_cumulative(self, message_id: MessageId, abort_epoch: int = 0) -> Acknowledgement:
         """Acknowledge all messages up to and including this one."""
         group = self._group(epoch_of(message_id))
+        if group.cumulative is not None and group._abort_epoch != abort_epoch:
+            group = self._begin(group.epoch)  # neither of the two covers all that the other does
+        group._abort_epoch = abort_epoch
         if group.cumulative is None or _sort_key(message_id) > _sort_key(group.cumulative):
             group.cumulative = message_id
         return group
@@ -303,7 +308,7 @@ class Acknowledger:
             if time_ms := time_to_check(position, group.times_ms.get(position, 0)):
                 request.individual[-1].append_time_ms = time_ms
         if (last := group.cumulative) is not None:
-            request.cumulative.CopyFrom(cumulative_position(last))
+            request.cumulative.CopyFrom(cumulative_position(last, group._abort_epoch))
             position = last.ledger_id, last.entry_id
             request.cumulative.append_time_ms = time_to_check(position, appended_ms_of(last))
         return request
@@ -318,13 +323,14 @@ def _sort_key(message_id: MessageId) -> tuple[int, int, float]:
     return message_id.ledger_id, message_id.entry_id, index
 
 
-def cumulative_position(last: MessageId) -> pb.Position:
+def cumulative_position(last: MessageId, abort_epoch: int = 0) -> pb.Position:
     """Return the wire position of a cumulative acknowledgement."""
     return pb.Position(
         ledger_id=last.ledger_id,
         entry_id=last.entry_id,
         batch_index=last.batch_index,
         epoch=epoch_of(last),
+        abort_epoch=abort_epoch,
     )
 
 

@@ -10,7 +10,7 @@ from functools import cached_property
 
 from magnetar.batch_receive_policy import BatchReceivePolicy
 from magnetar.concurrency.closable import in_own_loop
-from magnetar.dead_letter import short_reason
+from magnetar.dead_letter import ABORTED_REASON, short_reason
 from magnetar.enums import ConsumerType, InitialPosition
 from magnetar.errors import (
     ConsumerBusy,
@@ -42,7 +42,7 @@ from magnetar.receiving.poison_guard import PoisonGuard
 from magnetar.receiving.receive_queue import Position, ReceiveQueue
 from magnetar.receiving.returns import Returns
 from magnetar.receiving.seeking import message_id_of, put_seek, seek_request
-from magnetar.receiving.transactional_acknowledgements import ABORTED, Group, acknowledge_in
+from magnetar.receiving.transactional_acknowledgements import Group, acknowledge_in
 from magnetar.redelivery_backoff import Delay, delay_ms_of
 from magnetar.topic import TopicName
 from magnetar.transactions.transaction import Transaction
@@ -295,17 +295,20 @@ class TopicConsumer(ConsumerLink, Consumer):
             )
         check_topic(message, self.topic)
         message_id = id_of(message)
+        self._offer.withdraw()
+        position = message_id.ledger_id, message_id.entry_id
+        epoch = self._queue.abort_epoch_of(position, message_id.batch_index)
         if transaction is not None:
-            group = acknowledge_in(transaction, self, message_id, cumulative=True)
+            group = acknowledge_in(
+                transaction, self, message_id, cumulative=True, abort_epoch=epoch
+            )
         elif self._is_foreign(message):
             return dropped()
         else:
-            group = self._acknowledger.add_cumulative(message_id)
+            group = self._acknowledger.add_cumulative(message_id, epoch)
             self._wake()
         if self._timeouts is not None:
-            self._timeouts.settled_up_to(
-                (message_id.ledger_id, message_id.entry_id), message_id.batch_index
-            )
+            self._timeouts.settled_up_to(position, message_id.batch_index)
         return group
 
     def negative_acknowledge(
@@ -366,9 +369,20 @@ class TopicConsumer(ConsumerLink, Consumer):
         if self._end is None:
             self._offer.withdraw()
             # A function acknowledges only the messages that it has handled without a failure.
-            terms = UNPROCESSED if self.poison_guard.for_handlers else Terms(0, ABORTED)
+            terms = UNPROCESSED if self.poison_guard.for_handlers else Terms(0, ABORTED_REASON)
             for position, bits in self._places_of(group).items():
                 self._returns.add(position, None if bits < 0 else bits, terms)
+
+    async def _follow_abort(self) -> None:
+        keeps_order = self._options.holds_keys or not self._options.is_shared
+        if keeps_order and self._stream is not None and self._queue.abort_epoch:
+            with suppress(MagnetarError, TimeoutError):
+                async with asyncio.timeout(self._connections.settings.attempt_timeout_s):
+                    await self.begin(())  # its response follows the broker's notice of the abort
+
+    def _keys_aborted(self, keys: Iterable[str]) -> None:
+        self._returns.return_keys(keys)
+        self._wake()
 
     def _places_of(self, group: Group) -> dict[Position, int]:
         """Return a group's messages that are neither from before a seek nor from another site."""
@@ -495,7 +509,7 @@ class TopicConsumer(ConsumerLink, Consumer):
 
     def _open_request(self) -> pb.OpenConsumer:
         opening = self._options.open_request()
-        opening.tells_beginnings = True
+        opening.tells_beginnings = opening.follows_aborts = True
         opening.site_changed = self._site_changed and not self._return_token
         if self._return_token:
             opening.return_token = self._return_token

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from abc import abstractmethod
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
 from typing import Any, NoReturn
 
@@ -158,6 +158,10 @@ class ConsumerLink(KeptLink):
 
     def _active_changed(self, active: bool) -> None:
         """Handle the broker making this consumer active or inactive."""
+        return
+
+    def _keys_aborted(self, keys: Iterable[str]) -> None:
+        """Handle the abort of a transaction that had acknowledged messages with these keys."""
         return
 
     async def _finish_pending(self) -> None:
@@ -420,6 +424,7 @@ class ConsumerLink(KeptLink):
         if not reply.HasField("opened"):
             raise ConnectionFailed("the broker did not confirm the opening of the consumer")
         self._assigned_name = reply.opened.consumer_name
+        self._queue.abort_epoch = reply.opened.abort_epoch
         self._unchecked = None
         if self._writers is not None:
             self._writers.clear()
@@ -581,6 +586,11 @@ class ConsumerLink(KeptLink):
         if reply.epoch and not reply.done:
             self._queue.begin_epoch(reply.epoch)
             self._at_end_of_topic = False
+        if reply.abort_epoch:
+            self._queue.begin_abort_epoch(reply.abort_epoch)
+            self._at_end_of_topic = False
+        if reply.aborted_keys:
+            self._keys_aborted(reply.aborted_keys)
         if reply.HasField("withdrawn_through"):
             last = reply.withdrawn_through
             self._queue.withdraw_through((last.ledger_id, last.entry_id), last.batch_index)

@@ -240,6 +240,8 @@ class Consumer(Closable, Generic[Value]):
         """Acknowledge a message and all earlier messages in its partition, even if they have
         failed.
 
+        It does not cover the messages of an aborted transaction until they are received again.
+
         Args:
             message: The last message to acknowledge, or its id.
             transaction: As for `acknowledge`.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from magnetar.entry import EntryView
 from magnetar.errors import InvalidFrame
@@ -56,8 +56,19 @@ class KeyedQueue(ReceiveQueue):
                 kept.append((entry, index))
         if kept:
             self._of_key[key] = kept
+        return self._withdraw_each(later)
+
+    def withdraw_keys(self, keys: Iterable[str]) -> dict[Position, int]:
+        """Remove and return all queued messages that have one of these keys."""
+        wanted: dict[ReceivedEntry, int] = {}
+        for key in keys:
+            for entry, index in self._of_key.pop(key, ()):
+                wanted[entry] = wanted.get(entry, 0) | 1 << index
+        return self._withdraw_each(wanted)
+
+    def _withdraw_each(self, wanted: dict[ReceivedEntry, int]) -> dict[Position, int]:
         found: dict[Position, int] = {}
-        for entry, bits in later.items():
+        for entry, bits in wanted.items():
             withdrawn = self.withdraw(entry, bits)
             found[entry.position] = found.get(entry.position, 0) | withdrawn
         return found

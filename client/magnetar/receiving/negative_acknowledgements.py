@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping
 from itertools import islice
 from typing import NamedTuple
 
+from magnetar.dead_letter import ABORTED_REASON
 from magnetar.receiving.acknowledgements import MAX_POSITIONS_PER_REQUEST, position_of
 from magnetar.receiving.receive_queue import Position
 from magnetar.wire import broker_pb2 as pb
@@ -91,6 +92,9 @@ class NegativeAcknowledger:
         groups, self._groups = self._groups, {}
         dropped = 0
         for terms, group in groups.items():
+            if terms.reason == ABORTED_REASON:  # later messages must not come first meanwhile
+                self._groups[terms] = group
+                continue
             for position, bits in group.items():
                 left = not_redelivered.get(position, 0)
                 if found := left if bits is None else bits & left:

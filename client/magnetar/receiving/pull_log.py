@@ -11,6 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 
+from magnetar.dead_letter import ABORTED_REASON
 from magnetar.entry import parse_prefix
 from magnetar.errors import (
     ConsumerBusy,
@@ -28,7 +29,7 @@ from magnetar.message_id import MessageId
 from magnetar.receiving.acknowledgements import cumulative_position, positions_of
 from magnetar.receiving.consumer_options import ConsumerOptions
 from magnetar.receiving.receive_queue import parse_delivery
-from magnetar.receiving.transactional_acknowledgements import ABORTED, Group
+from magnetar.receiving.transactional_acknowledgements import Group
 from magnetar.receiving.writer_schemas import checked_schema, decoder_of, writer_schemas
 from magnetar.schema import Schema
 from magnetar.topic import TopicName
@@ -292,10 +293,13 @@ class PullLog:
         return
 
     async def _redeliver(self, group: Group) -> None:
-        """Messages before a cumulative acknowledgement return when their leases expire."""
+        """The broker adds the messages before a cumulative acknowledgement."""
         failed = [*group.individual, *filter(None, [group.cumulative])]
         with suppress(MagnetarError):
-            await self.settle(Settlement(negative={0: failed}, reason=ABORTED))
+            await self.settle(Settlement(negative={0: failed}, reason=ABORTED_REASON))
+
+    async def _follow_abort(self) -> None:
+        return
 
     async def leave(self) -> None:
         """Release this consumer's leases, so that their messages are redelivered.

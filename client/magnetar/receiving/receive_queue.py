@@ -69,6 +69,8 @@ class Held:
     handed_out: int = 0
     given_back: int = 0
     acknowledged: int = 0
+    ahead: int = 0
+    """The messages that the application got before the current abort epoch."""
 
 
 def bits_of(indexes: Indexes) -> int:
@@ -150,6 +152,10 @@ class ReceiveQueue:
         self._granted = 0
         """The permits that were granted to the broker on this connection and are not used yet."""
         self.epoch = 0
+        self.abort_epoch = 0
+        """The broker's latest `ConsumeReply.abort_epoch`, or 0 if it sends none."""
+        self._max_window = MAX_WINDOW
+        """It grows slowly after an abort, because each one makes the broker resend the window."""
         self._new_link = True
         self._links = 0
         self.count = 0
@@ -445,14 +451,16 @@ class ReceiveQueue:
             self.acknowledged(held_position, None if whole else (2 << index) - 1)
 
     def held_up_to(self, position: Position, index: int) -> dict[Position, int]:
-        """Return the messages of this consumer that a cumulative acknowledgement would cover."""
+        """Return the application's messages that a cumulative acknowledgement would cover."""
         last_bits = -1 if index < 0 else (2 << index) - 1
+        if self._entries:
+            self._mark_handed_out(self._entries[0])
         return {
             known: bits
             for known, held in self._held.items()
             if known <= position
             and (
-                bits := held.indexes
+                bits := held.handed_out
                 & ~(held.acknowledged | held.given_back)
                 & (last_bits if known == position else -1)
             )
@@ -484,6 +492,29 @@ class ReceiveQueue:
     def new_link(self) -> None:
         """Prepare for a new connection, on which the broker delivers all unacknowledged
         messages."""
+        self._links += 1
+        self._drop_prefetched()
+        self._granted = 0
+        self._new_link = True
+
+    def begin_abort_epoch(self, epoch: int) -> None:
+        """Prepare for the broker to deliver all unacknowledged messages again, after an abort."""
+        self.abort_epoch = epoch
+        self._drop_prefetched()
+        if self._fixed_window is None:
+            self._max_window = FIRST_WINDOW
+            self._window = min(self._window, FIRST_WINDOW)
+
+    def abort_epoch_of(self, position: Position, index: int) -> int:
+        """Return the abort epoch if the application has received this message in it, or else 0."""
+        if self._entries:
+            self._mark_handed_out(self._entries[0])
+        if (held := self._held.get(position)) is None:
+            return 0
+        bit = 1 << (held.indexes.bit_length() - 1 if index < 0 else index)
+        return self.abort_epoch if bit & held.handed_out & ~(held.given_back | held.ahead) else 0
+
+    def _drop_prefetched(self) -> None:
         for entry in self._entries:
             self._mark_handed_out(entry)
         for entry in self._entries:
@@ -492,13 +523,10 @@ class ReceiveQueue:
         if self._entries and self._entries[0].next_index:
             self.last_appended_ms = self._entries[0].appended_ms
         self.last_handed_out = self.resume_after
-        self._links += 1
         self._drop(lambda _: True)
         for held in self._held.values():
             held.handed_out &= ~held.given_back
-            held.given_back = 0
-        self._granted = 0
-        self._new_link = True
+            held.given_back, held.ahead = 0, held.handed_out
 
     @property
     def resume_after(self) -> tuple[int, int, int] | None:
@@ -532,6 +560,7 @@ class ReceiveQueue:
         unacknowledged = held.handed_out & ~held.given_back
         held.given_back &= ~bits
         held.handed_out &= ~bits | unacknowledged
+        held.ahead &= held.handed_out
         held.indexes |= bits
         if bits & unacknowledged:
             return [index for index in indexes if not unacknowledged >> index & 1]
@@ -563,7 +592,8 @@ class ReceiveQueue:
             size = (view.header.uncompressed_bytes + view.header.properties_bytes) // view.count
             window_bytes = max(WINDOW_BYTES // self._queues, SHARED_WINDOW_BYTES)
             largest = max(MAX_WINDOW // self._queues, SHARED_WINDOW)
-            window = min(max(window_bytes // (size + 32), 1), largest)
+            self._max_window += (view.count + 1) // 2
+            window = min(max(window_bytes // (size + 32), 1), largest, self._max_window)
             self._window = (self._window + window + 1) // 2
 
 

@@ -7,7 +7,7 @@ the application.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 
 from magnetar.entry import EntryView
 from magnetar.message import Message
@@ -73,6 +73,11 @@ class Returns:
             self._failed_keys.add(key, (*message.entry.position, message.index))
             self._queue.refuse = self._refuse
             self._add_withdrawn(self._keyed_queue.withdraw_after(message))
+
+    def return_keys(self, keys: Iterable[str]) -> None:
+        """Return the prefetched messages with these keys, which the broker holds back."""
+        if self._keyed_queue is not None:
+            self._add_withdrawn(self._keyed_queue.withdraw_keys(keys))
 
     def fill(self, request: pb.ConsumeRequest, request_id: int) -> None:
         """Move as many pending negative acknowledgements into the request as fit."""

@@ -26,8 +26,6 @@ from magnetar.transactions.coordinator_calls import reply_of
 from magnetar.transactions.transaction import Transaction, check_open
 from magnetar.wire import broker_pb2 as pb
 
-ABORTED = "the transaction that acknowledged the message was aborted"
-
 
 @dataclass(slots=True)
 class Group:
@@ -35,6 +33,7 @@ class Group:
 
     individual: list[MessageId] = field(default_factory=list)
     cumulative: MessageId | None = None
+    abort_epoch: int = 0
     cluster: int = 0
     result: Acknowledgement = field(default_factory=Acknowledgement)
     covered: dict[tuple[int, int], int] = field(default_factory=dict)
@@ -55,9 +54,17 @@ class Source(Protocol):
     async def _redeliver(self, group: Group) -> None:
         """Return messages that the broker may not know to be part of the aborted transaction."""
 
+    async def _follow_abort(self) -> None:
+        """Wait until no prefetched message can overtake the aborted ones."""
+
 
 def acknowledge_in(
-    transaction: Transaction, source: Source, message: Message | MessageId, *, cumulative: bool
+    transaction: Transaction,
+    source: Source,
+    message: Message | MessageId,
+    *,
+    cumulative: bool,
+    abort_epoch: int = 0,
 ) -> Acknowledgement:
     """Queue an acknowledgement. The result completes when it is pending at the broker."""
     check_open(transaction, source._calls.connections)
@@ -66,7 +73,7 @@ def acknowledge_in(
     member = transaction._members.get(source)
     if not isinstance(member, _Acknowledgements):
         member = transaction._members[source] = _Acknowledgements(transaction, source)
-    return member.add(message_id, cumulative)
+    return member.add(message_id, cumulative, abort_epoch)
 
 
 def topic_is_gone(transaction: Transaction) -> Acknowledgement:
@@ -91,7 +98,7 @@ class _Acknowledgements:
         self._groups: list[Group] = []
         self._sending: asyncio.Task[None] | None = None
 
-    def add(self, message_id: MessageId, cumulative: bool) -> Acknowledgement:
+    def add(self, message_id: MessageId, cumulative: bool, abort_epoch: int) -> Acknowledgement:
         group, cluster = self._unsent[-1] if self._unsent else None, cluster_of(message_id)
         if (
             group is None
@@ -107,7 +114,7 @@ class _Acknowledgements:
                     self._send_all(), name="magnetar acknowledgements of a transaction"
                 )
         if cumulative:
-            group.cumulative = message_id
+            group.cumulative, group.abort_epoch = message_id, abort_epoch
         else:
             group.individual.append(message_id)
         return group.result
@@ -152,7 +159,7 @@ class _Acknowledgements:
             relay=relay,
         )
         if (last := group.cumulative) is not None:
-            request.cumulative.CopyFrom(cumulative_position(last))
+            request.cumulative.CopyFrom(cumulative_position(last, group.abort_epoch))
             request.cumulative.append_time_ms = appended_ms_of(last)
         self._source._prepare(group, request)
         return request.SerializeToString()
@@ -176,3 +183,6 @@ class _Acknowledgements:
         for group in self._groups:
             if group.result.error is not None:
                 await self._source._redeliver(group)
+
+    async def aborted(self) -> None:
+        await self._source._follow_abort()

@@ -45,6 +45,8 @@ class Member(Protocol):
 
     async def aborting(self) -> None: ...
 
+    async def aborted(self) -> None: ...
+
 
 class Transaction:
     """Publishes and acknowledges messages atomically. Create it with `Client.transaction`.
@@ -257,13 +259,18 @@ class Transaction:
                 if self._calls.transaction_id:
                     self._adding.cancel()
                 await asyncio.wait([self._adding])
+            await self._end_aborted()
+            await all_done(member.aborted() for member in self._members.values())
+        finally:
+            self._forget()
+
+    async def _end_aborted(self) -> None:
+        try:
             await all_done(member.aborting() for member in self._members.values())
             if self._calls.transaction_id:
                 await self._calls.end(commit=False)
         except Exception as error:
             _log.warning("an aborted transaction stays open until its timeout: %s", error)
-        finally:
-            self._forget()
 
     def _aborted_error(self) -> MagnetarError:
         failure = self._failure

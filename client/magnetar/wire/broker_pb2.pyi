@@ -707,6 +707,7 @@ class Position(_message.Message):
     BATCH_INDEXES_FIELD_NUMBER: _builtins.int
     EPOCH_FIELD_NUMBER: _builtins.int
     APPEND_TIME_MS_FIELD_NUMBER: _builtins.int
+    ABORT_EPOCH_FIELD_NUMBER: _builtins.int
     ledger_id: _builtins.int
     entry_id: _builtins.int
     batch_index: _builtins.int
@@ -724,6 +725,10 @@ class Position(_message.Message):
     restored cluster uses ledger ids again, so the broker refuses an entry with another time. On a
     stream the check costs a read, so omit it for an entry that the same stream has delivered.
     """
+    abort_epoch: _builtins.int
+    """Only in cumulative acknowledgements: the latest ConsumeReply.abort_epoch, if the application has
+    received this message since then. It shows that the aborted messages were received again.
+    """
     def __init__(
         self,
         *,
@@ -733,10 +738,11 @@ class Position(_message.Message):
         batch_indexes: _builtins.bytes = ...,
         epoch: _builtins.int | None = ...,
         append_time_ms: _builtins.int = ...,
+        abort_epoch: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "epoch", b"epoch"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "append_time_ms", b"append_time_ms", "batch_index", b"batch_index", "batch_indexes", b"batch_indexes", "entry_id", b"entry_id", "epoch", b"epoch", "ledger_id", b"ledger_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "abort_epoch", b"abort_epoch", "append_time_ms", b"append_time_ms", "batch_index", b"batch_index", "batch_indexes", b"batch_indexes", "entry_id", b"entry_id", "epoch", b"epoch", "ledger_id", b"ledger_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__epoch: _TypeAlias = _typing.Literal["epoch"]  # noqa: Y015
     _WhichOneofArgType__epoch: _TypeAlias = _typing.Literal["_epoch", b"_epoch"]  # noqa: Y015
@@ -1208,6 +1214,7 @@ class OpenConsumer(_message.Message):
     ENTRY_FORMATS_FIELD_NUMBER: _builtins.int
     READ_COMPACTED_FIELD_NUMBER: _builtins.int
     SCHEMA_FIELD_NUMBER: _builtins.int
+    FOLLOWS_ABORTS_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     subscription: _builtins.str
     """Empty for a reader, which has no stored cursor."""
@@ -1265,6 +1272,8 @@ class OpenConsumer(_message.Message):
     """
     read_compacted: _builtins.bool
     """Deliver only what compaction has kept. For readers, and EXCLUSIVE or FAILOVER consumers."""
+    follows_aborts: _builtins.bool
+    """The client handles ConsumeReply.abort_epoch and aborted_keys."""
     @_builtins.property
     def start(self) -> Global___Position:
         """For readers. Overrides initial_position."""
@@ -1308,10 +1317,11 @@ class OpenConsumer(_message.Message):
         entry_formats: _builtins.int = ...,
         read_compacted: _builtins.bool = ...,
         schema: Global___SchemaInfo | None = ...,
+        follows_aborts: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["schema", b"schema", "start", b"start"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer_name", b"consumer_name", "dead_letter_topic", b"dead_letter_topic", "durable", b"durable", "entry_formats", b"entry_formats", "filter", b"filter", "hold_failed_keys", b"hold_failed_keys", "in_hand", b"in_hand", "initial_position", b"initial_position", "keep_alive_ms", b"keep_alive_ms", "layout_epoch", b"layout_epoch", "max_deliveries", b"max_deliveries", "must_exist", b"must_exist", "read_compacted", b"read_compacted", "reconnecting", b"reconnecting", "relay", b"relay", "replicate_subscription", b"replicate_subscription", "return_token", b"return_token", "schema", b"schema", "site_changed", b"site_changed", "start", b"start", "start_inclusive", b"start_inclusive", "subscribed_ms", b"subscribed_ms", "subscription", b"subscription", "tags", b"tags", "tells_beginnings", b"tells_beginnings", "topic", b"topic", "type", b"type", "whole_topic", b"whole_topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer_name", b"consumer_name", "dead_letter_topic", b"dead_letter_topic", "durable", b"durable", "entry_formats", b"entry_formats", "filter", b"filter", "follows_aborts", b"follows_aborts", "hold_failed_keys", b"hold_failed_keys", "in_hand", b"in_hand", "initial_position", b"initial_position", "keep_alive_ms", b"keep_alive_ms", "layout_epoch", b"layout_epoch", "max_deliveries", b"max_deliveries", "must_exist", b"must_exist", "read_compacted", b"read_compacted", "reconnecting", b"reconnecting", "relay", b"relay", "replicate_subscription", b"replicate_subscription", "return_token", b"return_token", "schema", b"schema", "site_changed", b"site_changed", "start", b"start", "start_inclusive", b"start_inclusive", "subscribed_ms", b"subscribed_ms", "subscription", b"subscription", "tags", b"tags", "tells_beginnings", b"tells_beginnings", "topic", b"topic", "type", b"type", "whole_topic", b"whole_topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1329,6 +1339,7 @@ class ConsumerOpened(_message.Message):
     ACKNOWLEDGEMENTS_MAY_WAIT_FIELD_NUMBER: _builtins.int
     SKIPPED_MESSAGES_FIELD_NUMBER: _builtins.int
     MISSED_MESSAGES_FIELD_NUMBER: _builtins.int
+    ABORT_EPOCH_FIELD_NUMBER: _builtins.int
     consumer_id: _builtins.int
     topic: _builtins.str
     consumer_name: _builtins.str
@@ -1349,6 +1360,8 @@ class ConsumerOpened(_message.Message):
     """If the topic is newer than the pattern subscription, the number of its messages that were
     deleted before this request.
     """
+    abort_epoch: _builtins.int
+    """The current ConsumeReply.abort_epoch, with `follows_aborts`."""
     def __init__(
         self,
         *,
@@ -1360,10 +1373,11 @@ class ConsumerOpened(_message.Message):
         acknowledgements_may_wait: _builtins.bool = ...,
         skipped_messages: _builtins.int = ...,
         missed_messages: _builtins.int = ...,
+        abort_epoch: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["acknowledgements_may_wait", b"acknowledgements_may_wait", "consumer_id", b"consumer_id", "consumer_name", b"consumer_name", "keep_alive_ms", b"keep_alive_ms", "missed_messages", b"missed_messages", "return_token", b"return_token", "skipped_messages", b"skipped_messages", "topic", b"topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["abort_epoch", b"abort_epoch", "acknowledgements_may_wait", b"acknowledgements_may_wait", "consumer_id", b"consumer_id", "consumer_name", b"consumer_name", "keep_alive_ms", b"keep_alive_ms", "missed_messages", b"missed_messages", "return_token", b"return_token", "skipped_messages", b"skipped_messages", "topic", b"topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1692,6 +1706,8 @@ class ConsumeReply(_message.Message):
     HELD_UP_FIELD_NUMBER: _builtins.int
     WITHDRAWN_THROUGH_FIELD_NUMBER: _builtins.int
     NEXT_LAYOUT_EPOCH_FIELD_NUMBER: _builtins.int
+    ABORT_EPOCH_FIELD_NUMBER: _builtins.int
+    ABORTED_KEYS_FIELD_NUMBER: _builtins.int
     closed: _builtins.bool
     epoch: _builtins.int
     """The new Delivery.epoch. Sent with the RequestDone of a seek, or alone after a seek by another
@@ -1706,6 +1722,10 @@ class ConsumeReply(_message.Message):
     next_layout_epoch: _builtins.int
     """Only for a reader with `whole_topic`: all messages before this layout epoch were delivered. When
     that is true of all partitions, the client sends ConsumeRequest.layout_epoch to get the next ones.
+    """
+    abort_epoch: _builtins.int
+    """A transaction was aborted. The client drops its prefetched messages, and the broker sends all
+    unacknowledged ones again in order, also those that the application has.
     """
     @_builtins.property
     def opened(self) -> Global___ConsumerOpened: ...
@@ -1727,6 +1747,12 @@ class ConsumeReply(_message.Message):
         it has prefetched.
         """
 
+    @_builtins.property
+    def aborted_keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """A transaction with messages of these keys was aborted. The client returns the prefetched
+        messages that have them.
+        """
+
     def __init__(
         self,
         *,
@@ -1743,10 +1769,12 @@ class ConsumeReply(_message.Message):
         held_up: _builtins.str = ...,
         withdrawn_through: Global___Position | None = ...,
         next_layout_epoch: _builtins.int = ...,
+        abort_epoch: _builtins.int = ...,
+        aborted_keys: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["active_changed", b"active_changed", "error", b"error", "last_message_id", b"last_message_id", "opened", b"opened", "withdrawn_through", b"withdrawn_through"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["acknowledge_at_once", b"acknowledge_at_once", "active_changed", b"active_changed", "closed", b"closed", "deliveries", b"deliveries", "done", b"done", "end_of_topic", b"end_of_topic", "epoch", b"epoch", "error", b"error", "held_up", b"held_up", "last_message_id", b"last_message_id", "next_layout_epoch", b"next_layout_epoch", "opened", b"opened", "withdrawn_through", b"withdrawn_through"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["abort_epoch", b"abort_epoch", "aborted_keys", b"aborted_keys", "acknowledge_at_once", b"acknowledge_at_once", "active_changed", b"active_changed", "closed", b"closed", "deliveries", b"deliveries", "done", b"done", "end_of_topic", b"end_of_topic", "epoch", b"epoch", "error", b"error", "held_up", b"held_up", "last_message_id", b"last_message_id", "next_layout_epoch", b"next_layout_epoch", "opened", b"opened", "withdrawn_through", b"withdrawn_through"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

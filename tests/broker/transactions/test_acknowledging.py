@@ -9,7 +9,12 @@ import pytest
 from broker.api import InitialPosition, SubscriptionKind
 from broker.dispatch.outcomes import OutcomeHandler
 from broker.settings import BrokerLimits, TransactionLimits
-from magnetar.errors import InvalidArgument, TransactionAborted, TransactionConflict
+from magnetar.errors import (
+    ConnectionFailed,
+    InvalidArgument,
+    TransactionAborted,
+    TransactionConflict,
+)
 from tenants.policies import UNLIMITED, TopicPolicies
 from tests.broker.transactions.conftest import RELOADS, Transaction, publish, reload
 from tests.broker.world import Publisher, Subscriber, positions_of, settle, until
@@ -195,7 +200,10 @@ async def test_an_abort_redelivers_a_message_that_dispatch_no_longer_tracks(made
 
     await transaction.abort()
 
-    assert await subscriber.receive(4) == [b"a", b"b", b"c", b"a"]
+    assert [type(one) for one in subscriber.ended] == [ConnectionFailed]
+    again = await Subscriber.open(node)
+    assert await again.receive(3) == [b"a", b"b", b"c"]
+    assert [one.redelivery_count for one in again.deliveries] == [1, 0, 0]
 
 
 async def test_a_message_that_is_becoming_a_dead_letter_cannot_be_acknowledged(node, monkeypatch):

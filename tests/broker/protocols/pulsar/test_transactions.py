@@ -341,3 +341,29 @@ async def test_any_role_begins_a_transaction_but_needs_permissions_for_its_topic
             assert [(await get(node, path, bearer(x)))[0] for x in ("app", "root")] == [403, 200]
             await own.send(b"x")
             await own.commit()
+
+
+@pytest.mark.parametrize("moves", [True, False])
+async def test_a_cumulative_acknowledgement_does_not_cover_the_inputs_of_an_abort(moves):
+    async with session() as (client, _, sdk):
+        for number, value in enumerate((b"a", b"b")):
+            await send(client, single(value, sequence_id=number))
+        a, b = [(await client.receive())[0] for _ in range(2)]
+        first, second, third = [await Transaction.begin(client) for _ in range(3)]
+        for one in (first, second, third):
+            await one.add_subscription()
+        await first.acknowledge(a, type=1)
+        await first.abort()
+        assert (await client.receive())[1] == [b"a"]
+
+        if moves:
+            await sdk.admin.topics.unload(TOPIC)
+            await client.expect("close_consumer")
+            await client.subscribe(TOPIC)
+            assert [(await client.receive())[1] for _ in range(2)] == [[b"a"], [b"b"]]
+            assert await refusal(second.acknowledge(b, type=1)) == Code.TRANSACTION_CONFLICT
+            assert [(await client.receive())[1] for _ in range(2)] == [[b"a"], [b"b"]]
+        await third.acknowledge(b, type=1)
+        await third.commit()
+
+        assert await backlog(sdk) == (0 if moves else 1)
