@@ -11,6 +11,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from broker.access.control import AccessControl
@@ -222,10 +223,27 @@ class ExchangeRequests:
             await self._may_publish(principal, namespace, exchange, key)
         async with self.in_time():
             topic = named_topic(namespace, wanted.name)
-            if wanted.is_temporary or (await self._resolver.resolve(topic)).auto_create_topics:
+            if wanted.is_temporary:
+                return
+            resource = Resource.of(topic)
+            if not await self._access.allows(principal, CONSUME, resource) and (
+                await self._is_plain_topic(namespace, wanted.name)
+            ):
+                await self._access.check(principal, CONSUME, resource)  # it adds a subscription
+            if (await self._resolver.resolve(topic)).auto_create_topics:
                 return
             if (await self.router.topology(namespace)).active(wanted.name) is None:
-                await self._access.check(principal, "topics.create", Resource.of(topic))
+                await self._access.check(principal, "topics.create", resource)
+
+    async def _is_plain_topic(self, namespace: str, name: str) -> bool:
+        """Return whether a topic of this name exists, and is not a queue."""
+        find = partial(self._parts.catalog.find, named_topic(namespace, name))
+        # A queue is listed for longer than it has its topic, so look before and after.
+        return bool(
+            await find()
+            and name not in (await self.router.topology(namespace)).queues
+            and await find()
+        )
 
     async def declare_queue(
         self, principal: Principal, namespace: str, wanted: Queue, *, is_generated: bool = False

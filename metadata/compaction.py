@@ -38,6 +38,8 @@ class Compaction:
     """The ordinal up to which the topic's owner must still compact, or 0."""
     unfinished: LedgerId | None = None
     """The ledger of a run that is being written. The next attempt deletes it."""
+    erased_below: int = 0
+    """Below this ordinal, no reader of the log gets a message that the run lacks (C6)."""
 
     @property
     def ledgers(self) -> tuple[LedgerId, ...]:
@@ -52,6 +54,8 @@ def encode_compaction(compaction: Compaction) -> Json:
     fields: dict[str, Json] = {"target": compaction.target}
     if compaction.unfinished is not None:
         fields["unfinished"] = compaction.unfinished
+    if compaction.erased_below:
+        fields["erased_below"] = compaction.erased_below
     if (run := compaction.run) is not None:
         fields["run"] = {
             "ledger_id": run.ledger_id,
@@ -77,6 +81,7 @@ def decode_compaction(part: Any) -> Compaction:
         None if run is None else _decode_run(RecordReader.nested("compacted run", run)),
         reader.number("target"),
         None if unfinished < 0 else LedgerId(unfinished),
+        reader.number("erased_below", 0),
     )
 
 

@@ -1,14 +1,15 @@
 """The size and backlogs that a topic writes to its record when it is unloaded.
 
-They are only shown to operators. Older releases keep the field without updating it, so it is valid
-only for the epoch that it names.
+They are shown to operators, and say when the topic needs maintenance. Older releases keep the field
+without updating it, so it is valid only for the epoch that it names.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import astuple, dataclass
 from typing import Any, NamedTuple
 
+from magnetar.admin.topic_values import HoldStats
 from metadata.records import Json, RecordReader
 
 
@@ -29,10 +30,15 @@ class UnloadedState:
     backlog_messages: int = 0
     backlog_bytes: int = 0
     backlogs: tuple[Backlog, ...] = ()
+    holds: tuple[HoldStats, ...] = ()
+    """The backlogs that are not those of subscriptions."""
+    oldest_uncompacted_ms: int = 0
+    """The append time of the oldest uncompacted message, or 0 if it is unknown."""
+    oldest_compacted_ms: int = 0
 
 
 def encode_unloaded(state: UnloadedState) -> Json:
-    return {
+    fields: dict[str, Json] = {
         "epoch": state.epoch,
         "size_bytes": state.size_bytes,
         "subscriptions": state.subscriptions,
@@ -40,6 +46,12 @@ def encode_unloaded(state: UnloadedState) -> Json:
         "backlog_bytes": state.backlog_bytes,
         "backlogs": [[one.subscription, one.messages, one.oldest_ms] for one in state.backlogs],
     }
+    if state.holds:
+        fields["holds"] = [[*astuple(one)] for one in state.holds]
+    if state.oldest_uncompacted_ms or state.oldest_compacted_ms:
+        fields["oldest_uncompacted_ms"] = state.oldest_uncompacted_ms
+        fields["oldest_compacted_ms"] = state.oldest_compacted_ms
+    return fields
 
 
 def decode_unloaded(fields: Any) -> UnloadedState | None:
@@ -54,6 +66,12 @@ def decode_unloaded(fields: Any) -> UnloadedState | None:
                 return Backlog(name, messages, oldest_ms)
         raise reader.malformed("backlogs")
 
+    def hold(part: Any) -> HoldStats:
+        match part:
+            case [str(kind), str(name), int(messages), int(oldest_ms), bool(keeps), *_]:
+                return HoldStats(kind, name, messages, oldest_ms, keeps)
+        raise reader.malformed("holds")
+
     return UnloadedState(
         reader.number("epoch"),
         reader.number("size_bytes"),
@@ -61,4 +79,7 @@ def decode_unloaded(fields: Any) -> UnloadedState | None:
         reader.number("backlog_messages"),
         reader.number("backlog_bytes"),
         tuple(map(backlog, reader.items("backlogs"))),
+        tuple(map(hold, reader.items("holds"))),
+        reader.number("oldest_uncompacted_ms", 0),
+        reader.number("oldest_compacted_ms", 0),
     )

@@ -32,6 +32,7 @@ UNLIMITED: Final = -1
 
 INT64_MAX: Final = 2**63 - 1
 MAX_MESSAGE_SIZE_BYTES: Final = 8 << 20
+MAX_LAG_MS: Final = INT64_MAX // 2
 MINUTE_MS: Final = 60_000
 KIB: Final = 1024
 MIB: Final = 1024 * KIB
@@ -244,7 +245,8 @@ class TopicPolicies:
     )
     retention_bytes: int = _setting(
         UNLIMITED,
-        "Maximum size of the acknowledged messages that are kept; -1 means no limit.",
+        "Size of the newest acknowledged messages that are kept; older ledgers are deleted. -1"
+        " means no limit.",
         minimum=UNLIMITED,
         maximum=INT64_MAX,
     )
@@ -293,6 +295,24 @@ class TopicPolicies:
         " delete; 0 means only on request.",
         minimum=0,
         maximum=INT64_MAX,
+    )
+    compaction_max_lag_ms: int = _setting(
+        0,
+        "A topic is compacted when its oldest uncompacted message is this many milliseconds old,"
+        " and what compaction removes is then gone for every consumer; 0 means no limit.",
+        minimum=0,
+        maximum=MAX_LAG_MS,
+    )
+    compaction_min_lag_ms: int = _setting(
+        0,
+        "Milliseconds for which a new message is left out of every compaction.",
+        minimum=0,
+        maximum=MAX_LAG_MS,
+    )
+    retention_deletes_compacted: bool = _setting(
+        False,
+        "Whether `retention_minutes` and `retention_bytes` also delete the latest values of a"
+        " compacted topic, like Kafka's `compact,delete`. Without a retention, it has no effect.",
     )
     tombstone_retention_ms: int = _setting(
         24 * 3_600_000,
@@ -552,6 +572,16 @@ class TopicPolicies:
             return math.inf
         unlimited = self.retention_minutes == UNLIMITED
         return math.inf if unlimited else self.retention_minutes * MINUTE_MS
+
+    @property
+    def compacts(self) -> bool:
+        """Whether a topic is compacted without a request."""
+        return bool(self.compaction_threshold_bytes or self.compaction_max_lag_ms)
+
+    @property
+    def expires_compacted(self) -> bool:
+        """Whether retention deletes messages even if they are the latest of their keys."""
+        return self.retention_deletes_compacted and bool(self.retention_ms)
 
     @property
     def expires_unsubscribed(self) -> bool:

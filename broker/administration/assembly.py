@@ -24,6 +24,7 @@ from broker.administration.failover import Failover
 from broker.administration.half_messages import RoutedHalfMessages
 from broker.administration.local import LocalAdministration
 from broker.administration.operation_values import PeerAdministration
+from broker.administration.outdated_configs import OutdatedConfigs
 from broker.administration.partitioned_operations import PartitionedOperations
 from broker.administration.patterns import Patterns
 from broker.administration.requests import Administration, AdministrationApi
@@ -39,8 +40,10 @@ from broker.broker import Broker
 from broker.peers.links import PeerLinks
 from broker.peers.sharing import Sharing
 from broker.schemas.confluent.subjects import SubjectContext
+from magnetar.errors import NotSupported
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.tls import TlsSettings
+from metadata.levels import TIMED_COMPACTION
 from metadata.store import MetadataStore
 from tenants.administration import TenantAdministration
 from tenants.clusters import ClusterAdministration
@@ -96,6 +99,11 @@ def administration_of(
             await broker.permit(principal, SET_ISOLATION, Resource())
         if broker.settings.access.protect_limits and LIMIT_POLICIES.intersection(names):
             await broker.permit(principal, SET_LIMITS, Resource())
+        if "compaction_min_lag_ms" in names and broker.parts.site.level() < TIMED_COMPACTION:
+            raise NotSupported(
+                "cannot set a minimum compaction lag during an upgrade, because older brokers would"
+                " ignore it; try again ten minutes after all brokers were upgraded"
+            )
 
     tenants = TenantAdministration(store, defaults=defaults, permit=permit_policies, clock=clock)
     links = links or PeerLinks(broker.peers, clock, broker.random, TlsSettings())
@@ -120,7 +128,7 @@ def administration_of(
         search,
         RoutedTrace(routing, catalog, search, clock),
         cluster,
-        Diagnosis(broker, routing, topics.topics, cluster),
+        Diagnosis(broker, routing, topics.topics, cluster, OutdatedConfigs(broker, store)),
         broker.schemas,
         SubjectContext(store, broker.schemas, broker.access, clock),
         broker.offset_mirror,

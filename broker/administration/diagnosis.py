@@ -11,6 +11,7 @@ from broker.access.rules import STATS, Resource
 from broker.administration.cluster_view import ClusterUsage, ClusterView
 from broker.administration.local_inspection import MAX_SUSPECTS
 from broker.administration.merging import sum_of_topics
+from broker.administration.outdated_configs import OutdatedConfigs
 from broker.administration.routed import RoutedTopics
 from broker.administration.routing import Routing, Silent
 from broker.broker import Broker
@@ -36,12 +37,18 @@ class Diagnosis:
     """Finds problems, with the permissions of the current task's principal."""
 
     def __init__(
-        self, broker: Broker, routing: Routing, topics: RoutedTopics, cluster: ClusterView
+        self,
+        broker: Broker,
+        routing: Routing,
+        topics: RoutedTopics,
+        cluster: ClusterView,
+        outdated: OutdatedConfigs,
     ) -> None:
         self._broker = broker
         self._routing = routing
         self._topics = topics
         self._cluster = cluster
+        self._outdated = outdated
 
     async def findings(
         self, topic: str = "", census_wait_s: float = CENSUS_WAIT_S, *, with_gaps: bool = True
@@ -59,13 +66,14 @@ class Diagnosis:
             reason = str(error) or f"no response within {METADATA_TIMEOUT_S:g} s"
             return [server_rules.metadata_unavailable(f"the metadata store is down: {reason}")]
         base = topic and TopicName.parse(topic).base.full
-        servers, (reports, silent), of_named, gaps = await asyncio.gather(
+        servers, (reports, silent), of_named, gaps, outdated = await asyncio.gather(
             self._cluster.servers(census_wait_s),
             self._routing.at_every_broker(lambda broker, _: broker.inspection.symptoms(base)),
             self._of_named(topic),
             self._gaps(with_gaps and not topic),
+            self._outdated_configs(topic, with_gaps),
         )
-        found = [*self._of_servers(servers, silent), *of_named, *gaps]
+        found = [*self._of_servers(servers, silent), *of_named, *gaps, *outdated]
         found += (server_rules.of_refusal(one) for report in reports for one in report.refusals)
         if not topic:
             suspects = _whole_topics(one for report in reports for one in report.topics)
@@ -97,6 +105,19 @@ class Diagnosis:
 
     async def _gaps(self, is_wanted: bool) -> list[Finding]:
         return gaps_in(await self._cluster.usage()) if is_wanted else []
+
+    async def _outdated_configs(self, topic: str, of_all: bool) -> list[Finding]:
+        found: list[Finding] = []
+        try:
+            async with asyncio.timeout(TOPIC_TIMEOUT_S):
+                if not topic and of_all:
+                    await self._outdated.add_all(found)
+                elif topic and (one := await self._outdated.of_topic(TopicName.parse(topic).base)):
+                    found.append(one)
+        except (TimeoutError, MagnetarError) as error:
+            # The policies that were read are cached, so the next diagnosis gets further.
+            found.append(not_checked("some topics' configs", str(error) or "timeout", NOTE))
+        return found
 
     async def _of_named(self, topic: str) -> list[Finding]:
         if not topic:

@@ -19,6 +19,7 @@ from broker.administration.search.partition_scan import PartitionScan
 from broker.administration.search.values import PartitionMatches, SearchPosition, SearchQuery
 from broker.administration.stats import topic_stats, unloaded_stats
 from broker.broker import Broker
+from broker.doctor.hold_rules import KINDS, is_lagging
 from broker.doctor.topic_rules import UNLOADABLE
 from broker.monitoring.history import BrokerSample
 from broker.monitoring.inventory import InventoryTopic
@@ -94,10 +95,11 @@ class LocalInspection:
         if topic:
             return Symptoms(refusals=refusals)
         await broker.inventory.settle()
+        now_ms = self._clock.wall_ms()
         ranked: list[tuple[tuple[int, int], Suspect]] = [
             (rank, one)
             async for one in _visible(broker.registry.all(), "", broker.access)
-            if not one.closing and (rank := _rank_of(one, self._clock.wall_ms()))[0]
+            if not one.closing and (rank := _rank_of(one, now_ms))[0]
         ]
         ranked += [
             ((_BLOCKED, 0), one)
@@ -106,7 +108,9 @@ class LocalInspection:
         ranked += [
             ((_UNATTENDED, one.unloaded.backlog_messages), one)
             async for one in _visible(broker.inventory.topics(), "", broker.access)
-            if one.unloaded and one.unloaded.backlogs and not broker.registry.get(one.name)
+            if one.unloaded
+            and (one.unloaded.backlogs or any(is_lagging(x, now_ms) for x in one.unloaded.holds))
+            and not broker.registry.get(one.name)
         ]
         worst = heapq.nlargest(MAX_SUSPECTS, ranked, key=lambda one: one[0])
         stats = await asyncio.gather(*(self._stats(one) for _, one in worst))
@@ -183,4 +187,10 @@ def _rank_of(topic: Topic, now_ms: int) -> tuple[int, int]:
         return _UNATTENDED, backlog
     lags_s = [one.backlog_seconds for one in links if one.backlog_messages]
     lags_s += ((now_ms - (topic.backlogs.oldest_ms(one) or now_ms)) / 1000 for one in behind)
+    # An age of 0 is unknown until the statistics are read.
+    lags_s += (
+        (now_ms - (one.oldest_backlog_ms or now_ms)) / 1000
+        for one in topic.backlogs.stats()
+        if one.kind in KINDS
+    )
     return (_BEHIND, round(max(lags_s))) if lags_s else (0, 0)

@@ -11,6 +11,7 @@ from magnetar.admin.topic_values import (
     Blocked,
     CompactionStats,
     GroupStats,
+    HoldStats,
     OriginStats,
     ReplicationStats,
     SubscriptionLag,
@@ -92,7 +93,25 @@ def sum_of_topics(topic: str, partitions: Sequence[TopicStats]) -> TopicStats:
         origins=_origins(partitions),
         standby=min(one.standby for one in partitions),
         groups=_sum_of_groups(partitions),
+        holds=_sum_of_holds(partitions),
     )
+
+
+def _sum_of_holds(partitions: Sequence[TopicStats]) -> tuple[HoldStats, ...]:
+    by_name: dict[tuple[str, str], list[HoldStats]] = {}
+    for partition in partitions:
+        for hold in partition.holds:
+            by_name.setdefault((hold.kind, hold.name), []).append(hold)
+    sums = (
+        HoldStats(
+            *key,
+            sum(one.backlog_messages for one in parts),
+            min(filter(None, (one.oldest_backlog_ms for one in parts)), default=0),
+            any(one.keeps_messages for one in parts),
+        )
+        for key, parts in by_name.items()
+    )
+    return tuple(sorted(sums, key=lambda one: -one.backlog_messages))
 
 
 def _sum_of_groups(partitions: Sequence[TopicStats]) -> tuple[GroupStats, ...]:

@@ -12,12 +12,15 @@ from broker.state.subscription_name import group_of, member_of
 from broker.subscriptions.subscription import Subscription
 from broker.subscriptions.subscription_report import abbreviate_names, snapshot_of
 from broker.topic import space_report
+from broker.topic.backlog_summary import SHOWN_HOLDS, group_backlogs_of
+from broker.topic.holds import SUBSCRIPTION
 from broker.topic.topic import Topic
 from magnetar.admin.topic_values import (
     Blocked,
     ConsumerStats,
     GroupStats,
     Holder,
+    HoldStats,
     LedgerSpace,
     LedgerStats,
     ProducerStats,
@@ -36,6 +39,7 @@ UNKNOWN = -1
 
 async def topic_stats(topic: Topic, owner: str, now_s: float) -> TopicStats:
     """Return the statistics of a loaded topic. `owner` is this broker's id."""
+    topic.holds.refresh()
     await topic.backlogs.read_ages()
     log, record = topic.log.managed, topic.log.managed.record
     subscriptions = _subscriptions(topic, now_s)
@@ -83,6 +87,7 @@ async def topic_stats(topic: Topic, owner: str, now_s: float) -> TopicStats:
         mqtt=mqtt_stats(topic.mqtt, topic.state.mqtt, topic.log.gaps)
         if topic.mqtt and topic.state.mqtt
         else None,
+        holds=topic.backlogs.stats(),
     )
 
 
@@ -109,7 +114,14 @@ def unloaded_stats(topic: str, state: UnloadedState) -> TopicStats:
         group_of_members(name, found) if found[0].type is ConsumerType.Broadcast else found[0]
         for name, found in by_name.items()
     )
-    return TopicStats(topic, storage_bytes=state.size_bytes, subscriptions=subscriptions)
+    holds = [HoldStats(SUBSCRIPTION.code, *one) for one in state.backlogs[:SHOWN_HOLDS]]
+    return TopicStats(
+        topic,
+        storage_bytes=state.size_bytes,
+        subscriptions=subscriptions,
+        groups=tuple(GroupStats(*one) for one in sorted(group_backlogs_of(state).items())),
+        holds=tuple(sorted([*holds, *state.holds], key=lambda one: -one.backlog_messages)),
+    )
 
 
 def _quota(topic: Topic) -> QuotaStats:
@@ -289,7 +301,7 @@ def space_value(found: space_report.SpaceReport) -> SpaceReport:
                 one.size_bytes,
                 one.last_append_ms,
                 tuple(
-                    Holder(held.hold.name.lower(), held.text, held.subscription, held.until_ms)
+                    Holder(held.reason.name.lower(), held.text, held.subscription, held.until_ms)
                     for held in one.held_by
                 ),
             )

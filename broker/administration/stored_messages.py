@@ -8,7 +8,7 @@ from dataclasses import replace
 from broker.administration.limits import PAYLOAD_BYTES, PEEK_BYTES, PEEK_ENTRIES, PEEK_READ_BYTES
 from broker.api import MessagePosition
 from broker.forwarding.copies import view_of
-from broker.log.stored_entry import StoredEntry
+from broker.log.stored_entry import AbortedEntry, StoredEntry
 from broker.schedule.runs.due import Due
 from broker.state.cursor import full_mask
 from broker.subscriptions.subscription import Subscription
@@ -119,13 +119,15 @@ async def entry_of(topic: Topic, position: MessagePosition) -> StoredEntry:
         raise MessageNotFound(f"message {shown} of {name.full} was deleted or never existed")
     try:
         entry = await log.entry_at(position.ledger_id, position.entry_id)
-        if entry.removed or entry.first_ordinal >= log.stable_ordinal:
+        if isinstance(entry, AbortedEntry) or entry.first_ordinal >= log.stable_ordinal:
             raise InvalidArgument("it is aborted, or waits for the end of a transaction")
         index = max(position.batch_index, 0)
         if index >= entry.count:
             raise InvalidArgument(
                 f"batch index {index} is out of range: entry {shown} has {entry.count} messages"
             )
+        if entry.removed >> index & 1:
+            raise InvalidArgument("compaction has removed it")
     except InvalidArgument as error:
         raise MessageNotFound(f"{name.full} has no message {position}: {error}") from None
     return entry

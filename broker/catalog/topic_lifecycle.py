@@ -13,6 +13,7 @@ from broker.api import MessagePosition
 from broker.catalog.topic_catalog import TopicCatalog
 from broker.catalog.topic_deletion import TopicDeletion
 from broker.ownership.topic_registry import TopicRegistry
+from broker.topic.holds import PEER, Hold
 from broker.topic.topic import Topic
 from magnetar.errors import (
     InvalidArgument,
@@ -26,7 +27,7 @@ from magnetar.errors import (
 from magnetar.topic import TopicName
 
 SHOWN_NAMES = 3
-"""The maximum number of subscriptions to name in the error that refuses to delete a topic."""
+"""The maximum number of names in the error that refuses to delete a topic."""
 
 
 class TopicLifecycle:
@@ -130,38 +131,34 @@ def _refuse_if_used(topic: Topic) -> None:
             f" producers, such as {next(iter(topic.publishing.producers))!r}; close them, or"
             " delete by force"
         )
-    names = sorted(one.name for one in topic.subscriptions() if one.name)
-    if names:
-        shown = ", ".join(map(repr, names[:SHOWN_NAMES]))
+    if holds := topic.holds.preventing_deletion():
         raise ResourceInUse(
-            f"cannot delete {topic.name}: it has {len(names)} subscriptions, such as {shown};"
-            " delete them, or delete the topic by force"
+            f"cannot delete {topic.name}: it has {_described(topic, holds)};"
+            f" {holds[0].kind.before_deletion}, or delete the topic by force"
         )
-    if groups := sorted({*topic.state.groups.commits, *topic.log.offsets.groups}):
+    if (mqtt := topic.state.mqtt) is not None and mqtt.retained:
         raise ResourceInUse(
-            f"cannot delete {topic.name}: it has the offsets of {len(groups)} consumer groups, such"
-            f" as {groups[0]!r}; delete them, or delete the topic by force"
+            f"cannot delete {topic.name}: it has {len(mqtt.retained_by_ordinal):,} retained MQTT"
+            " messages; delete the topic by force"
         )
-    if (mqtt := topic.state.mqtt) is not None and (mqtt.sessions or mqtt.retained):
+    if topic.state.groups.commits or topic.state.transactions.unfinished:
         raise ResourceInUse(
-            f"cannot delete {topic.name}: it has {len(mqtt.sessions):,} MQTT sessions and"
-            f" {len(mqtt.retained_by_ordinal):,} retained messages; delete the topic by force"
+            f"cannot delete {topic.name}: it stores consumer groups or open transactions; end them,"
+            " or delete the topic by force"
         )
     if (scheduled := topic.refusal_for_delayed_messages("delete by force")) is not None:
         raise scheduled
-    for peer in topic.replication.peers():
-        if peer.backlog_messages:
-            raise ResourceInUse(
-                f"cannot delete {topic.name}: it has {peer.backlog_messages:,} messages that"
-                f" cluster {peer.cluster} has not confirmed; wait until they are replicated, or"
-                " delete by force"
-            )
-    if topic.log.transactions.open or topic.state.transactions.unfinished:
-        raise ResourceInUse(
-            f"cannot delete {topic.name}: it has open transactions; commit or abort them, or delete"
-            " by force"
-        )
     if topic.in_use:
         raise ResourceInUse(
             f"cannot delete {topic.name}: it has connected readers; close them, or delete by force"
         )
+
+
+def _described(topic: Topic, holds: list[Hold]) -> str:
+    """Describe the holds of the first kind."""
+    first = holds[0]
+    if first.kind is PEER:
+        return f"{topic.holds.backlog_messages(first):,} messages that {first} has not confirmed"
+    names = sorted(one.name for one in holds if one.kind is first.kind)
+    shown = ", ".join(map(repr, names[:SHOWN_NAMES]))
+    return f"{len(names):,} {first.kind.noun}s, such as {shown}"

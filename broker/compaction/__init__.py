@@ -3,6 +3,7 @@
 `broker.log.compacted_log` reads the result.
 
 - `compactor`: decides when to compact one topic, and resumes or retries the work.
+- `ages`: finds the ages that make compaction due, and the expiry of compacted messages.
 - `rewrite`: reads the log and the old run, and writes the new run.
 - `survivors`: decides which messages are kept, without I/O.
 - `adoption`: finds a run again after the metadata was restored from a backup.

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 from typing import Final, Protocol
 
-from broker.compaction.rewrite import Rewrite
+from broker.compaction.ages import EXPIRY_STEPS, Ages, expiry_ms
+from broker.compaction.rewrite import Expiry, Rewrite
 from broker.compaction.survivors import TombstoneRules
 from broker.log.topic_log import TopicLog
 from broker.settings import BrokerLimits
@@ -17,8 +19,8 @@ from magnetar.admin.topic_values import CompactionStats
 from magnetar.errors import MagnetarError, NotSupported
 from magnetar.runtime.clock import Clock
 from metadata.compaction import NOT_COMPACTED, CompactedRun
-from metadata.levels import COMPACTION
-from tenants.policies import TopicPolicies
+from metadata.levels import COMPACTION, TIMED_COMPACTION
+from tenants.policies import UNLIMITED, TopicPolicies
 
 MIN_THRESHOLD_BYTES: Final = 64 << 20
 """Without the policy, a compacted topic is compacted again after this or its run's size."""
@@ -30,6 +32,8 @@ def threshold_bytes(policies: TopicPolicies, run: CompactedRun | None) -> int:
     """Return the uncompacted size at which a topic is compacted, or 0 for never."""
     if policies.compaction_threshold_bytes or run is None:
         return policies.compaction_threshold_bytes
+    if policies.expires_compacted and not policies.compacts:
+        return 0  # the run expires before the log that follows it
     return max(MIN_THRESHOLD_BYTES, run.size_bytes)
 
 
@@ -45,7 +49,7 @@ class CompactorHost(Protocol):
     def refuse_if_closing(self) -> None: ...
 
     def acknowledged_below(self) -> int:
-        """Return the ordinal below which all durable subscriptions have acknowledged."""
+        """Return the ordinal below which no client or peer needs a message."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +66,16 @@ class CompactionContext:
 class Compactor:
     """The compaction of one loaded topic. The topic's record holds all of its durable state."""
 
-    __slots__ = ("_context", "_error", "_host", "_is_stopped", "_lock", "_retry_s", "_task")
+    __slots__ = (
+        "_ages",
+        "_context",
+        "_error",
+        "_host",
+        "_is_stopped",
+        "_lock",
+        "_retry_s",
+        "_task",
+    )
 
     def __init__(self, host: CompactorHost, context: CompactionContext) -> None:
         self._host = host
@@ -73,6 +86,13 @@ class Compactor:
         self._error: str | None = None
         """Why the last attempt failed. Empty if it succeeded, and None if there was none."""
         self._retry_s = 0.0
+        self._ages: Ages | None = None
+
+    @property
+    def ages(self) -> Ages:
+        if self._ages is None:
+            self._ages = Ages(self._host.log)
+        return self._ages
 
     @property
     def is_running(self) -> bool:
@@ -81,11 +101,21 @@ class Compactor:
     @property
     def has_policy(self) -> bool:
         host = self._host
-        return host.policies.compaction_threshold_bytes > 0 and host.log.managed.persistent
+        return host.policies.compacts and host.log.managed.persistent
+
+    @property
+    def follows_retention(self) -> bool:
+        """Whether retention deletes this topic's messages, compacted or not (C7)."""
+        return self._host.policies.expires_compacted and self._context.level() >= TIMED_COMPACTION
+
+    @property
+    def _erases(self) -> bool:
+        is_timed = self._host.policies.compaction_max_lag_ms > 0
+        return is_timed and self._context.level() >= TIMED_COMPACTION
 
     @property
     def needed_from(self) -> int | None:
-        """The ordinal from which retention must keep the log (C5), or None."""
+        """The ordinal from which the log is still to be compacted (C5), or None."""
         state = self._host.log.managed.record.compaction
         if state.run is not None:
             return state.run.horizon
@@ -119,7 +149,8 @@ class Compactor:
     async def request(self) -> None:
         """Durably note that all messages so far are to be compacted, and start the work.
 
-        Raises NotSupported, NotOwner or LedgerFenced.
+        Messages younger than `compaction_min_lag_ms` are left out. Raises NotSupported, NotOwner
+        or LedgerFenced.
         """
         host, log = self._host, self._host.log
         host.refuse_if_closing()
@@ -130,8 +161,18 @@ class Compactor:
                 f"cannot compact {host.name} during an upgrade; try again ten minutes after all"
                 " brokers were upgraded"
             )
-        end = log.stable_ordinal
-        await log.compacted_blocks.store.change(
+        await self._request(await self._compactable_end())
+
+    async def _compactable_end(self) -> int:
+        log, lag_ms = self._host.log, self._host.policies.compaction_min_lag_ms
+        if not lag_ms:
+            return log.stable_ordinal
+        end = log.stable_ordinal  # first, because the search may not see later messages
+        young = await log.before_time(self._context.clock.wall_ms() - lag_ms + 1)
+        return min(end, await log.ordinal_after(young))
+
+    async def _request(self, end: int) -> None:
+        await self._host.log.compacted_blocks.store.change(
             lambda now: (
                 now
                 if now.run is not None and now.run.horizon >= end
@@ -141,42 +182,91 @@ class Compactor:
         self._error, self._retry_s = "", 0.0
         self.resume()
 
-    def resume(self) -> None:
-        """Start the work that the topic's record asks for, unless it is running."""
+    def resume(self, expiry: Expiry | None = None) -> None:
+        """Start an expiry and the work that the topic's record asks for, unless any is running."""
         state = self._host.log.managed.record.compaction
         if self._task is not None or self._is_stopped or self._lock.locked():
             return
         is_due = self._context.clock.monotonic_s() >= self._retry_s
-        if is_due and (state.target or state.unfinished is not None):
-            self._task = asyncio.get_running_loop().create_task(self._run(), name="compaction")
+        if is_due and (state.target or state.unfinished is not None or expiry):
+            self._task = asyncio.get_running_loop().create_task(
+                self._run(expiry), name="compaction"
+            )
 
     async def maintain(self) -> None:
         """Apply the policy, or retry a failed compaction."""
         log = self._host.log
         if self.needed_from is not None and self._context.level() >= COMPACTION:
             log.compacted_blocks.forget()
-            threshold = threshold_bytes(self._host.policies, log.compacted_run)
-            if (
-                not log.managed.record.compaction.target
-                and 0 < threshold <= self._uncompacted_bytes()
-            ):
-                await self.request()
+            await self._erase()
+            if not log.managed.record.compaction.target and (end := await self._due_end()):
+                await self._request(end)
         self.resume()
 
-    async def _run(self) -> None:
+    async def _due_end(self) -> int:
+        """Return the ordinal up to which the policies want the log compacted now, or 0."""
+        log, policies = self._host.log, self._host.policies
+        threshold = threshold_bytes(policies, log.compacted_run)
+        is_old = False
+        if self._erases and (oldest_ms := await self.ages.uncompacted_ms()):
+            is_old = self._context.clock.wall_ms() - oldest_ms >= policies.compaction_max_lag_ms
+        if not (is_old or 0 < threshold <= self._uncompacted_bytes()):
+            return 0
+        end = await self._compactable_end()
+        size_bytes = self._uncompacted_bytes() - log.index.bytes_from(end)
+        return end if end > (self.needed_from or 0) and (is_old or size_bytes >= threshold) else 0
+
+    async def _erase(self) -> None:
+        """With a maximum lag, hide from all readers what the run lacks (C6)."""
+        state = self._host.log.managed.record.compaction
+        if self._erases and state.run is not None and state.erased_below < state.run.horizon:
+            await self._host.log.compacted_blocks.store.change(
+                lambda now: replace(now, erased_below=now.run.horizon) if now.run else now
+            )
+
+    async def expire_below(self, consumed: int) -> None:
+        """Start to remove the compacted messages that are past their retention, if that is due.
+
+        Those from the ordinal `consumed` on stay, and so do those that are still in the log.
+        """
+        log, policies = self._host.log, self._host.policies
+        if (run := log.compacted_run) is None or not self.follows_retention:
+            return
+        needed_from = min(consumed, await log.first_stored_ordinal() or 0)
+        if (oldest := await self.ages.compacted()) is None or oldest.end_ordinal > needed_from:
+            return
+        now_ms, kept_bytes, is_large = self._context.clock.wall_ms(), math.inf, False
+        if (limit := policies.retention_bytes) != UNLIMITED:
+            later_bytes = log.index.bytes_from(run.horizon) - log.index.bytes_from(consumed)
+            kept_bytes = limit - max(later_bytes, 0)
+            is_large = run.size_bytes > kept_bytes + limit // EXPIRY_STEPS
+        if (
+            oldest.end_ordinal <= log.offsets.start
+            or now_ms - oldest.append_time_ms >= expiry_ms(policies)
+            or is_large
+        ):
+            until_ms = now_ms - policies.retention_ms
+            self.resume(Expiry(run, needed_from, log.offsets.start, until_ms, kept_bytes))
+
+    async def _run(self, expiry: Expiry | None) -> None:
         host, context = self._host, self._context
         rewrite = Rewrite(host.log, context.limits, context.clock)
         try:
             # This also waits for a trim that retention began before the request.
             await self._drop_unfinished()
+            if expiry is not None:
+                await rewrite.expire(expiry)
+                self._error = "" if host.log.compacted_run else None
             while target := host.log.managed.record.compaction.target:
                 async with context.memory:
                     rules = TombstoneRules(
                         context.clock.wall_ms(),
                         host.policies.tombstone_retention_ms,
                         host.acknowledged_below(),
+                        self._erases,
                     )
                     await rewrite.advance(target, rules)
+                await self._erase()
                 self._error = ""
         except Exception as error:
             _log.warning(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
 from dataclasses import replace
-from typing import Final
+from typing import Final, NamedTuple
 
 from broker.compaction.survivors import Survivors, TombstoneRules
 from broker.log.compacted_entry import BLOCK_VERSION, CompactedEntry
@@ -23,6 +23,20 @@ READ_ENTRIES: Final = 500
 READ_BYTES: Final = 1 << 20
 TURN_MESSAGES: Final = 1_000
 """After this many messages, compaction yields to the event loop. An entry counts as 20 more."""
+
+
+class Expiry(NamedTuple):
+    """Which of a run's oldest entries retention removes (C7)."""
+
+    run: CompactedRun
+    needed_from: int
+    """The ordinal from which all entries stay."""
+    deleted_below: int
+    """The start offset that a client has set."""
+    until_ms: float
+    """The append time up to which entries are expired."""
+    kept_bytes: float
+    """The size below which the retention size does not reduce the run."""
 
 
 class RunFigures:
@@ -102,13 +116,36 @@ class Rewrite:
             await blocks.store.change(lambda now: Compaction(target=now.target))
             return
 
+        first = await blocks.from_first(lambda entry: entry.ledger_id <= ledger_id)
+        await self._keep_from(old, first[0].first_ordinal)
+
+    async def expire(self, expiry: Expiry) -> None:
+        """Remove the oldest entries from the run, as far as they are past their retention."""
+        if (old := expiry.run) != self._log.compacted_run:
+            return
+        start, left_bytes = old.start, old.size_bytes - old.blocks * len(BLOCK_VERSION)
+        async with aclosing(self._run_entries(old)) as entries:
+            async for entry in entries:
+                left_bytes -= len(entry.encode())
+                if entry.end_ordinal > expiry.needed_from or not (
+                    entry.end_ordinal <= expiry.deleted_below
+                    or entry.append_time_ms <= expiry.until_ms
+                    or left_bytes >= expiry.kept_bytes
+                ):
+                    break
+                start = entry.end_ordinal
+        if start == old.horizon:
+            await self.drop_through(old.last_entry[0])
+        elif start > old.start:
+            await self._keep_from(old, start)
+
+    async def _keep_from(self, old: CompactedRun, start: int) -> None:
         async def later() -> AsyncIterator[CompactedEntry]:
             async for entry in self._run_entries(old):
-                if entry.ledger_id > ledger_id:
+                if entry.first_ordinal >= start:
                     yield entry.without(0)  # a copy, since readers share the original
 
-        first = await blocks.from_first(lambda entry: entry.ledger_id <= ledger_id)
-        await self._replace(first[0].first_ordinal, later())
+        await self._replace(start, later())
 
     async def _replace(self, start: int, entries: AsyncIterator[CompactedEntry]) -> None:
         store = self._log.compacted_blocks.store
@@ -131,7 +168,9 @@ class Rewrite:
         run = figures.run(
             writer.ledger_id, writer.entries, writer.size_bytes, self._clock.wall_ms()
         )
-        await store.change(lambda now: _reached(Compaction(run, now.target), run.horizon))
+        await store.change(
+            lambda now: _reached(replace(now, run=run, unfinished=None), run.horizon)
+        )
 
     async def _run_entries(self, run: CompactedRun | None) -> AsyncGenerator[CompactedEntry, None]:
         if run is not None:

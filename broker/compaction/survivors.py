@@ -57,12 +57,14 @@ def keys_of(entry: StoredEntry) -> Keys:
 
 
 class TombstoneRules(NamedTuple):
-    """When a tombstone may be removed."""
+    """When a tombstone may be removed, and whether the value that it deletes must be."""
 
     now_ms: int
     retention_ms: int
     consumed: int
-    """The ordinal below which all durable subscriptions have acknowledged everything."""
+    """The ordinal below which nobody needs a message of the log."""
+    erases: bool = False
+    """Whether a replaced message is removed even if it is the last one before a layout mark."""
 
 
 class Survivors:
@@ -111,16 +113,17 @@ class Survivors:
         rules = self._rules
         # Readers find the end of the run and of each layout epoch by its last message.
         is_last = entry.end_ordinal == self.horizon or entry.end_ordinal in self._marks
-        pinned = 1 << entry.count - 1 if is_last else 0
-        if not entry.present:  # it was aborted
-            return CompactedEntry(entry, entry.body, 0, 0, 0, rules.now_ms) if is_last else None
+        is_pinned = entry.end_ordinal == self.horizon or (is_last and not rules.erases)
+        pinned = 1 << entry.count - 1 if is_pinned else 0
+        if not entry.present:  # it was aborted, or erased by an earlier pass
+            return _emptied(entry, rules.now_ms) if is_last else None
         if isinstance(entry, CompactedEntry):
             found, compacted_ms = keys_of(entry), entry.compacted_ms
             kept = entry.kept & ~self._superseded(entry, found)
         else:
             at = entry.first_ordinal - self._start
             kept = int(self._states[at : at + entry.count][::-1], 2)
-            if not kept | pinned:
+            if not (kept or is_last):
                 return None
             found, compacted_ms = keys_of(entry), rules.now_ms
         self._keeps_tombstones |= found.is_opaque
@@ -132,7 +135,7 @@ class Survivors:
             kept &= ~tombstones
         kept |= pinned & ~entry.removed
         if not kept:
-            return None
+            return _emptied(entry, rules.now_ms) if is_last else None
         body, picked = _reduced(entry, kept)
         return CompactedEntry(entry, body, picked, kept, kept & tombstones, compacted_ms)
 
@@ -141,6 +144,10 @@ class Survivors:
         pairs = zip(indexes, found.keys, strict=True)
         table = self._table
         return _mask_of([at for at, key in pairs if key is not None and key in table], entry.count)
+
+
+def _emptied(entry: StoredEntry, now_ms: int) -> CompactedEntry:
+    return CompactedEntry(entry, entry.body, entry.picked, 0, 0, now_ms)
 
 
 def _mask_of(indexes: Sequence[int], count: int) -> int:

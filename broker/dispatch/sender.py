@@ -462,6 +462,7 @@ class Sender:
             return True
         return not consumer.whole_entries and (
             self.reader.filter is not None
+            or bool(entry.removed)
             or consumer.exact
             or bool(self.throttle.queues)
             or (self.mode.sharing and cutting_pays(entry, mask))

@@ -18,6 +18,7 @@ from broker.doctor.findings import (
     magnetar,
     short_name,
 )
+from broker.doctor.hold_rules import END_TRANSACTION
 from magnetar.admin.inspection_values import Finding
 from magnetar.admin.topic_values import SubscriptionStats, TopicStats
 from magnetar.dead_letter import REDRIVE
@@ -102,6 +103,15 @@ class _Rules:
             return None
         if (text := self._reason(("resized",))) and "no_permits" not in self._reasons:
             return self._not_acknowledging(text, STALLED_S)
+        if (text := self._reason(("open_transaction",))) and "no_permits" not in self._reasons:
+            stats_command = self._command("stats")
+            return self._finding(
+                Code.TRANSACTION_OPEN,
+                f"is held back: {text}",
+                END_TRANSACTION,
+                stats_command,
+                LAGGING_S,
+            )
         if stats.unacknowledged_messages == stats.backlog_messages:
             held = counted(stats.unacknowledged_messages, "message")
             return self._not_acknowledging(f"its consumers hold {held}", LAGGING_S)

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Final
 
-from broker.doctor import subscription_rules
+from broker.doctor import hold_rules, subscription_rules
 from broker.doctor.findings import (
     CRITICAL,
     NOTE,
@@ -18,11 +18,11 @@ from broker.doctor.findings import (
     magnetar,
     short_name,
 )
+from broker.topic.holds import GROUP, MQTT_SESSION, PEER, SUBSCRIPTION
 from magnetar.admin.inspection_values import Finding
-from magnetar.admin.topic_values import Blocked, QuotaStats, SpaceReport, TopicStats
+from magnetar.admin.topic_values import Blocked, HoldStats, QuotaStats, SpaceReport, TopicStats
 
 UNLOADABLE: Final = "unloadable"
-MQTT_BACKLOG_MESSAGES: Final = 100_000
 _RATES: Final = ("publish_rate", "dispatch_rate", "subscribe_rate")
 
 
@@ -38,6 +38,7 @@ def of_topic(stats: TopicStats, now_ms: int, is_partial: bool) -> Iterator[Findi
     found = [_of_blocked(stats, *reason) for reason in reasons.values()]
     found += _of_state(stats, now_ms)
     found += _of_mqtt(stats)
+    found += hold_rules.of_holds(stats, now_ms)
     for subscription in stats.subscriptions:
         found += subscription_rules.of_subscription(stats, subscription, now_ms, is_partial)
     return (replace(one, topic=stats.topic) for one in found)
@@ -48,7 +49,7 @@ def _of_blocked(stats: TopicStats, blocked: Blocked, part: TopicStats) -> Findin
     if blocked.reason == UNLOADABLE:
         return unavailable(stats.topic, text)
     if blocked.reason == "backlog_quota" and part.quota is not None:
-        return _of_quota(stats, part.quota)
+        return _of_quota(stats, part.quota, part.holds)
     if blocked.reason in _RATES:
         return Finding(
             WARNING,
@@ -87,19 +88,20 @@ def _of_blocked(stats: TopicStats, blocked: Blocked, part: TopicStats) -> Findin
     )
 
 
-def _of_quota(stats: TopicStats, quota: QuotaStats) -> Finding:
+def _of_quota(stats: TopicStats, quota: QuotaStats, holds: tuple[HoldStats, ...]) -> Finding:
     name = short_name(stats.topic)
     slowest = next(
         (one for one in stats.subscriptions if one.name == quota.slowest_subscription), None
     )
-    behind = [one.cluster for one in stats.replication if one.backlog_messages]
-    if slowest is not None and slowest.backlog_messages:
+    kinds = {one.code: one for one in (SUBSCRIPTION, GROUP, MQTT_SESSION, PEER)}
+    largest = next((x for x in holds if x.keeps_messages and x.name and x.kind in kinds), None)
+    if largest is not None and largest.kind == PEER.code:
+        cause = f"replication to {largest.name} lags"
+    elif largest is not None and largest.kind != SUBSCRIPTION.code:
+        cause = f"{kinds[largest.kind].noun} {largest.name!r} is behind"
+    elif slowest is not None and slowest.backlog_messages:
         state = "is too slow" if slowest.consumers else "has no consumer"
         cause = f"subscription {slowest.name!r} {state}"
-    elif stats.mqtt is not None and stats.mqtt.slowest_session:
-        cause = f"MQTT session {stats.mqtt.slowest_session!r} is behind"
-    elif behind:
-        cause = f"replication to {behind[0]} lags"
     else:
         cause = "it has no subscription" if not stats.subscriptions else "of its backlog"
     limit = "bytes" if 0 <= quota.limit_bytes < quota.backlog_bytes else "age_ms"
@@ -125,17 +127,6 @@ def _of_mqtt(stats: TopicStats) -> Iterator[Finding]:
             "they get no messages until it can be read",
             "start the bookies that are down",
             magnetar("admin bookies list"),
-        )
-    if state is not None and state.backlog_messages >= MQTT_BACKLOG_MESSAGES:
-        yield Finding(
-            WARNING,
-            Code.CONSUMERS_SLOW,
-            f"MQTT session {state.slowest_session!r} of {name} is"
-            f" {counted(state.backlog_messages, 'message')} behind",
-            "the topic keeps them until the session has read them or expires",
-            "connect its client or a member of its group; connecting with a clean start ends a"
-            " session",
-            magnetar("admin topics stats", name),
         )
 
 
@@ -239,6 +230,21 @@ def of_space(report: SpaceReport) -> Iterator[Finding]:
             else magnetar("admin topics why-space", name),
             report.topic,
         )
+
+
+def outdated_configs(topic: str, missing: Mapping[str, object]) -> Finding:
+    """Return the finding for a topic whose Kafka configs lack these policies."""
+    name = short_name(topic)
+    changes = [f"{policy}={str(value).lower()}" for policy, value in missing.items()]
+    return Finding(
+        WARNING,
+        Code.CONFIGS_OUTDATED,
+        f"an older release stored the Kafka configs of {name}, and ignored a part of them",
+        "it keeps compacted records that Kafka would delete",
+        "set its configs again with Kafka's tools, or set these policies; both delete such records",
+        magnetar("admin policies set", *changes, topic=name),
+        topic,
+    )
 
 
 def without_figures(first: str, count: int) -> Finding:

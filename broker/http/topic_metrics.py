@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sized
 from dataclasses import dataclass
 from typing import Final, Generic, TypeVar, cast
 
@@ -11,6 +11,7 @@ from broker.meters import Meters
 from broker.settings import MetricLimits
 from broker.state.subscription_name import group_of, member_of
 from broker.subscriptions.subscription import Subscription
+from broker.topic.backlog_summary import group_backlogs_of
 from broker.topic.topic import Topic
 from magnetar.admin.topic_values import ReplicationStats, SubscriptionLag
 from magnetar.dead_letter import REDRIVE
@@ -86,7 +87,7 @@ _TOPIC: Final[Mapping[str, _Line[Series]]] = {
         lambda one: 0 if one.consumers or one.name == REDRIVE else one.backlog_messages,
     ),
     "topic_group_backlog_messages": _of_topics(
-        "Messages after the committed offsets of Kafka consumer groups, in the loaded topics.",
+        "Messages after the committed offsets of Kafka consumer groups.",
         lambda one: sum(one.group_backlogs().values()),
     ),
     "topic_backlog_bytes": _of_topics(
@@ -198,7 +199,7 @@ TOPIC_METRICS: Final = MetricTable(
         },
         "By consumer group": {
             _GROUP_BACKLOG + "{namespace,topic,group}": "Messages after the committed offset of a"
-            " Kafka consumer group, in a loaded topic."
+            " Kafka consumer group."
         },
         "By peer": {
             **{name + BY_PEER: one.text for name, one in _PEER.items()},
@@ -246,10 +247,12 @@ class TopicSnapshot:
         """
         topics_left = limits.topics - sum(bool(topic) for _, topic in self.series)
         subscriptions_left = limits.subscriptions - len(self.subscriptions)
+        groups_left = limits.subscriptions - len(cast("Sized", self.values[_GROUP_BACKLOG]))
         namespaces = {namespace for namespace, topic in self.series if namespace and not topic}
         stored = (one for one in topics if one[1].size_bytes or one[1].backlog_messages)
         for name, state in sorted(stored, key=lambda one: -one[1].backlog_messages):
             namespace = name.removeprefix("persistent://").rpartition("/")[0]
+            groups = group_backlogs_of(state)
             if (topics_left := topics_left - 1) >= 0:
                 labels: Labels = namespace, name
                 for one in state.backlogs[: max(subscriptions_left, 0)]:
@@ -257,6 +260,9 @@ class TopicSnapshot:
                     self._add("subscription_backlog_messages", own, one.messages)
                     self._add("subscription_consumers", own, 0)
                 subscriptions_left -= len(state.backlogs)
+                for group, messages in [*groups.items()][: max(groups_left, 0)]:
+                    self._add(_GROUP_BACKLOG, (*labels, group), messages)
+                groups_left -= len(groups)
             else:
                 if len(namespaces) < limits.namespaces:
                     namespaces.add(namespace)
@@ -264,6 +270,7 @@ class TopicSnapshot:
             letters = sum(one.messages for one in state.backlogs if one.subscription == REDRIVE)
             self._add("topic_backlog_messages", labels, state.backlog_messages)
             self._add(_UNATTENDED, labels, state.backlog_messages - letters)
+            self._add("topic_group_backlog_messages", labels, sum(groups.values()))
             self._add("topic_backlog_bytes", labels, state.backlog_bytes)
             self._add("topic_stored_bytes", labels, state.size_bytes)
 

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from broker.log.compacted_entry import CompactedEntry, parse_block
 from broker.log.holes import LOST
-from broker.log.stored_entry import StoredEntry
+from broker.log.stored_entry import ErasedEntry, StoredEntry
 from ledger.managed_log import ManagedLog
 from magnetar.errors import CorruptRecord, MagnetarError
 from metadata.compaction import CompactedRun
@@ -50,6 +51,24 @@ class CompactedBlocks:
                     return found
         return []
 
+    async def without_erased(self, entries: list[StoredEntry]) -> list[StoredEntry]:
+        """Mark the messages in consecutive log entries that no reader may get any more (C6)."""
+        erased_below = self._log.record.compaction.erased_below
+        if not entries or entries[0].first_ordinal >= erased_below:
+            return entries
+        kept: dict[int, int] = {}
+        at, end = entries[0].first_ordinal, min(entries[-1].end_ordinal, erased_below)
+        while at < end and (found := await self.from_first(partial(_ends_by, at))):
+            kept.update((one.first_ordinal, one.kept) for one in found)
+            at = found[-1].end_ordinal
+        return [
+            ErasedEntry(one, removed)
+            if one.first_ordinal < erased_below
+            and (removed := one.present & ~kept.get(one.first_ordinal, 0))
+            else one
+            for one in entries
+        ]
+
     async def _search(self, run: CompactedRun, earlier: Earlier) -> list[CompactedEntry]:
         low, high = 0, run.blocks
         while low < high:
@@ -83,3 +102,7 @@ class CompactedBlocks:
             last.ledger_id, last.entry_id, last.first_ordinal, last.count, last.append_time_ms, b""
         )
         return found
+
+
+def _ends_by(ordinal: int, entry: StoredEntry) -> bool:
+    return entry.end_ordinal <= ordinal

@@ -22,7 +22,9 @@ class StoredEntry:
     picked = 0
     """A bitmap of the messages that `body` still has, or 0 if it has all."""
     removed = 0
-    """A bitmap of the messages that must not be delivered. An `AbortedEntry` sets it too."""
+    """A bitmap of the messages that must not be delivered. `AbortedEntry` and `ErasedEntry` set it
+    too.
+    """
 
     unselected = 0
     """A bitmap of the messages that are delivered at another time, because of their priority."""
@@ -92,6 +94,23 @@ class AbortedEntry(StoredEntry):
             entry.body,
         )
         self.removed = (1 << entry.count) - 1
+
+
+class ErasedEntry(StoredEntry):
+    """An entry of the log, some of whose messages compaction has removed for all readers (C6)."""
+
+    __slots__ = ("removed",)
+
+    def __init__(self, entry: StoredEntry, removed: int) -> None:
+        super().__init__(
+            entry.ledger_id,
+            entry.entry_id,
+            entry.first_ordinal,
+            entry.count,
+            entry.append_time_ms,
+            entry.body,
+        )
+        self.removed = removed
 
 
 def parse_stored(position: Position, body: bytes) -> StoredEntry:

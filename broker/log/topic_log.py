@@ -64,7 +64,7 @@ class TopicLog:
     Each batch is stored behind a prefix with the broker's metadata. `next_ordinal` is the first
     ordinal of the next append. `end_ordinal` is the ordinal after the last confirmed message.
     Consumers see only messages below `stable_ordinal`. Reads return an entry of an aborted
-    transaction with all its messages `removed`.
+    transaction with all its messages `removed`, and mark those that compaction has erased.
     """
 
     def __init__(self, log: AnyLog, cache: TailCache, clock: Clock) -> None:
@@ -229,18 +229,27 @@ class TopicLog:
         entry = self._cache.get(ledger_id, entry_id)
         if entry is None or entry.first_ordinal < self.transactions.known_from:
             return None
+        if entry.first_ordinal < self.managed.record.compaction.erased_below:
+            return None
         return self._checked(entry) if self.transactions.aborted else entry
 
     def _checked(self, entry: StoredEntry) -> StoredEntry:
         return AbortedEntry(entry) if entry.first_ordinal in self.transactions.aborted else entry
+
+    async def _without_erased(self, entries: list[StoredEntry]) -> list[StoredEntry]:
+        if self.managed.record.compaction.erased_below:
+            return await self.compacted_blocks.without_erased(entries)
+        return entries
 
     async def read(self, after: Position, max_entries: int, max_bytes: int) -> list[StoredEntry]:
         """Read the confirmed entries that follow `after`. The result is empty only at the end."""
         while True:
             known_from = self.transactions.known_from
             bodies = await self.read_bodies(after, max_entries, max_bytes)
+            found = await self._without_erased(
+                [parse_stored(entry.position, entry.body) for entry in bodies]
+            )
             if known_from == self.transactions.known_from:  # or else they may be deleted by now
-                found = [parse_stored(entry.position, entry.body) for entry in bodies]
                 return [*map(self._checked, found)] if self.transactions.aborted else found
 
     def stable(self, entries: list[StoredEntry]) -> list[StoredEntry]:
@@ -284,7 +293,7 @@ class TopicLog:
         if entry_id >= 0 and wanted <= self.managed.last_confirmed:
             found = await self.managed.read(wanted, 1, 1)
             if found and found[0].position == wanted:
-                entry = parse_stored(wanted, found[0].body)
+                (entry,) = await self._without_erased([parse_stored(wanted, found[0].body)])
                 if entry.first_ordinal >= self.transactions.known_from:  # or else it is deleted
                     return self._checked(entry)
         raise InvalidArgument(
@@ -364,7 +373,10 @@ class TopicLog:
         known = self._hole
         if known is None or known.first != first or known.following is None:
             known = await self._hole_from(first, error)
-        return replace(known, following=known.following and self._checked(known.following))
+        if known.following is None:
+            return known
+        (following,) = await self._without_erased([known.following])
+        return replace(known, following=self._checked(following))
 
     async def _hole_from(self, first: Position, error: MagnetarError) -> Hole:
         while True:

@@ -11,8 +11,9 @@ from __future__ import annotations
 import logging
 import math
 from collections import OrderedDict
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 
+from broker.compaction.ages import expiry_ms
 from broker.compaction.compactor import threshold_bytes
 from broker.ownership.claims import RELEASED, Claims
 from broker.ownership.ownership import Ownership, preferred
@@ -26,6 +27,7 @@ from metadata.partitioned_topics import PartitionedTopicRecord, PartitionedTopic
 from metadata.store import MetadataStore
 from metadata.tenants import NamespaceRepository, TenantRepository
 from metadata.topics import NO_LEDGER_ID, TopicRecord, TopicRepository
+from metadata.unloaded_state import UnloadedState
 from tenants.policies import UNLIMITED, BacklogQuotaPolicy, TopicPolicies
 from tenants.resolver import PolicyResolver
 
@@ -172,14 +174,14 @@ class TopicScanner:
             return True
         if record.compaction.target:
             return True
-        if record.oldest_ledger == NO_LEDGER_ID:
+        if record.oldest_ledger == NO_LEDGER_ID and record.compaction.run is None:
             return False
         if record.unloaded is None and name.full not in self._visited:
             return True  # an older release unloaded it, without recording its backlogs
         if record.pages:
             record, _ = await self._topics.get(name.full)
-        dues_ms = dues_ms_of(record, await self._resolver.resolve(name))
-        now_ms = self._clock.wall_ms()
+        policies, now_ms = await self._resolver.resolve(name), self._clock.wall_ms()
+        dues_ms = [*dues_ms_of(record, policies), *_compaction_dues_ms(record, policies, now_ms)]
         oldest, visited_ms = self._visited.get(name.full, (NO_LEDGER_ID, 0))
         if oldest != record.oldest_ledger or now_ms - visited_ms >= REVISIT_MS:
             visited_ms = 0
@@ -198,23 +200,21 @@ class TopicScanner:
 def dues_ms_of(record: TopicRecord, policies: TopicPolicies) -> list[int]:
     """Return the times at which maintenance may be able to free space in an unloaded topic.
 
-    The times are in ms since the epoch. They follow from the retention, TTL and backlog quota
-    policies. Data that was deletable for any other reason was deleted before the topic was
-    unloaded.
+    The times are in ms since the epoch. They follow from the policies for retention,
+    TTL and backlog quota. Data that was deletable for any other reason was deleted before the topic
+    was unloaded.
     """
+    dues_ms: list[int] = []
+    if not record.ledgers:
+        return dues_ms
     oldest = record.ledgers[0]
     since_ms = oldest.last_append_ms or oldest.closed_ms
-    dues_ms = []
     if policies.retention_ms != math.inf:
         dues_ms.append(since_ms + int(policies.retention_ms))
-    elif policies.retention_bytes != UNLIMITED:
+    if policies.retention_bytes != UNLIMITED and (
+        sum(one.size_bytes for one in record.ledgers[1:]) >= policies.retention_bytes
+    ):
         dues_ms.append(since_ms)
-    run = record.compaction.run
-    uncompacted = (
-        one for one in record.ledgers if run is None or one.ledger_id > run.last_entry[0]
-    )
-    if 0 < threshold_bytes(policies, run) <= sum(one.size_bytes for one in uncompacted):
-        dues_ms.append(record.ledgers[-1].closed_ms)
     if policies.message_ttl_ms:
         dues_ms.append(since_ms + policies.message_ttl_ms)
     if policies.backlog_quota_policy is BacklogQuotaPolicy.EVICT_OLDEST:
@@ -223,3 +223,28 @@ def dues_ms_of(record: TopicRecord, policies: TopicPolicies) -> list[int]:
         if policies.backlog_quota_bytes != UNLIMITED:
             dues_ms.append(since_ms)
     return dues_ms
+
+
+def _compaction_dues_ms(record: TopicRecord, policies: TopicPolicies, now_ms: int) -> Iterator[int]:
+    """Yield when compaction or the expiry of compacted messages is due. An unknown age is due."""
+    run, known = record.compaction.run, record.unloaded or UnloadedState(0)
+    last_compacted = (NO_LEDGER_ID, -1) if run is None else run.last_entry
+    uncompacted = [
+        one for one in record.ledgers if (one.ledger_id, one.entries - 1) > last_compacted
+    ]
+    if 0 < threshold_bytes(policies, run) <= sum(one.size_bytes for one in uncompacted):
+        yield uncompacted[-1].closed_ms
+        yield uncompacted[-1].closed_ms + policies.compaction_min_lag_ms
+    if policies.compaction_max_lag_ms:
+        lag_ms = max(policies.compaction_max_lag_ms, policies.compaction_min_lag_ms)
+        if uncompacted:
+            oldest_ms = known.oldest_uncompacted_ms
+            yield oldest_ms + lag_ms if oldest_ms else now_ms
+        if run is not None and record.compaction.erased_below < run.horizon:
+            yield run.compacted_ms
+    if run is not None and policies.expires_compacted:
+        if UNLIMITED < policies.retention_bytes < run.size_bytes:
+            yield run.compacted_ms
+        if (age_ms := expiry_ms(policies)) != math.inf:
+            oldest_ms = known.oldest_compacted_ms
+            yield oldest_ms + int(age_ms) if oldest_ms else now_ms

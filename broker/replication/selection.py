@@ -12,7 +12,7 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from broker.log.stored_entry import StoredEntry
+from broker.log.stored_entry import AbortedEntry, StoredEntry
 from broker.replication.replica import Replica
 from broker.replication.routes import Route
 from broker.schedule.records import BatchScheduled, Cancelled, Moved, ScheduleRecord, Target
@@ -107,7 +107,7 @@ class Selection:
         return any(first <= key < end for first, end in self._cursor.missed)
 
     def add_entry(self, frame: pb.ReplicateRequest, entry: StoredEntry) -> int:
-        if entry.removed:
+        if isinstance(entry, AbortedEntry):  # the peer erases the rest by its own compaction
             return 0
         before = len(frame.copies)
         added = self._add_entry(frame, entry)

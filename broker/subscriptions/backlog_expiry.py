@@ -196,7 +196,7 @@ class BacklogExpiry:
         Return False if the scan must stop. The scan stops at an unexpired message, or when too many
         messages are waiting to be dead-lettered.
         """
-        if entry.removed:
+        if not entry.present:
             self._host.acknowledge_range(entry.first_ordinal, entry.end_ordinal)
         mask = entry.present & ~self._host.cursor.mask(entry.first_ordinal, entry.count)
         if not mask:

@@ -7,8 +7,10 @@
 - `restore_gap`: skips offsets after a restore from a backup.
 - `partition_layout`: marks where a resize takes effect, and drains a removed partition.
 - `queue_roles`: makes a topic a queue, or the coordinator of a namespace's exchanges.
+- `holds`: lists who still needs the topic's messages.
 - `retention`: deletes consumed ledgers.
 - `backlog_quota`: limits the backlog.
+- `backlog_summary`: finds the size and age of each backlog.
 - `expiry_timer`: moves messages to the dead-letter topic as soon as they expire.
 - `truncation`: deletes all messages of a topic.
 - `space_report`: explains why each ledger has not been deleted yet.

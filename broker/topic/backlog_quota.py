@@ -1,7 +1,7 @@
 """Enforces a topic's backlog quota: blocks producers, rejects batches, or evicts old messages.
 
-The backlog extends from the slowest durable subscription or peer cluster to the end of the topic.
-If the topic has neither subscriptions nor retention, all its messages count as backlog. The
+The backlog extends from the first message that a client or peer keeps (see `holds`) to the end of
+the topic. If the topic has neither subscriptions nor retention, that is all its messages. The
 backlog's size is computed only occasionally. In between, it is estimated by adding the appended
 bytes, so checking a publish costs one comparison. The backlog's age is checked only periodically,
 because the check reads from the log.
@@ -24,6 +24,7 @@ from typing import Protocol
 from broker.log.topic_log import TopicLog
 from broker.replication.topic_replication import TopicReplication
 from broker.subscriptions.subscription import Subscription
+from broker.topic.holds import FIRST_SUBSCRIPTION, PEER, SUBSCRIPTION, Hold, Holds
 from magnetar.errors import BacklogQuotaExceeded, MagnetarError
 from magnetar.runtime.clock import Clock
 from tenants.policies import UNLIMITED, BacklogQuotaPolicy, TopicPolicies
@@ -72,6 +73,7 @@ class QuotaHost(Protocol):
 
     policies: TopicPolicies
     replication: TopicReplication
+    holds: Holds
 
     @property
     def name(self) -> str: ...
@@ -89,8 +91,8 @@ class BacklogQuota:
         self._clock = clock
         self._size_bytes = 0
         self._at_bytes = log.appended_bytes
-        self._slowest: Subscription | None = None
-        self._slowest_peer = ""
+        self._slowest: Hold | None = None
+        self._slowest_subscription = ""
         self._next_check_s = 0.0
         self._check_timer: asyncio.TimerHandle | None = None
         self._evicting: asyncio.Task[None] | None = None
@@ -104,13 +106,10 @@ class BacklogQuota:
         self._held = False
         self.evicted: dict[str, int] = {}
         """The number of unconsumed messages that were dropped, by subscription."""
-        self.mqtt_floor: int | None = None
-        """The first ordinal that MQTT sessions needed at the last maintenance."""
         self.evicted_below = 0
         """The ordinal (message number) below which the quota has evicted all messages.
 
-        This value is used only for MQTT sessions, and if the topic has no subscriptions. Eviction
-        advances the cursors of subscriptions instead.
+        Subscriptions and peers do not use it, because eviction advances their cursors.
         """
 
     # --- checks on publishing
@@ -164,11 +163,11 @@ class BacklogQuota:
 
         If the quota is exceeded and `subscription` is the slowest one, check the quota again soon.
         """
-        if self._over and (subscription is self._slowest or self._slowest is None):
+        if self._over and self._slowest_subscription in (subscription.name, ""):
             self.check_soon()
 
     def peer_advanced(self) -> None:
-        if self._over and self._slowest_peer:
+        if self._over and self._slowest is not None and self._slowest.kind is PEER:
             self.check_soon()
 
     def check_soon(self) -> None:
@@ -212,24 +211,15 @@ class BacklogQuota:
 
         Without a backlog, this is the end of the log.
         """
-        peers = ((floor, peer) for peer, floor in self._host.replication.floors().items())
-        local = self._local_floor()
-        if self.mqtt_floor is not None:
-            local = min(local, max(self.mqtt_floor, self.evicted_below))
-        floor, self._slowest_peer = min([(local, ""), *peers])
-        return floor
-
-    def _local_floor(self) -> int:
-        slowest: Subscription | None = None
-        for subscription in self._host.durable_subscriptions():
-            if slowest is None or subscription.cursor.floor < slowest.cursor.floor:
-                slowest = subscription
-        self._slowest = slowest
-        if slowest is not None:
-            return slowest.cursor.floor
-        if self._host.policies.expires_unsubscribed:
+        holds = self._host.holds
+        counted = [one for one in holds if one.keeps and one.kind.is_backlog]
+        subscriptions = (one for one in counted if one.kind is SUBSCRIPTION)
+        slowest = min(subscriptions, key=holds.backlog_start, default=None)
+        self._slowest_subscription = "" if slowest is None else slowest.name
+        self._slowest = min(counted, key=holds.backlog_start, default=None)
+        if self._slowest is None:
             return self._log.end_ordinal  # retention limits the size instead
-        return self.evicted_below
+        return holds.backlog_start(self._slowest)
 
     def _apply(self) -> None:
         policy = self._host.policies.backlog_quota_policy
@@ -326,10 +316,8 @@ class BacklogQuota:
         if self._host.policies is not policies:
             return  # the policies changed during the reads, so another check will follow
         self._host.replication.give_up_below(keep_from)
-        subscriptions = list(self._host.durable_subscriptions())
-        if not subscriptions or self.mqtt_floor is not None:
-            self.evicted_below = max(self.evicted_below, keep_from)
-        for subscription in subscriptions:
+        self.evicted_below = max(self.evicted_below, keep_from)
+        for subscription in list(self._host.durable_subscriptions()):
             before = subscription.backlog_messages
             subscription.drop_below(keep_from)
             evicted = before - subscription.backlog_messages
@@ -361,7 +349,7 @@ class BacklogQuota:
             0 if self._oldest is None else self._oldest[1],
             policies.backlog_quota_age_ms,
             policies.backlog_quota_policy,
-            "" if self._slowest is None else self._slowest.name,
+            self._slowest_subscription,
             self._problem_text() if self._over else None,
             sum(self.evicted.values()),
         )
@@ -377,11 +365,11 @@ class BacklogQuota:
             parts.append(
                 f"the oldest message has waited for more than {policies.backlog_quota_age_ms} ms"
             )
-        slowest_text = "the topic has no subscription"
-        if self._slowest_peer:
-            slowest_text = f"replication to {self._slowest_peer} is the slowest"
-        elif self._slowest is not None:
-            slowest_text = f"subscription {self._slowest.name!r} is the slowest"
+        slowest_text = f"{self._slowest} is the slowest"
+        if self._slowest is None or self._slowest.kind is FIRST_SUBSCRIPTION:
+            slowest_text = "the topic has no subscription"
+        elif self._slowest.kind is PEER:
+            slowest_text = f"replication to {self._slowest.name} is the slowest"
         advice = _ADVICE[policies.backlog_quota_policy]
         return f"{self._host.name}: {' and '.join(parts)}; {slowest_text}. {advice}"
 

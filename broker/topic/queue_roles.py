@@ -12,8 +12,10 @@ from broker.queues.context import QueueContext
 from broker.queues.coordinator import TopologyCoordinator
 from broker.queues.owned_queue import OwnedQueue
 from broker.routing.values import SUBSCRIPTION, Queue, QueueState
+from broker.state.offset_records import StartMoved
 from broker.state.queue_records import QueueSet
 from broker.subscriptions.subscription import Subscription
+from broker.topic import holds
 from magnetar.abridge import quoted
 from magnetar.errors import ConnectionFailed, MagnetarError, ResourceInUse, TopicNotFound
 from metadata.subscriptions import SubscriptionSettings
@@ -72,8 +74,12 @@ class QueueRoles:
         return self.own
 
     async def create_queue(self, wanted: Queue) -> None:
-        """Make the topic a queue. An existing subscription `queue` keeps its backlog."""
+        """Make the topic a queue. An existing subscription `queue` keeps its backlog.
+
+        A topic that keeps its messages for its first subscription gives them to the queue.
+        """
         topic, store = self._topic, self._topic.state.queues
+        first_stored = await topic.log.first_stored_ordinal() or 0
         topic.refuse_if_closing()
         if self.own is None or self.own.queue.generation < wanted.generation:
             existing = topic.state.subscriptions.get(SUBSCRIPTION)
@@ -92,8 +98,10 @@ class QueueRoles:
                 # First, because the next owner could not tell once the subscription exists.
                 store.apply(QueueSet(wanted, owns_topic=True))
                 topic.write_state(store.own, lambda _error: None)
+            unread = topic.holds.of_kind(holds.FIRST_SUBSCRIPTION)
+            floor = max(unread[0].ordinal, first_stored) if unread else topic.log.end_ordinal
             subscription = await topic.obtain_subscription(
-                SUBSCRIPTION, SubscriptionKind.SHARED, topic.log.end_ordinal, SubscriptionSettings()
+                SUBSCRIPTION, SubscriptionKind.SHARED, floor, SubscriptionSettings()
             )
             topic.refuse_if_closing()
             if self.own is None or self.own.queue.generation < wanted.generation:
@@ -109,7 +117,11 @@ class QueueRoles:
     def may_delete_topic(self) -> bool:
         """Whether nothing but the queue has ever used the topic, as far as is known."""
         topic = self._topic
-        has_others = len(topic.state.subscriptions) > 1 or topic.log.offsets.groups
+        has_others = any(
+            one.kind is not holds.PEER
+            and (one.kind, one.name) != (holds.SUBSCRIPTION, SUBSCRIPTION)
+            for one in topic.holds.preventing_deletion()
+        )
         return topic.state.queues.own.owns_topic and not has_others
 
     def subscription_deleted(self, subscription: Subscription) -> None:
@@ -120,6 +132,16 @@ class QueueRoles:
                 consumer.end(error)
             self._topic.state.queues.apply(record := QueueSet(None))
             self._topic.write_state(record, lambda _error: None)
+            self._delete_acknowledged(subscription.durable_floor)
+
+    def _delete_acknowledged(self, floor: int) -> None:
+        """Keep a queue that is declared again from getting what this one has acknowledged."""
+        topic = self._topic
+        is_unread = topic.holds.of_kind(holds.FIRST_SUBSCRIPTION)
+        if is_unread and not topic.policies.retention_ms and topic.memory is None:
+            moved = StartMoved(min(floor, topic.holds.kept_from(holds.FIRST_SUBSCRIPTION)))
+            topic.log.offsets.apply(moved)
+            topic.write_state(moved, lambda _error: None)
 
     def _stop(self, error: MagnetarError) -> None:
         if self.own is not None:

@@ -1,8 +1,6 @@
-"""Deletes ledgers that are consumed by all durable subscriptions and are past their retention.
+"""Deletes the ledgers that nobody needs any more (see `holds`), once they are past their retention.
 
-A topic without subscriptions keeps messages as its retention policy allows. If it has no retention
-policy either, only its backlog quota limits its size. Compaction counts as a subscription that has
-consumed the compacted messages. A consumer group keeps messages only if there is no retention.
+A size limit deletes a ledger only if the later ones still fill the limit.
 
 Entries after the last durable checkpoint are never deleted, because recovery needs them to rebuild
 the deduplication state and the message numbering. Ledgers are first removed from the topic's record
@@ -19,15 +17,15 @@ from itertools import zip_longest
 from typing import Protocol
 
 from broker.compaction.compactor import Compactor
+from broker.log.compacted_log import last_entry_of
 from broker.log.topic_log import TopicLog
-from broker.replication.topic_replication import TopicReplication
-from broker.topic.backlog_quota import BacklogQuota
+from broker.topic.holds import Holds
 from broker.topic.topic_state import TopicState
 from ledger.position import Position
 from magnetar.ids import EntryId
 from magnetar.runtime.clock import Clock
 from metadata.topics import LedgerInfo
-from tenants.policies import UNLIMITED, BacklogQuotaPolicy, TopicPolicies
+from tenants.policies import UNLIMITED, TopicPolicies
 
 SMALL_LEDGER_BYTES = 1 << 20
 SMALL_LEDGER_IDLE_FACTOR = 15
@@ -41,9 +39,8 @@ class RetentionHost(Protocol):
     """The members of `Topic` that `Retention` uses."""
 
     policies: TopicPolicies
-    quota: BacklogQuota
     compactor: Compactor
-    replication: TopicReplication
+    holds: Holds
 
     async def write_checkpoint(self) -> None:
         """Write a checkpoint, and wait until it is durable."""
@@ -63,31 +60,35 @@ class Retention:
     async def apply(self) -> None:
         """Close the open ledger if that will free space soon, then delete the unneeded ledgers."""
         await self._skip_deleted_messages()
-        consumed = self.consumed_ordinal()
-        if consumed is None:
-            return
+        consumed = self._host.holds.kept_from()
         if self._is_to_be_rolled(consumed):
             await self._log.managed.roll()
         deletable = await self.deletable(consumed)
-        gone = deletable[: self.count_unretained(deletable)]
+        gone = deletable[: self.count_unretained(deletable, consumed)]
         if start := min(self._log.offsets.start, consumed):  # retention does not keep these
             gone = max(gone, await self.deletable(start), key=len)
-        if not gone:
-            return
-        keep_from = Position(gone[-1].ledger_id, EntryId(gone[-1].entries))
-        if _last_of(gone[-1]) > self._state.checkpoint_position:
+        if gone and _last_of(gone[-1]) > self._state.checkpoint_position:
             await self._host.write_checkpoint()
-        if self._still_consumed(consumed):
-            await self._log.managed.trim(keep_from)
-            self._log.forget_ledgers()
+        # A seek may have rewound a subscription in the meantime.
+        if gone and self._host.holds.kept_from() >= consumed:
+            await self._delete(gone)
+        await self._host.compactor.expire_below(self._host.holds.kept_from())
 
-    def _still_consumed(self, ordinal: int) -> bool:
-        """Return whether all messages below `ordinal` are still consumed.
+    async def _delete(self, gone: Sequence[LedgerInfo]) -> None:
+        """Delete these oldest ledgers. A run goes before any message that follows it (C7)."""
+        compactor, run = self._host.compactor, self._log.compacted_run
+        compacted = [one for one in gone if _last_of(one) <= last_entry_of(run)]
+        if len(compacted) == len(gone) or compactor.needed_from is None:
+            await self._trim(gone[-1])
+        elif compactor.follows_retention and not compactor.is_running:
+            async with compactor.truncating(gone[-1].ledger_id):
+                await self._trim(gone[-1])
+        elif compacted:
+            await self._trim(compacted[-1])
 
-        A seek may have rewound a subscription in the meantime.
-        """
-        consumed = self.consumed_ordinal()
-        return consumed is not None and consumed >= ordinal
+    async def _trim(self, last: LedgerInfo) -> None:
+        await self._log.managed.trim(Position(last.ledger_id, EntryId(last.entries)))
+        self._log.forget_ledgers()
 
     async def _skip_deleted_messages(self) -> None:
         """Advance any cursor that points at deleted messages, because they can never be
@@ -101,49 +102,13 @@ class Retention:
         first = await self._log.first_stored_ordinal()
         if first is None:
             return
-        is_compacted = self._log.compacted_run is not None
+        run = self._log.compacted_run
         for subscription in self._state.subscriptions.values():
             # The next consumer of an unused subscription may read the compacted messages.
-            if not is_compacted or (subscription.consumers and not subscription.reads_compacted):
+            if run is None or (subscription.consumers and not subscription.reads_compacted):
                 subscription.drop_below(first)
-
-    def consumed_ordinal(self) -> int | None:
-        """Return the ordinal (message number) below which all messages are consumed and replicated.
-
-        Return None if no message may be deleted.
-        """
-        consumed, start = self._consumed_here(), self._log.offsets.start
-        if not any(one.durable for one in self._state.subscriptions.values()):
-            consumed = max(consumed or 0, start) or consumed
-        if consumed is None:
-            return None
-        consumed = min([consumed, *(max(one, start) for one in self.group_floors().values())])
-        if self._state.mqtt is not None:
-            consumed = min(
-                consumed, max(self._state.mqtt.floor, start, self._host.quota.evicted_below)
-            )
-        if (uncompacted := self._host.compactor.needed_from) is not None:
-            consumed = min(consumed, uncompacted)
-        consumed = min(consumed, self._log.transactions.open_from)
-        return self._log.gaps.skip(min([consumed, *self._host.replication.floors().values()]))
-
-    def group_floors(self) -> dict[str, int]:
-        """Return the committed offsets of the consumer groups that keep messages (K6)."""
-        policies = self._host.policies
-        if (
-            policies.retention_ms
-            or policies.backlog_quota_policy is BacklogQuotaPolicy.EVICT_OLDEST
-        ):
-            return {}
-        return {name: one.offset for name, one in self._log.offsets.groups.items()}
-
-    def _consumed_here(self) -> int | None:
-        floors = [one.durable_floor for one in self._state.subscriptions.values() if one.durable]
-        if floors:
-            return min(floors)
-        if self._host.policies.expires_unsubscribed or self._host.compactor.has_policy:
-            return self._log.end_ordinal
-        return self._host.quota.evicted_below or None
+            elif subscription.cursor.floor < (start := min(run.start, first)):
+                subscription.drop_below(start)
 
     # --- rolling
 
@@ -160,6 +125,7 @@ class Retention:
         if info is None:
             return False
         policies, now_ms = self._host.policies, self._clock.wall_ms()
+        consumed_bytes = self._log.index.bytes_consumed(info, consumed)
         if consumed >= self._log.end_ordinal:
             if self._is_old(info, now_ms):
                 return True
@@ -169,32 +135,20 @@ class Retention:
             if self._log.managed.blocked_reason is not None:
                 idle_factor = 0  # the bookies may be full, and no producer can append anyway
             if idle_ms >= policies.roll_consumed_idle_ms * idle_factor and (
-                self._exceeds(idle_ms, consumed)
+                self._exceeds(idle_ms, consumed_bytes)
             ):
                 return True
-        consumed_bytes = self._log.index.bytes_consumed(info, consumed)
-        return consumed_bytes >= policies.roll_consumed_bytes and self._exceeds(0, consumed)
+        return consumed_bytes >= policies.roll_consumed_bytes and self._exceeds(0, consumed_bytes)
 
     def _is_old(self, info: LedgerInfo, now_ms: int) -> bool:
         if info.ledger_id != self._current_ledger:
             self._current_ledger, self._current_since_ms = info.ledger_id, now_ms
         return now_ms - self._current_since_ms >= self._host.policies.max_ledger_age_ms
 
-    def _exceeds(self, age_ms: int, consumed: int) -> bool:
-        """Return whether consumed messages exceed the retention time or the retention size.
-
-        `age_ms` is the age of the messages. `consumed` is the ordinal (message number) of the first
-        unconsumed message.
-        """
+    def _exceeds(self, age_ms: int, size_bytes: int) -> bool:
+        """Return whether messages of this age and size exceed the retention time or size."""
         policies = self._host.policies
-        if age_ms >= policies.retention_ms:
-            return True
-        return policies.retention_bytes != UNLIMITED and (
-            self._consumed_bytes(consumed) > policies.retention_bytes
-        )
-
-    def _consumed_bytes(self, consumed: int) -> int:
-        return self._log.managed.size_bytes - self._log.index.bytes_from(consumed)
+        return age_ms >= policies.retention_ms or UNLIMITED < policies.retention_bytes < size_bytes
 
     # --- trimming
 
@@ -223,16 +177,18 @@ class Retention:
         end = await self._log.first_ordinal_of(following.ledger_id)
         return (self._log.end_ordinal if end is None else end) <= consumed
 
-    def count_unretained(self, deletable: Sequence[LedgerInfo]) -> int:
+    def count_unretained(self, deletable: Sequence[LedgerInfo], consumed: int) -> int:
         """Return how many of the oldest consumed ledgers are beyond the retention time or size."""
         policies, log = self._host.policies, self._log.managed
-        now_ms, kept, size_bytes = self._clock.wall_ms(), 0, 0
+        now_ms, kept, later_bytes = self._clock.wall_ms(), 0, 0
+        if (written := self.open_ledger()) is not None:
+            later_bytes = self._log.index.bytes_consumed(written, consumed)
         for info in reversed(deletable):
-            size_bytes += log.bytes_of(info)
             if retained_until_ms(info, policies) <= now_ms or (
-                policies.retention_bytes != UNLIMITED and size_bytes > policies.retention_bytes
+                UNLIMITED < policies.retention_bytes <= later_bytes
             ):
                 break
+            later_bytes += log.bytes_of(info)
             kept += 1
         return len(deletable) - kept
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from enum import Enum
 from itertools import zip_longest
 
-from broker.mqtt.stats import slowest_session
+from broker.topic import holds
 from broker.topic.retention import retained_until_ms
 from broker.topic.topic import Topic
 from ledger.position import Position
@@ -19,8 +19,8 @@ from magnetar.ids import EntryId, LedgerId
 from metadata.topics import LedgerInfo
 from tenants.policies import UNLIMITED
 
-SHOWN_SUBSCRIPTIONS = 100
-"""The maximum number of subscriptions listed per ledger. The slowest are listed first."""
+SHOWN_HOLDS = 100
+"""The maximum number of holds listed per ledger. The slowest are listed first."""
 
 
 class LedgerUse(Enum):
@@ -33,13 +33,14 @@ class LedgerUse(Enum):
     DELETED = "removed from the topic, but not deleted yet"
 
 
-class Hold(Enum):
+class Reason(Enum):
     """A reason why a ledger still exists. The values are shown to operators."""
 
     OPEN = "it is being written"
     UNCONSUMED = "a subscription has not consumed it"
     UNREPLICATED = "another cluster has not confirmed it"
     UNCOMPACTED = "it has messages that are not compacted yet"
+    OPEN_TRANSACTION = "it has or follows a message of an open transaction"
     NO_SUBSCRIPTION = "the topic has no subscription yet"
     OLDER_LEDGER = "ledgers are deleted oldest first, and an older one is still kept"
     RETENTION_TIME = "retention keeps it for some time"
@@ -58,7 +59,7 @@ class Holder:
     time at which retention ends.
     """
 
-    hold: Hold
+    reason: Reason
     text: str
     subscription: str = ""
     ordinal: int = 0
@@ -117,11 +118,13 @@ async def space_report(topic: Topic) -> SpaceReport:
 async def _messages(topic: Topic) -> list[LedgerSpace]:
     log = topic.log
     found: list[LedgerSpace] = []
-    consumed = topic.retention.consumed_ordinal()
-    deletable = [] if consumed is None else await topic.retention.deletable(consumed)
-    kept = {info.ledger_id for info in deletable[topic.retention.count_unretained(deletable) :]}
+    topic.holds.refresh()
+    keeping = sorted((one for one in topic.holds if one.keeps), key=lambda one: one.ordinal)
+    consumed = topic.holds.kept_from()
+    deletable = await topic.retention.deletable(consumed)
+    unretained = topic.retention.count_unretained(deletable, consumed)
+    kept = {info.ledger_id for info in deletable[unretained:]}
     consumed_ids = {info.ledger_id for info in deletable}
-    mqtt_floor, mqtt_session = slowest_session(topic.state.mqtt) if topic.state.mqtt else (0, "")
     ledgers = log.managed.record.ledgers
     for info, following in zip_longest(ledgers, ledgers[1:]):
         if info is None:
@@ -129,23 +132,18 @@ async def _messages(topic: Topic) -> list[LedgerSpace]:
         first = await log.first_ordinal_of(info.ledger_id)
         end = None if following is None else await log.first_ordinal_of(following.ledger_id)
         end = log.end_ordinal if end is None else end
-        holders = [*_subscriptions(topic, end), *_groups(topic, end), *_peers(topic, end)]
-        if mqtt_session and mqtt_floor < end:
-            text = f"MQTT session {mqtt_session!r} needs message {mqtt_floor}"
-            holders.append(Holder(Hold.UNCONSUMED, text, "", mqtt_floor))
-        if (needed := topic.compactor.needed_from) is not None and needed < end:
-            holders.append(Holder(Hold.UNCOMPACTED, Hold.UNCOMPACTED.value))
+        holders = [_holder(one) for one in keeping[:SHOWN_HOLDS] if one.ordinal < end]
         if not info.closed_ms:
-            holders.insert(0, Holder(Hold.OPEN, Hold.OPEN.value))
+            holders.insert(0, Holder(Reason.OPEN, Reason.OPEN.value))
         if not holders and info.ledger_id in kept:
             holders.append(_retention(topic, info))
         if not holders and info.ledger_id not in consumed_ids:
-            holders.append(Holder(Hold.OLDER_LEDGER, Hold.OLDER_LEDGER.value))
+            holders.append(Holder(Reason.OLDER_LEDGER, Reason.OLDER_LEDGER.value))
         last = Position(info.ledger_id, EntryId(info.entries - 1))
         if info.closed_ms and last > topic.state.checkpoint_position:
-            holders.append(Holder(Hold.CHECKPOINT, Hold.CHECKPOINT.value))
+            holders.append(Holder(Reason.CHECKPOINT, Reason.CHECKPOINT.value))
         if not holders:
-            holders.append(Holder(Hold.DUE, Hold.DUE.value))
+            holders.append(Holder(Reason.DUE, Reason.DUE.value))
         found.append(
             LedgerSpace(
                 info.ledger_id,
@@ -160,44 +158,10 @@ async def _messages(topic: Topic) -> list[LedgerSpace]:
     return found
 
 
-def _groups(topic: Topic, end: int) -> list[Holder]:
-    return [
-        Holder(
-            Hold.UNCONSUMED, f"consumer group {name!r} has committed offset {offset}", "", offset
-        )
-        for name, offset in sorted(topic.retention.group_floors().items())
-        if max(offset, topic.log.offsets.start) < end
-    ]
-
-
-def _subscriptions(topic: Topic, end: int) -> list[Holder]:
-    """Return the subscriptions that have not consumed up to the ordinal (message number) `end`,
-    slowest first.
-    """
-    durable = [*topic.durable_subscriptions()]
-    if not durable:
-        expires = topic.policies.expires_unsubscribed or topic.compactor.has_policy
-        if expires or topic.quota.evicted_below >= end:
-            return []
-        return [Holder(Hold.NO_SUBSCRIPTION, Hold.NO_SUBSCRIPTION.value)]
-    behind = sorted((one.durable_floor, one.name) for one in durable if one.durable_floor < end)
-    return [
-        Holder(
-            Hold.UNCONSUMED,
-            f"subscription {name!r} has consumed everything before message {floor}",
-            name,
-            floor,
-        )
-        for floor, name in behind[:SHOWN_SUBSCRIPTIONS]
-    ]
-
-
-def _peers(topic: Topic, end: int) -> list[Holder]:
-    return [
-        Holder(Hold.UNREPLICATED, f"cluster {peer} has confirmed everything before message {floor}")
-        for peer, floor in topic.replication.floors().items()
-        if floor < end
-    ]
+def _holder(hold: holds.Hold) -> Holder:
+    reason = Reason[hold.kind.reason.upper()]
+    text = f"{hold} needs the messages from {hold.ordinal} on" if hold.name else reason.value
+    return Holder(reason, text, hold.name if hold.kind is holds.SUBSCRIPTION else "", hold.ordinal)
 
 
 def _retention(topic: Topic, info: LedgerInfo) -> Holder:
@@ -209,9 +173,9 @@ def _retention(topic: Topic, info: LedgerInfo) -> Holder:
             if limit == UNLIMITED
             else (f"retention keeps the newest {limit} bytes")
         )
-        return Holder(Hold.RETENTION_FOR_EVER, text)
+        return Holder(Reason.RETENTION_FOR_EVER, text)
     return Holder(
-        Hold.RETENTION_TIME,
+        Reason.RETENTION_TIME,
         f"retention keeps it for {policies.retention_minutes} minutes after its newest message",
         until_ms=int(retained_until_ms(info, policies)),
     )
@@ -219,7 +183,7 @@ def _retention(topic: Topic, info: LedgerInfo) -> Holder:
 
 def _state(topic: Topic) -> list[LedgerSpace]:
     ledgers = topic.log.managed.record.state_ledgers
-    in_use = (Holder(Hold.IN_USE, Hold.IN_USE.value),)
+    in_use = (Holder(Reason.IN_USE, Reason.IN_USE.value),)
     return [
         LedgerSpace(
             ledger_id,
@@ -235,7 +199,7 @@ def _state(topic: Topic) -> list[LedgerSpace]:
 
 
 def _schedule(topic: Topic) -> list[LedgerSpace]:
-    record, in_use = topic.log.managed.record, (Holder(Hold.IN_USE, Hold.IN_USE.value),)
+    record, in_use = topic.log.managed.record, (Holder(Reason.IN_USE, Reason.IN_USE.value),)
     plain = [
         LedgerSpace(ledger_id, LedgerUse.SCHEDULE, -1, 0, 0, 0, in_use)
         for ledger_id in record.schedule_ledgers
@@ -248,7 +212,10 @@ def _schedule(topic: Topic) -> list[LedgerSpace]:
 
 
 def _compacted(topic: Topic) -> list[LedgerSpace]:
-    state, in_use = topic.log.managed.record.compaction, (Holder(Hold.IN_USE, Hold.IN_USE.value),)
+    state, in_use = (
+        topic.log.managed.record.compaction,
+        (Holder(Reason.IN_USE, Reason.IN_USE.value),),
+    )
     sizes = {state.run.ledger_id: (state.run.blocks, state.run.size_bytes)} if state.run else {}
     return [
         LedgerSpace(one, LedgerUse.COMPACTED, *sizes.get(one, (-1, 0)), 0, 0, in_use)
@@ -257,7 +224,7 @@ def _compacted(topic: Topic) -> list[LedgerSpace]:
 
 
 def _deleted(topic: Topic) -> list[LedgerSpace]:
-    due = (Holder(Hold.DUE, Hold.DUE.value),)
+    due = (Holder(Reason.DUE, Reason.DUE.value),)
     return [
         LedgerSpace(ledger_id, LedgerUse.DELETED, -1, 0, 0, 0, due)
         for ledger_id in topic.log.managed.doomed_ledgers

@@ -64,6 +64,7 @@ from broker.topic.backlog_summary import BacklogSummary
 from broker.topic.context import TopicContext
 from broker.topic.dead_letter_detection import has_dead_letters, is_dead_letter_batch
 from broker.topic.expiry_timer import ExpiryTimer
+from broker.topic.holds import COMPACTION, FIRST_SUBSCRIPTION, GROUP, Holds
 from broker.topic.memory_keeper import MemoryKeeper
 from broker.topic.partition_layout import PartitionLayout
 from broker.topic.queue_roles import QueueRoles
@@ -138,9 +139,10 @@ class Topic:
         )
         self.write_state = self.state.write
         self.compactor = Compactor(self, context.compaction)
+        self.holds = Holds(self)
         self.retention = Retention(self, log, self.state, clock)
         self.quota = BacklogQuota(self, log, clock)
-        self.backlogs = BacklogSummary(log, lambda: self.state.subscriptions.values())
+        self.backlogs = BacklogSummary(log, self.holds, self.compactor)
         self._expiry_timer = ExpiryTimer(self, clock)
         self.publish_gate = PublishGate(log, self.quota, self.release_producers)
         self.schedule = Schedule(
@@ -379,11 +381,9 @@ class Topic:
 
     def group_backlogs(self) -> dict[str, int]:
         """Return the number of messages after each consumer group's committed offset."""
-        end, offsets = self.log.end_ordinal, self.log.offsets
-        return {
-            name: self.log.messages_between(max(one.offset, offsets.start), end)
-            for name, one in offsets.groups.items()
-        }
+        if not self.log.offsets.groups:
+            return {}
+        return {one.name: self.holds.backlog_messages(one) for one in self.holds.of_kind(GROUP)}
 
     def open_mqtt(self) -> MqttCoordinator:
         """Return the coordinator of the MQTT sessions that read this topic."""
@@ -684,9 +684,8 @@ class Topic:
         return (one for one in self.state.subscriptions.values() if one.durable)
 
     def acknowledged_below(self) -> int:
-        """Return the ordinal below which all durable subscriptions have acknowledged."""
-        floors = (one.durable_floor for one in self.durable_subscriptions())
-        return min(floors, default=self.log.end_ordinal)
+        """Return the ordinal below which no client or peer needs a message."""
+        return self.holds.kept_from(COMPACTION, FIRST_SUBSCRIPTION)
 
     def acknowledged(self, subscription: Subscription) -> None:
         """Notify the quota and replication that a subscription's acknowledgements are durable."""
@@ -814,9 +813,9 @@ class Topic:
         self.state.forget_sources(self._clock.wall_ms())
         if self.queues.own is not None:
             self.queues.own.maintain()
-        if self.mqtt is not None and self.state.mqtt is not None:
+        if self.mqtt is not None:
             self.mqtt.maintain()
-            self.quota.mqtt_floor = self.state.mqtt.floor
+        self.holds.refresh()
         await self._expire_backlogs()
         self._expiry_timer.check_soon()
         if self.state.checkpoint_is_due:

@@ -370,9 +370,9 @@ CATALOG: tuple[Mutant, ...] = (
         "trim_beyond_cursor",
         "M6: ledgers are trimmed by the end of the log instead of the cursors",
         (
-            "broker/topic/retention.py",
-            "            return min(floors)\n",
-            "            return self._log.end_ordinal\n",
+            "broker/topic/holds.py",
+            "one.durable_floor, one.durable)",
+            "one.durable_floor, False)",
         ),
     ),
     _mutant(
@@ -874,7 +874,7 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "copy_trimmed_before_sent",
         "G3: trimming does not wait for peers",
-        ("broker/topic/retention.py", ", *self._host.replication.floors().values()]", "]"),
+        ("broker/topic/holds.py", "Hold(PEER, peer, floor)", "Hold(PEER, peer, floor, False)"),
         workload="sites",
     ),
     _mutant(
@@ -1072,7 +1072,7 @@ CATALOG: tuple[Mutant, ...] = (
         "C1: a new owner does not finish an interrupted compaction",
         (
             "broker/compaction/compactor.py",
-            "if is_due and (state.target or state.unfinished is not None):",
+            "if is_due and (state.target or state.unfinished is not None or expiry):",
             "if is_due and state.target and state.unfinished is None:",
         ),
         workload="compaction",
@@ -1138,7 +1138,28 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "compaction_retention_does_not_wait",
         "C5: retention deletes uncompacted messages",
-        ("broker/topic/retention.py", "consumed = min(consumed, uncompacted)", "pass"),
+        (
+            "broker/topic/holds.py",
+            "(uncompacted := topic.compactor.needed_from) is not None:",
+            "False:",
+        ),
+        ("broker/topic/retention.py", " or compactor.needed_from is None:", " or True:"),
+        workload="compaction",
+    ),
+    _mutant(
+        "compaction_erases_nothing",
+        "C6: a replaced value stays readable in the log",
+        (
+            "broker/log/compacted_blocks.py",
+            "kept.get(one.first_ordinal, 0)",
+            "kept.get(one.first_ordinal, -1)",
+        ),
+        workload="compaction",
+    ),
+    _mutant(
+        "compaction_run_outlives_later_messages",
+        "C7: retention deletes an update, and keeps the compacted value before it",
+        ("broker/topic/retention.py", " or compactor.needed_from is None:", " or True:"),
         workload="compaction",
     ),
     _mutant(
@@ -1146,8 +1167,8 @@ CATALOG: tuple[Mutant, ...] = (
         "C5: a subscription loses its compacted backlog with the log",
         (
             "broker/topic/retention.py",
-            "is_compacted = self._log.compacted_run is not None",
-            "is_compacted = False",
+            "if run is None or (subscription.consumers",
+            "if True or (subscription.consumers",
         ),
         workload="compaction",
     ),

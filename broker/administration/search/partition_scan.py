@@ -212,7 +212,7 @@ class PartitionScan:
         self._ordinal = max(self._ordinal, ordinal)
 
     async def _scan_entry(self, entry: StoredEntry, end: int) -> None:
-        if entry.removed:
+        if not entry.present:
             self._advance_to(end)
             await self._pause_if_due()
             return
@@ -223,7 +223,7 @@ class PartitionScan:
             indexes = range(start - base, end - base)
             await self._decoder.load(view.schema_version(0))
             for index in self._criteria.candidates(view, entry.body, indexes):
-                if self._criteria.matches(view, index):
+                if not entry.removed >> index & 1 and self._criteria.matches(view, index):
                     self._keep(
                         message_of(entry, view, index, self._name, 0, self._max_data_bytes),
                         view,

@@ -9,12 +9,14 @@ from __future__ import annotations
 import json
 import math
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 from functools import lru_cache
 from typing import Final, NamedTuple
 
 from broker.protocols.kafka.errors import Code, Refusal
 from magnetar.abridge import quoted
+from tenants.kafka_cleanup import CLEANUP_POLICY as CLEANUP_POLICY
+from tenants.kafka_cleanup import DELETES_COMPACTED, LAG_POLICIES, cleanup_policies, stored_configs
 from tenants.policies import (
     INT64_MAX,
     MINUTE_MS,
@@ -25,7 +27,6 @@ from tenants.policies import (
 )
 
 STORED: Final = "kafka_configs"
-CLEANUP_POLICY: Final = "cleanup.policy"
 DEFAULT_RETENTION_MINUTES: Final = 7 * 24 * 60
 RETENTION_POLICIES: Final = frozenset({"retention_minutes", "retention_bytes"})
 COMPACTION_THRESHOLD_BYTES: Final = 64 << 20
@@ -59,6 +60,12 @@ def _retention_ms(policies: TopicPolicies) -> int:
     return int(policies.retention_ms) if is_limited else UNLIMITED
 
 
+def _cleanup_policy(policies: TopicPolicies) -> str:
+    if not policies.compacts:
+        return "delete"
+    return "compact,delete" if policies.expires_compacted else "compact"
+
+
 _MAPPED: Final = {
     "retention.ms": _Mapped(
         _LIMIT,
@@ -86,11 +93,14 @@ _MAPPED: Final = {
         r"(compact|delete)(\s*,\s*(compact|delete))?",
         "compaction_threshold_bytes",
         lambda text: COMPACTION_THRESHOLD_BYTES * ("compact" in text),
-        lambda policies: "compact" if policies.compaction_threshold_bytes else "delete",
+        _cleanup_policy,
     ),
 }
 _OTHERS: Final = {
     "message.timestamp.type": ("CreateTime|LogAppendTime", "CreateTime"),
+    # These two set a policy if the topic is compacted.
+    "max.compaction.lag.ms": (_NUMBER, str(INT64_MAX)),
+    "min.compaction.lag.ms": (_NUMBER, "0"),
     # The rest have no effect.
     "compression.type": ("producer|uncompressed|gzip|snappy|lz4|zstd", "producer"),
     "compression.gzip.level": (r"-?\d{1,2}", "-1"),
@@ -105,7 +115,6 @@ _OTHERS: Final = {
     "leader.replication.throttled.replicas": (r"[\d:,* ]*", ""),
     "local.retention.bytes": (f"-2|{_LIMIT}", "-2"),
     "local.retention.ms": (f"-2|{_LIMIT}", "-2"),
-    "max.compaction.lag.ms": (_NUMBER, str(INT64_MAX)),
     "max.decompressed.message.bytes": (_NUMBER, "2147483639"),
     "message.downconversion.enable": (_BOOL, "false"),
     "message.format.version": (r"[-.\w]{1,20}", "3.0-IV1"),
@@ -122,9 +131,8 @@ _OTHERS: Final = {
     "segment.index.bytes": (_NUMBER, "10485760"),
     "segment.jitter.ms": (_NUMBER, "0"),
     "unclean.leader.election.enable": (_BOOL, "false"),
-    "min.compaction.lag.ms": (_NUMBER, "0"),
 }
-"""The pattern and the default of each config that sets no policy."""
+"""The pattern and the default of each config that is not in `_MAPPED`."""
 
 
 class ProduceRules(NamedTuple):
@@ -135,12 +143,7 @@ class ProduceRules(NamedTuple):
 @lru_cache(1_024)
 def parse(stored: str) -> Configs:
     """Return the valid configs in a value of `kafka_configs`, which an operator may have edited."""
-    try:
-        found = json.loads(stored)
-    except (ValueError, RecursionError):
-        return {}
-    items = found.items() if isinstance(found, dict) else ()
-    return {name: text for name, text in items if isinstance(text, str) and _is_valid(name, text)}
+    return {name: text for name, text in stored_configs(stored).items() if _is_valid(name, text)}
 
 
 def _pattern(name: str) -> str | None:
@@ -168,23 +171,23 @@ def check(configs: Configs) -> None:
                 Code.INVALID_CONFIG,
                 f"invalid value {quoted(text)} of {name}; it must match {_pattern(name)}",
             )
-    if "compact" in configs.get(CLEANUP_POLICY, "") and int(
-        configs.get("min.compaction.lag.ms", 0)
-    ):
+    max_ms, min_ms = (int(configs.get(name, _OTHERS[name][1])) for name in LAG_POLICIES)
+    if max_ms < max(min_ms, 1):
         raise Refusal(
             Code.INVALID_CONFIG,
-            "min.compaction.lag.ms is not supported, because compaction may remove any replaced"
-            " record; set it to 0",
+            f"invalid value {max_ms} of max.compaction.lag.ms; it must be at least 1, and at least"
+            f" min.compaction.lag.ms, which is {min_ms}",
         )
 
 
 def changes_for(
-    before: Configs, after: Configs, *, inherits_retention: bool
+    before: Configs, after: Configs, *, inherits_retention: bool, own: Container[str] = ()
 ) -> dict[str, PolicyValue | None]:
     """Return the changes of policies that replace a topic's configs. Raises Refusal.
 
     A topic without `retention.ms` gets Kafka's default, unless it inherits a retention. One that is
-    only compacted gets none, so that replaced records are deleted.
+    only compacted gets none, so that replaced records are deleted. `own` names the policies that
+    are set for the topic.
     """
     check(after)
     stored = json.dumps(after, sort_keys=True, separators=(",", ":")) if after else None
@@ -199,6 +202,24 @@ def changes_for(
         default = None if inherits_retention else DEFAULT_RETENTION_MINUTES
         given = after.get("retention.ms")
         changes["retention_minutes"] = _policy_value("retention.ms", given) if given else default
+    return changes | _cleanup_changes(before, after, own)
+
+
+def _cleanup_changes(
+    before: Configs, after: Configs, own: Container[str]
+) -> dict[str, PolicyValue | None]:
+    old, new = cleanup_policies(before), cleanup_policies(after)
+    if CLEANUP_POLICY in before and CLEANUP_POLICY not in after:
+        new[DELETES_COMPACTED] = True  # the default is `delete`
+    changes: dict[str, PolicyValue | None] = {
+        name: new.get(name)
+        for name in old | new
+        if old.get(name) != new.get(name) or name not in own
+    }
+    if after.get(CLEANUP_POLICY, "delete") != before.get(CLEANUP_POLICY, "delete"):
+        for name in (DELETES_COMPACTED, *LAG_POLICIES.values()):  # an operator may have set them
+            if name in own and name not in new:
+                changes[name] = None
     return changes
 
 
@@ -210,17 +231,24 @@ def in_effect(policies: TopicPolicies) -> dict[str, str]:
     """Return the configs that a client has set, without those that a policy has overridden."""
     stored = parse(policies.kafka_configs)
     is_unretained = _is_only_compacted(stored) and not policies.retention_minutes
-    return {
-        name: text
-        for name, text in stored.items()
-        if name not in _MAPPED
-        or (name == "retention.ms" and is_unretained)
-        or _policy_value(name, text) == getattr(policies, _MAPPED[name].policy)
-    }
+    wanted = cleanup_policies(stored)
+
+    def is_in_effect(name: str, text: str) -> bool:
+        if (policy := LAG_POLICIES.get(name, "")) in policies.set_for_topic:
+            return bool(wanted.get(policy, 0) == getattr(policies, policy))
+        return (
+            name not in _MAPPED
+            or (name == "retention.ms" and is_unretained)
+            or _policy_value(name, text) == getattr(policies, _MAPPED[name].policy)
+        )
+
+    return {name: text for name, text in stored.items() if is_in_effect(name, text)}
 
 
 def all_configs(policies: TopicPolicies) -> dict[str, str]:
     derived = {name: str(one.to_config(policies)) for name, one in _MAPPED.items()}
+    lags_ms = {name: getattr(policies, policy) for name, policy in LAG_POLICIES.items()}
+    derived |= {name: str(lag_ms) for name, lag_ms in lags_ms.items() if lag_ms}
     defaults = {name: default for name, (_, default) in _OTHERS.items()}
     return dict(sorted((defaults | derived | in_effect(policies)).items()))
 

@@ -229,7 +229,12 @@ class Topics:
                     await _inherits_retention(client, name),
                 )
                 before = configs.in_effect(policies)
-                changes = configs.changes_for(before, change(policies), inherits_retention=inherits)
+                changes = configs.changes_for(
+                    before,
+                    change(policies),
+                    inherits_retention=inherits,
+                    own=policies.set_for_topic,
+                )
                 await api.tenants.check_topic_policies(changes)
                 if not only_check:
                     await api.tenants.change_topic_policies(name, changes)
@@ -241,7 +246,8 @@ class Topics:
 async def _policies(api: AdministrationApi, name: TopicName) -> TopicPolicies:
     """Return a topic's policies without a cache, so that a client reads what it has set."""
     effective = await api.policies.effective(topic=name)
-    return TopicPolicies().overlay({one.name: one.value for one in effective})
+    own = frozenset(one.name for one in effective if one.source == "topic")
+    return TopicPolicies().overlay({one.name: one.value for one in effective}, own)
 
 
 def _check_partitions(partitions: int, current: int) -> None:

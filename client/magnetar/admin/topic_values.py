@@ -410,6 +410,27 @@ class GroupStats:
 
 
 @dataclass(frozen=True, slots=True)
+class HoldStats:
+    """A client or feature that still needs some of a topic's messages.
+
+    Attributes:
+        kind: `"subscription"`, `"group"`, `"mqtt_session"`, `"transaction"`, `"peer"`,
+            `"compaction"`, or `"first_subscription"` while the topic keeps its messages for one.
+        name: The name of the subscription, group, session, transaction or peer.
+        backlog_messages: The number of messages that it has not finished.
+        oldest_backlog_ms: The time when the oldest of them was stored, in milliseconds since the
+            epoch. 0 if it is unknown.
+        keeps_messages: Whether retention waits for it. If not, it may miss messages.
+    """
+
+    kind: str
+    name: str = ""
+    backlog_messages: int = 0
+    oldest_backlog_ms: int = 0
+    keeps_messages: bool = True
+
+
+@dataclass(frozen=True, slots=True)
 class TopicStats:
     """The current statistics of a topic.
 
@@ -453,6 +474,8 @@ class TopicStats:
         compaction: The state of compaction. None if the topic is not compacted.
         groups: The Kafka consumer groups that have committed an offset.
         mqtt: The MQTT sessions. None if no MQTT client has used the topic.
+        holds: Who still needs messages, largest backlog first. A partition lists up to 100 of each
+            kind, but only the slowest MQTT session.
     """
 
     topic: str
@@ -486,6 +509,7 @@ class TopicStats:
     compaction: CompactionStats | None = None
     groups: tuple[GroupStats, ...] = ()
     mqtt: MqttStats | None = None
+    holds: tuple[HoldStats, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

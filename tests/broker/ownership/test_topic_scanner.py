@@ -175,6 +175,8 @@ async def test_ledgers_whose_deletion_is_confirmed_are_forgotten_when_the_topic_
         (TopicPolicies(retention_minutes=-1), []),
         (TopicPolicies(retention_minutes=-1, retention_bytes=5), [1_000]),
         (TopicPolicies().overlay({"retention_bytes": 5}), [1_000]),
+        (TopicPolicies(retention_minutes=-1, retention_bytes=6), []),
+        (TopicPolicies(retention_minutes=2, retention_bytes=5), [121_000, 1_000]),
         (TopicPolicies(retention_minutes=-1, message_ttl_ms=7), [1_007]),
         (TopicPolicies(retention_minutes=1, message_ttl_ms=90_000), [61_000, 91_000]),
         (TopicPolicies(retention_minutes=-1, backlog_quota_age_ms=9), []),
@@ -190,7 +192,8 @@ async def test_ledgers_whose_deletion_is_confirmed_are_forgotten_when_the_topic_
     ],
 )
 def test_when_a_visit_may_free_something(policies: TopicPolicies, dues_ms: list[int]) -> None:
-    record = TopicRecord(TOPIC, ledgers=(LedgerInfo(LedgerId(1), 1, 1, 0, 2_000, 1_000),))
+    later = LedgerInfo(LedgerId(2), 1, 5, 1, 4_000, 3_000)
+    record = TopicRecord(TOPIC, ledgers=(LedgerInfo(LedgerId(1), 1, 1, 0, 2_000, 1_000), later))
 
     assert dues_ms_of(record, policies) == dues_ms
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from broker.api import InitialPosition
 from broker.settings import BrokerLimits
 from tenants.policies import TopicPolicies
@@ -53,7 +55,7 @@ async def test_retention_keeps_consumed_ledgers_by_age_and_size() -> None:
 
 async def test_retention_bytes_bound_what_is_kept() -> None:
     async with world() as made:
-        policies = TopicPolicies(retention_minutes=-1, retention_bytes=200)
+        policies = TopicPolicies(retention_minutes=-1, retention_bytes=100)
         node, _ = await three_ledgers(made, policies)
         subscriber = await Subscriber.open(node, initial_position=EARLIEST)
         await subscriber.receive(3)
@@ -65,7 +67,7 @@ async def test_retention_bytes_bound_what_is_kept() -> None:
 
 async def test_retention_bytes_alone_keep_so_many_however_old() -> None:
     async with world() as made:
-        node, _ = await three_ledgers(made, TopicPolicies().overlay({"retention_bytes": 200}))
+        node, _ = await three_ledgers(made, TopicPolicies().overlay({"retention_bytes": 100}))
         node.clock.wall_offset_ms = 3_600_000
         await kept(node)
         assert await kept(node) == 3  # nobody has consumed them yet
@@ -76,6 +78,28 @@ async def test_retention_bytes_alone_keep_so_many_however_old() -> None:
         await kept(node)
 
         assert 0 < await kept(node) < 3
+
+
+@pytest.mark.parametrize("ledgers", [[11], [11, 11], [3, 3, 3, 3, 3, 3], [9, 2], [12, 1]])
+async def test_a_size_limit_leaves_at_least_the_limit_and_at_most_a_ledger_more(ledgers) -> None:
+    async with world() as made:
+        limit = 10_000
+        node = await made.broker(
+            policies=TopicPolicies(retention_minutes=-1, retention_bytes=limit)
+        )
+        publisher = await Publisher.open(node, "p")
+        topic = await node.topic()
+        for messages in ledgers:
+            await topic.log.managed.roll()
+            for _ in range(messages):
+                await publisher.publish(bytes(1_000))
+        node.clock.wall_offset_ms = 3_600_000
+
+        await kept(node)
+        await kept(node)
+
+        managed = topic.log.managed
+        assert 0 <= managed.size_bytes - limit < managed.bytes_of(managed.record.ledgers[0])
 
 
 async def test_a_topic_without_subscriptions_keeps_to_its_retention() -> None:
@@ -197,7 +221,7 @@ async def test_retention_counts_from_a_ledgers_newest_message_not_from_its_closi
 
 async def test_a_topic_without_subscriptions_keeps_to_a_retention_of_bytes_alone() -> None:
     async with world() as made:
-        policies = TopicPolicies(retention_minutes=-1, retention_bytes=200)
+        policies = TopicPolicies(retention_minutes=-1, retention_bytes=100)
         node, _ = await three_ledgers(made, policies)
 
         assert 0 < await kept(node) < 3

@@ -12,6 +12,7 @@ from broker.api import (
     MessagePosition,
     OpenConsumer,
 )
+from ledger.position import BEFORE_FIRST
 from magnetar.entry import Attribute, Columns, Formats, encode_batch
 from magnetar.errors import MagnetarError
 from magnetar.runtime.network import Address
@@ -156,14 +157,25 @@ class Operator(Client):
             await call(self.network, owner, _compact)
         is_final = self.world.is_compacted
         ordinals, end, was_still = await call(self.network, owner, self._read)
-        if was_still or self.world.policies.tombstone_retention_ms:
+        await call(self.network, owner, self._check_erased)
+        if self.world.expires:
+            if was_still:
+                self.reference.check_none_is_stale(ordinals, end)
+        elif was_still or self.world.policies.tombstone_retention_ms:
             self.reference.check("a new reader", ordinals, end)
         if is_final:
             self.final = ordinals
 
+    async def _check_erased(self, there) -> None:
+        log = (await there.broker.existing_topic(TOPIC)).log
+        erased_below = log.managed.record.compaction.erased_below
+        for entry in await log.read(BEFORE_FIRST, 1_000, 1 << 20) if erased_below else ():
+            self.reference.check_erased(entry, erased_below)
+
     async def _read(self, there) -> tuple[list[int], int, bool]:
         log = (await there.broker.existing_topic(TOPIC)).log
         inbox, run = asyncio.Queue(), log.compacted_run
+        trimmed = log.managed.record.trimmed_ledgers
         session = await there.broker.open_consumer(
             SYSTEM, READER, inbox.put_nowait, inbox.put_nowait
         )
@@ -178,7 +190,8 @@ class Operator(Client):
                     for ordinal, index in self.reference.messages_of(delivery):
                         ordinals.append(ordinal)
                         at = (delivery.ledger_id, delivery.entry_id, index)
-            return ordinals, end, run == log.compacted_run
+            was_passed = self.world.expires and trimmed != log.managed.record.trimmed_ledgers
+            return ordinals, end, run == log.compacted_run and not was_passed
         finally:
             session.close()
 

@@ -72,3 +72,21 @@ class Reference:
                 self.violations.append(
                     f"C2 {who} has {found.get(key)} for {key}, not {expected.get(key)}"
                 )
+
+    def check_none_is_stale(self, ordinals: list[int], end: int) -> None:
+        """With retention a key may be missing, but it must not have a replaced value."""
+        latest = {one.key: at for at, one in enumerate(self.sent[:end])}
+        for key, at in {self.sent[at].key: at for at in ordinals}.items():
+            if key is not None and at < latest.get(key, 0) and self.sent[latest[key]].value:
+                self.violations.append(f"C7 {key} has message {at}, not {latest[key]}")
+
+    def check_erased(self, entry, erased_below: int) -> None:
+        """Check that a log entry lacks the replaced values, and no latest one."""
+        for at in range(entry.first_ordinal, entry.end_ordinal):
+            sent, is_removed = self.sent[at], entry.removed >> at - entry.first_ordinal & 1
+            later = [n for n in range(at + 1, len(self.sent)) if self.sent[n].key == sent.key]
+            is_replaced = sent.key is not None and bool(later)
+            if is_replaced and later[0] < erased_below and not is_removed:
+                self.violations.append(f"C6 the replaced message {at} is still readable")
+            if is_removed and not is_replaced and sent.value is not None:
+                self.violations.append(f"C6 the latest value {at} is hidden")

@@ -65,6 +65,20 @@ class CompactionWorld(ClusterWorld):
         self.followers = [Follower(self, "s", is_durable=True, starts_s=chance.choice((0, 3, 8)))]
         if self.policies.tombstone_retention_ms:
             self.followers.append(Follower(self, "r", is_durable=False, starts_s=chance.random()))
+        self.expires = chance.random() < 0.2
+        if self.expires:
+            self.followers = []  # they would keep the messages, or miss a tombstone
+            self.policies = replace(
+                self.policies,
+                retention_minutes=-1,
+                retention_bytes=1_000,
+                retention_deletes_compacted=True,
+                compaction_threshold_bytes=5_000,
+                tombstone_retention_ms=3_600_000,
+            )
+        elif chance.random() < 0.4:
+            lags = {"compaction_max_lag_ms": 500, "compaction_min_lag_ms": chance.choice((0, 200))}
+            self.policies = replace(self.policies, **lags)
         self.operator = Operator(self, "operator-1")
         self.broker_processes = [CompactingBroker(self, f"b{n}") for n in range(2)]
         self.brokers = [*self.broker_processes]
@@ -88,6 +102,9 @@ class CompactionWorld(ClusterWorld):
         return bool(run) and self.target_reached() and run.horizon == len(self.reference.sent)
 
     async def drain(self) -> None:
+        if self.expires:
+            await self.within("all is compacted", LIVENESS_LIMIT_S, lambda: self.is_compacted)
+            return
         for what, holds in (
             ("a reader gets the compacted topic", lambda: self.operator.final is not None),
             ("the subscription has no backlog", self._is_consumed),
@@ -110,8 +127,8 @@ class CompactionWorld(ClusterWorld):
     async def check(self) -> None:
         reference = self.reference
         values = reference.table_of(range(len(reference.sent))).values()
-        if self.operator.final != sorted(map(int, values)):
+        if not self.expires and self.operator.final != sorted(map(int, values)):
             self.violations.append("C2 a new reader gets more or less than the latest values")
         state = self.audit.topics[TOPIC].compaction
-        if state.target or state.unfinished is not None:
+        if not self.expires and (state.target or state.unfinished is not None):
             self.violations.append(f"C1 work is left over: {state}")

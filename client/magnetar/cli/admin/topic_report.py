@@ -17,6 +17,8 @@ if TYPE_CHECKING:
         Traffic,
     )
 
+SHOWN_HOLDS = 5
+
 
 def report(stats: TopicStats) -> None:
     """Print a topic's statistics."""
@@ -32,6 +34,7 @@ def report(stats: TopicStats) -> None:
             "storage": f"{size(stats.storage_bytes)} in {counted(len(stats.ledgers), 'ledger')}",
             "compaction": _compaction(stats),
             "MQTT": _mqtt(stats),
+            "also needed by": _needed_by(stats),
             "waiting producers": stats.waiting_producers or "",
             "scheduled": _scheduled(stats),
             "expired": stats.expired_messages or "",
@@ -170,6 +173,15 @@ def report_subscription(stats: SubscriptionStats) -> None:
     if stats.members:
         _title("members")
         table(map(_subscription, stats.members), "")
+
+
+def _needed_by(stats: TopicStats) -> str:
+    """Describe the largest backlogs that are not those of subscriptions, which have a table."""
+    others = [one for one in stats.holds if one.kind != "subscription" and one.name]
+    return "; ".join(
+        f"{one.kind.replace('_', ' ')} {one.name!r}: {counted(one.backlog_messages, 'message')}"
+        for one in others[:SHOWN_HOLDS]
+    )
 
 
 def _mqtt(stats: TopicStats) -> str:

@@ -13,6 +13,7 @@ from pika.exceptions import ChannelClosedByBroker
 from broker.protocols.amqp.methods import Method
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import KEY, QUICK, access, client, prepare
+from tests.broker.peers.sites import eventually
 from tests.broker.protocols.amqp.raw import Closed, connected
 from tests.certificates import Authority
 
@@ -45,6 +46,38 @@ async def test_a_login_needs_credentials_and_an_existing_namespace(nodes):
         with pytest.raises(Closed, match=code):
             async with connected(nodes[0].amqp_address, "app", password, host):
                 pass
+
+
+async def test_a_queue_gets_the_unread_messages_of_its_topic_and_needs_a_consumer(nodes):
+    topic = "shop/sales/audit"
+    async with (
+        client(nodes[0], "boss") as boss,
+        as_role(nodes[1], "app") as app,
+        as_role(nodes[1], "worker") as worker,
+    ):
+        async with boss.create_producer(topic) as producer:
+            for body in (b"a", b"b", b"c"):
+                await producer.send(body)
+        await boss.admin.topics.unload(topic)
+        with pytest.raises(Closed, match="403"):
+            await app.declare("audit")
+        assert not await boss.admin.subscriptions.list(topic)
+
+        await worker.declare("audit")
+        await app.open_channel()
+        await app.declare("audit")
+        await app.declare("new")
+        assert (await worker.get("audit")).body == b"a"
+        await eventually(lambda: _backlog(boss, topic), 2)
+        await worker.delete("audit")
+        await boss.admin.topics.unload(topic)
+        await worker.declare("audit")
+
+        assert await worker.drained("audit") == [b"b", b"c"]
+
+
+async def _backlog(sdk, topic: str) -> int:
+    return (await sdk.admin.subscriptions.stats(topic, "queue")).backlog_messages
 
 
 async def test_each_role_does_only_its_part_at_any_broker(nodes):

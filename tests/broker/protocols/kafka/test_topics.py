@@ -7,6 +7,8 @@ import pytest
 from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.messages import cluster, maintenance, topics
 from broker.settings import KafkaLimits
+from metadata.levels import LEVEL
+from tests.broker.peers.sites import eventually
 from tests.broker.protocols.kafka.conftest import KAFKA
 from tests.broker.protocols.kafka.raw import connected
 from tests.ledger.cluster import until
@@ -91,7 +93,11 @@ async def test_a_retention_that_an_operator_has_set_stays(raw, sdk):
         (
             "new",
             1,
-            {"cleanup.policy": "compact", "min.compaction.lag.ms": "9"},
+            {
+                "cleanup.policy": "compact",
+                "min.compaction.lag.ms": "9",
+                "max.compaction.lag.ms": "8",
+            },
             False,
             Code.INVALID_CONFIG,
         ),
@@ -130,6 +136,76 @@ async def test_a_policy_that_an_operator_has_changed_is_reported_and_kept(raw, s
     assert not await alter(raw, "segment.ms", "60000")
 
     assert (await configs_of(raw))["retention.ms"][0] == "-1"
+
+
+CLEANUP = ("retention_deletes_compacted", "compaction_max_lag_ms", "compaction_min_lag_ms")
+
+
+async def cleanup_of(sdk, topic: str = "t") -> tuple:
+    policies = await sdk.admin.policies.get(topic=topic)
+    return tuple(map(policies.get, CLEANUP))
+
+
+async def test_the_lags_apply_only_with_compact_and_retention_only_with_delete(raw, sdk):
+    await alter(raw, "max.compaction.lag.ms", "9000")
+    await alter(raw, "min.compaction.lag.ms", "1000")
+    assert await cleanup_of(sdk) == (None, None, None)
+
+    for cleanup, expected in [
+        ("compact", (None, 9000, 1000)),
+        ("compact,delete", (True, 9000, 1000)),
+        ("delete", (True, None, None)),
+        ("compact", (None, 9000, 1000)),
+        (None, (True, None, None)),
+    ]:
+        assert not await alter(raw, "cleanup.policy", cleanup, int(cleanup is None))
+        assert await cleanup_of(sdk) == expected
+        assert (await configs_of(raw))["max.compaction.lag.ms"] == ("9000", 1)
+
+
+async def test_a_lag_that_an_operator_has_set_is_reported_and_kept(raw, sdk):
+    await raw.create("c", 1, {"cleanup.policy": "compact", "max.compaction.lag.ms": str(2**63 - 1)})
+    assert await cleanup_of(sdk, "c") == (None, None, None)
+    await alter(raw, "cleanup.policy", "compact")
+    await alter(raw, "max.compaction.lag.ms", "9000")
+    await sdk.admin.policies.set({"compaction_max_lag_ms": 5}, topic="t")
+
+    await alter(raw, "segment.ms", "60000")
+
+    assert (await configs_of(raw))["max.compaction.lag.ms"][0] == "5"
+
+
+async def test_configs_of_an_older_release_apply_only_when_they_are_set_again(raw, sdk):
+    async def outdated(topic: str = "") -> list[str]:
+        found = await sdk.admin.diagnose(topic)
+        return [one.command for one in found if one.code == "configs_outdated"]
+
+    await raw.create("never-compacted", 1, {"cleanup.policy": "delete"})
+    await alter(raw, "cleanup.policy", "compact,delete")
+    await alter(raw, "max.compaction.lag.ms", "9000")
+    for topic in ("t", "never-compacted"):
+        await sdk.admin.policies.set(dict.fromkeys(CLEANUP), topic=topic)
+    command = (
+        "magnetar admin policies set retention_deletes_compacted=true compaction_max_lag_ms=9000"
+        " --topic t"
+    )
+    await eventually(outdated, [command])
+    assert await outdated("t") == [command]
+    assert (await configs_of(raw))["max.compaction.lag.ms"] == ("9000", 1)
+
+    assert not await alter(raw, "cleanup.policy", "compact,delete")
+
+    assert await cleanup_of(sdk) == (True, 9000, None)
+    await eventually(outdated, [])
+
+
+async def test_a_minimum_lag_is_refused_while_older_brokers_would_ignore_it(raw, monkeypatch):
+    monkeypatch.setattr("broker.administration.assembly.TIMED_COMPACTION", LEVEL + 1)
+    assert not await alter(raw, "cleanup.policy", "compact")
+
+    assert await alter(raw, "min.compaction.lag.ms", "9")
+
+    assert (await configs_of(raw))["min.compaction.lag.ms"] == ("0", 5)
 
 
 async def test_a_topic_grows_and_gets_another_id_when_it_is_created_again(raw):

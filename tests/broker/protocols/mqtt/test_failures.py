@@ -193,6 +193,7 @@ async def test_the_log_keeps_what_a_session_needs_and_no_more(cluster):
         await publisher.publish("b", b"other")
         cluster.topic.mqtt.maintain()
         await publisher.sync()
+        cluster.topic.holds.refresh()
         await cluster.topic.retention.apply()
         return await cluster.topic.open_fetcher().start_offset()
 

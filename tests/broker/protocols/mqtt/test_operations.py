@@ -23,13 +23,15 @@ async def publisher(cluster):
 
 
 async def test_sessions_appear_in_stats_doctor_console_and_metrics(cluster, publisher, monkeypatch):
-    monkeypatch.setattr("broker.doctor.topic_rules.MQTT_BACKLOG_MESSAGES", 2)
+    monkeypatch.setattr("broker.doctor.hold_rules.MQTT_BACKLOG_MESSAGES", 2)
     admin, url = (await cluster.sdk()).admin, f"http://{cluster.nodes[0].admin_address}"
 
     stats = (await admin.topics.stats("mqtt")).mqtt
     assert stats == MqttStats(1, 2, 2, 2, 1, stats.retained_bytes, "<late>", 2)
     assert "'<late>' of mqtt is 2 messages behind" in str(await admin.diagnose("mqtt"))
-    assert "MQTT session '<late>' needs message 0" in str(await admin.topics.why_space("mqtt"))
+    assert "MQTT session '<late>' needs the messages from 0 on" in str(
+        await admin.topics.why_space("mqtt")
+    )
     async with aiohttp.ClientSession() as http:
         page = await (await http.get(f"{url}/console/topic", params={"topic": "mqtt"})).text()
         metrics = await (await http.get(f"{url}/metrics")).text()
