@@ -498,7 +498,7 @@ class Subscription:
             # Pulsar's clients do not say whether they reconnect.
             is_new = not (request.whole_entries or request.joining is Joining.RECONNECTING)
             is_alone = len(self.consumers) == 1 and not (self.absences or self.expected)
-            if is_new and not request.return_token and (mode.single_consumer or is_alone):
+            if is_new and is_alone and not request.return_token:
                 self.aborts.start_again()
             self.epoch_order.refresh()
             self.read_epoch(request.layout_epoch)

@@ -1201,7 +1201,7 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "pulsar_cumulative_covers_chunks",
         "P3: a cumulative acknowledgement removes the first chunks of a later message",
-        ("broker/subscriptions/acknowledging.py", "if not kept:", "if True:"),
+        ("broker/subscriptions/acknowledging.py", "if not (kept or left_out):", "if True:"),
         workload="pulsar",
     ),
     _mutant(
@@ -1322,6 +1322,12 @@ CATALOG: tuple[Mutant, ...] = (
             "if mask & subscription.cursor.mask(first, one.messages):",
             "if False:",
         ),
+        workload="transactions",
+    ),
+    _mutant(
+        "txn_cumulative_covers_aborted",
+        "X8: the acknowledgement of a prefetched message covers the inputs of an abort",
+        ("broker/subscriptions/aborts.py", "if not self._aborts:", "if True:"),
         workload="transactions",
     ),
     _mutant(

@@ -9,7 +9,15 @@ from functools import partial
 from operator import methodcaller
 from typing import NamedTuple
 
-from broker.api import SHARED_ACCESS, SYSTEM, InitialPosition, MessagePosition, OpenConsumer
+from broker.api import (
+    SHARED_ACCESS,
+    SYSTEM,
+    InitialPosition,
+    Joining,
+    MessagePosition,
+    OpenConsumer,
+    SubscriptionKind,
+)
 from broker.transaction_api import Status, TransactionHandle
 from magnetar.concurrency.together import all_done
 from magnetar.entry import Columns, EntryView, encode_batch, parse_prefix, with_transaction
@@ -280,26 +288,68 @@ class Worker(Writer):
             stream.close()
 
     async def _process(self, inputs: list[Message], stream: Stream) -> None:
+        positions = [one.position for one in inputs]
+        transaction, _ = await self._transform(inputs, positions, None)
+        if transaction.told is not Status.COMMITTED:
+            stream.send(messages.Redeliver(positions))
+
+    async def _transform(
+        self, inputs: list[Message], positions: list[MessagePosition], last: MessagePosition | None
+    ) -> tuple[Transaction, bool]:
+        """Run one transaction. Return it, and whether its acknowledgement was confirmed."""
         for one in inputs:
             self.history.read(self.name, self.world.name, one.value, one.offset)
-        values, positions = [x.value for x in inputs], [x.position for x in inputs]
+        values, is_filled = [one.value for one in inputs], False
         transaction = self.history.begin(self.name, pipeline=SUBSCRIPTION, inputs=values)
         outputs = self.random.sample(OUTPUTS, self.random.randint(1, 2))
 
         async def fill(handle: TransactionHandle) -> None:
+            nonlocal is_filled
             number = handle.transaction_id
 
             def acknowledge(there):
                 requests = there.broker.transactions
-                return requests.acknowledge(SYSTEM, number, TOPIC, SUBSCRIPTION, positions)
+                return requests.acknowledge(SYSTEM, number, TOPIC, SUBSCRIPTION, positions, last)
 
             request = partial(self.at_owner, TOPIC, lambda x: unreliable_call(self, x, acknowledge))
             steps = [partial(self.publish, transaction, one, number) for one in outputs]
             steps.insert(self.random.randint(0, len(steps)), partial(self.retried, request))
             for step in steps:
                 await step()
+            is_filled = True
 
         with suppress(MagnetarError):
             await self.run(transaction, [TOPIC, *outputs], fill)
-        if transaction.told is not Status.COMMITTED:
-            stream.send(messages.Redeliver(positions))
+        return transaction, is_filled
+
+
+class CumulativeWorker(Worker):
+    """Acknowledges cumulatively, and goes on with its prefetched messages after an abort.
+
+    It subscribes again after a request that failed, because it could not know what is redelivered.
+    """
+
+    _joining = Joining.NEW
+
+    async def _consume(self, owner: Address) -> None:
+        request = OpenConsumer(
+            TOPIC,
+            SUBSCRIPTION,
+            SubscriptionKind.EXCLUSIVE,
+            InitialPosition.EARLIEST,
+            joining=self._joining,
+        )
+        stream, _ = await self.open(owner, messages.Subscribe(request))
+        self._joining = self.random.choice((Joining.NEW, Joining.RECONNECTING))
+        try:
+            stream.send(messages.Permits(30))
+            while True:
+                for delivery in (await stream.receive(OPEN_TIMEOUT_S)).deliveries:
+                    inputs = [*messages_of(delivery)]
+                    _, is_pending = await self._transform(inputs, [], inputs[-1].position)
+                    if not is_pending:
+                        self._joining = Joining.NEW
+                        return
+                    stream.send(messages.Permits(len(inputs)))
+        finally:
+            stream.close()

@@ -19,7 +19,14 @@ from tests.sim.network import Fabric, LinkTimes
 from tests.sim.resize.world import Unwatched
 from tests.sim.trace import Trace
 from tests.sim.transactions.broker import SUBSCRIPTION, TransactionBroker
-from tests.sim.transactions.clients import OUTPUTS, PARTITIONED, TOPICS, Source, Worker
+from tests.sim.transactions.clients import (
+    OUTPUTS,
+    PARTITIONED,
+    TOPICS,
+    CumulativeWorker,
+    Source,
+    Worker,
+)
 from tests.sim.transactions.history import TransactionHistory
 from tests.sim.transactions.kafka_worker import KafkaWorker
 from tests.sim.transactions.observers import Operator, Scanner, Witness
@@ -101,6 +108,8 @@ class TransactionWorld(Site):
             for name in pipelines
             for n in range(2)
         ]
+        if SUBSCRIPTION in pipelines and random.Random(f"{seed}/cumulative").random() < 0.3:
+            self._workers[-2:] = [CumulativeWorker(self, SUBSCRIPTION)]
         self._scanner = Scanner(self, "scanner")
         self.transactions = TransactionHistory(TOPIC, pipelines, self.names)
         self.clients += [
