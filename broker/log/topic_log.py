@@ -284,9 +284,7 @@ class TopicLog:
         """
         cached = self.cached(ledger_id, entry_id)
         if not self.has_ledger(ledger_id):
-            raise InvalidArgument(
-                f"invalid message id: {ledger_id}:{entry_id} is not a message of this topic"
-            )
+            raise self._unknown_id(ledger_id, entry_id)
         if cached is not None:
             return cached
         wanted = Position(LedgerId(ledger_id), EntryId(entry_id))
@@ -296,8 +294,13 @@ class TopicLog:
                 (entry,) = await self._without_erased([parse_stored(wanted, found[0].body)])
                 if entry.first_ordinal >= self.transactions.known_from:  # or else it is deleted
                     return self._checked(entry)
-        raise InvalidArgument(
+        raise self._unknown_id(ledger_id, entry_id)
+
+    def _unknown_id(self, ledger_id: int, entry_id: int) -> InvalidArgument:
+        may_be_lost = ledger_id < self.gaps.restored_below
+        return InvalidArgument(
             f"invalid message id: {ledger_id}:{entry_id} is not a message of this topic"
+            + (", or it was lost in a restore; use a time instead" if may_be_lost else "")
         )
 
     async def entry_of(self, position: MessagePosition) -> StoredEntry:

@@ -99,7 +99,8 @@ class CursorChanges:
 
     def any_acknowledged(self, first: int, end: int) -> bool:
         return any(
-            one.cursor.floor > first or one.cursor.mask(first, end - first)
+            one.cursor.floor > start or one.cursor.mask(start, stop - start)
+            for start, stop in self._replica.log.gaps.outside(first, end)
             for _, one, _ in self._all()
             if one is not None
         )

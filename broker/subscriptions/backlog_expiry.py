@@ -149,7 +149,7 @@ class BacklogExpiry:
             if first >= end:
                 break
             self._host.acknowledge_range(at, first)
-            beside = full_mask(mask.bit_length()) & ~mask & full_mask(end - first)
+            beside = full_mask(min(kept_end, end) - first) & ~mask
             for index in indexes_of(beside):
                 self._host.acknowledge_range(first + index, first + index + 1)
             at = max(at, min(kept_end, end))

@@ -8,6 +8,8 @@ from itertools import count, permutations
 from unittest.mock import patch
 
 from magnetar import Client, InitialPosition
+from magnetar.runtime.clock import SystemClock
+from metadata.restorations import Restorations
 from tests.bookie.memory_disk import MemoryDisk
 from tests.broker.machine import machine
 from tests.broker.peers.sites import eventually
@@ -24,12 +26,15 @@ class Restorable(Cluster):
         self._folders = (folder / f"{name}-{number}" for number in count())
         self._running = AsyncExitStack()
 
-    async def start(self, metadata=None, disk=None) -> None:
+    async def start(self, metadata=None, disk=None, *, is_noticed=False) -> None:
         self._metadata, self._disk = next(self._folders), (disk or MemoryDisk()).crash()
         if metadata is not None:
             shutil.copytree(metadata, self._metadata)
         enter = self._running.enter_async_context
         self.machine = await enter(machine(self.name, self._metadata, self._disk))
+        if is_noticed:
+            session = self.machine.store.open_session()
+            await Restorations(session).note_whole(SystemClock().wall_ms())
         self.node = await enter(self.machine.broker("b1", limits=LIMITS))
         self.client = await enter(Client(f"magnetar://{self.node.address}"))
         self.admin = self.client.admin
@@ -50,10 +55,10 @@ class Restorable(Cluster):
         copy = shutil.copytree(self._metadata, next(self._folders))
         return copy, self._disk.crash()
 
-    async def restore(self, backup=()) -> None:
+    async def restore(self, backup=(), *, is_noticed=False) -> None:
         """Restart from the backup, or with empty disks if there is none."""
         await self.stop()
-        await self.start(*backup)
+        await self.start(*backup, is_noticed=is_noticed)
 
     async def consume(self, count, topic=TOPIC) -> list[str]:
         async with await self.client.subscribe(topic, "s") as consumer:

@@ -26,7 +26,39 @@ async def make_due(site) -> None:
     await eventually(lambda: not topic.schedule.count and not topic.log.pending_entries)
 
 
-async def test_new_messages_of_a_restored_origin_are_neither_duplicates_nor_acknowledged(tmp_path):
+async def test_a_backlog_on_both_sides_of_a_gap_reaches_the_peer(tmp_path):
+    async with two_sites(tmp_path) as (east, west):
+        west_data = await west.stop()
+        await east.publish("a")
+        await east.restore(await east.back_up(), is_noticed=True)
+        await east.publish("b")
+        (link,) = (await east.admin.topics.stats(TOPIC)).replication
+        assert link.backlog_messages == 2
+
+        await west.start(*west_data)
+        await east.consume(1)
+        await east.admin.subscriptions.seek(TOPIC, "s", InitialPosition.Earliest)
+        await settle(east, west)
+
+        assert await west.texts() == await west.backlog() == ["a", "b"]
+
+
+async def test_a_failover_finds_nothing_missing_when_the_log_ends_with_a_gap(tmp_path):
+    async with two_sites(tmp_path, active_cluster="east") as (east, west):
+        await east.publish("a", "b")
+        await east.restore(await east.back_up(), is_noticed=True)
+        await east.consume(2)
+        await settle(east, west)
+
+        assert (await east.topic()).log.gaps.ranges
+        assert not (await west.fail_over()).gaps
+        assert await west.backlog() == []
+
+
+@pytest.mark.parametrize("is_noticed", [False, True])
+async def test_new_messages_of_a_restored_origin_are_neither_duplicates_nor_acknowledged(
+    tmp_path, is_noticed
+):
     async with two_sites(tmp_path) as (east, west):
         await east.publish("early")
         backup = await east.back_up()
@@ -34,7 +66,7 @@ async def test_new_messages_of_a_restored_origin_are_neither_duplicates_nor_ackn
         await east.consume(3)
         await settle(east, west)
 
-        await east.restore(backup)
+        await east.restore(backup, is_noticed=is_noticed)
         await east.publish("new")
         await settle(east, west)
 
