@@ -3,7 +3,7 @@
 One seed determines a run. `python -m tests.sim.run` runs seeds, and `python -m tests.sim.mutants`
 checks that they find known defects. Start reading at `world`.
 
-- `world`, `worlds`, `cluster_world`, `log_world`, `sites`, `resize`: a run's phases, by workload.
+- `world`, `worlds`, `cluster_world`, `log_world`, and the folders: a run's phases, by workload.
 - `loop`, `clock`, `network`, `disk`, `store`, `memory_index`: the simulated machines.
 - `processes`, `broker_process`, `log_owner`, `forwarder`: the real code on those machines.
 - `client_process`, `keyed_consumer`, `mortal_worker`, `messages`: the clients.

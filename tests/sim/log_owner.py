@@ -29,6 +29,8 @@ TOPIC = "persistent://public/default/sim"
 class LedgerUser(Process):
     """A process with a ledger store of its own."""
 
+    ids_follow_clock = False
+
     async def open_ledgers(self) -> LedgerStore:
         """Build a ledger store as a broker does."""
         assert self.host is not None and self.store is not None
@@ -66,6 +68,7 @@ class LedgerUser(Process):
             self.clock,
             chance,
             limits,
+            ids_follow_clock=self.ids_follow_clock,
         )
 
     async def open_log(

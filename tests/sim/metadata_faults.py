@@ -79,7 +79,7 @@ class MetadataFaults:
         def restore() -> None:
             if over or world.healed:
                 return
-            if not self._is_older(backup):
+            if not self.is_older(backup):
                 world.loop.after(RECHECK_S, restore)
                 return
             over.append(True)
@@ -97,7 +97,7 @@ class MetadataFaults:
         world.loop.after(1.0, restore)
         return undo
 
-    def _is_older(self, backup: MetadataTree) -> bool:
+    def is_older(self, backup: MetadataTree) -> bool:
         """Return whether every disk has stored a newer mark than the backup has.
 
         Otherwise a bookie could not detect the restore.

@@ -1562,4 +1562,30 @@ CATALOG: tuple[Mutant, ...] = (
         ),
         workload="half_messages",
     ),
+    _mutant(
+        "restore_skips_a_fixed_gap",
+        "M19: the second restore of a backup gives the offsets of the first",
+        (
+            "metadata/gaps.py",
+            "return by_clock if by_clock > used_below else used_below + FIXED_GAP",
+            "return used_below + FIXED_GAP",
+        ),
+        workload="restores",
+    ),
+    _mutant(
+        "restore_repeats_ledger_ids",
+        "M19: a restore that no server notices gives message ids again",
+        ("ledger/fresh_id.py", "self._clock.wall_ms() * IDS_PER_MS", "0"),
+        workload="restores",
+    ),
+    _mutant(
+        "restore_gap_stops_the_cursor",
+        "M19: a subscription that was behind never passes the gap",
+        (
+            "broker/state/cursor.py",
+            "self._floor = self.gaps.skip(self._floor)",
+            "pass",
+        ),
+        workload="restores",
+    ),
 )

@@ -33,6 +33,7 @@ WORKLOADS = (
     "queues",
     "mqtt",
     "half_messages",
+    "restores",
 )
 MIN_ACKNOWLEDGED = 300
 MIN_FAULTS = 3

@@ -12,6 +12,7 @@ from tests.sim.mqtt.world import MqttWorld
 from tests.sim.pulsar.world import PulsarWorld
 from tests.sim.queues.world import QueueWorld
 from tests.sim.resize.world import ResizeWorld
+from tests.sim.restores.world import RestoreWorld
 from tests.sim.sites.world import SitesWorld
 from tests.sim.transactions.world import TransactionWorld
 from tests.sim.world import World
@@ -39,6 +40,8 @@ def build(
         return MqttWorld(seed, keep_trace)
     if workload == "half_messages" or (workload is None and seed % 60 == 52):
         return HalfMessageWorld(seed, keep_trace)
+    if workload == "restores" or (workload is None and seed % 30 == 4):
+        return RestoreWorld(seed, keep_trace)
     chosen = workload or ("log" if seed % 3 == 0 else "cluster")
     config = draw(seed, chosen)
     if chosen == "log":
