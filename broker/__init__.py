@@ -8,6 +8,7 @@ Modules, in reading order:
 
 - `api`, `group_api`, `transaction_api`, `half_message_api`: the requests and responses,
   independent of any protocol.
+- `internal_topics`: the names of the topics that brokers keep for themselves.
 - `broker`: the methods that protocol handlers call.
 - `offset_requests`: those for clients that read by offset and form consumer groups.
 - `transaction_requests`: those for transactions.

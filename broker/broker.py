@@ -41,6 +41,7 @@ from broker.exchange_requests import ExchangeRequests
 from broker.forwarding.forward_queue import is_forwarding
 from broker.mqtt_requests import MqttRequests
 from broker.offset_requests import OffsetRequests
+from broker.offsets_topic import is_offsets_producer
 from broker.ownership.topic_scanner import Visit
 from broker.parts import BrokerParts
 from broker.peers.sharing import Sharing
@@ -100,6 +101,7 @@ class Broker:
         """
         self.directory = parts.directory
         self.catalog = parts.catalog
+        self.internal_topics = parts.internal_topics
         self.schemas = parts.schemas
         self.registry = parts.registry
         self.lifecycle = parts.topic_lifecycle
@@ -170,12 +172,12 @@ class Broker:
         return (await self.resolver.resolve(TopicName.parse(topic))).standby(self.peers.own_name)
 
     async def list_topics(self, principal: Principal, namespace: str) -> dict[str, int]:
-        """Return the number of readable partitions of each persistent topic of a namespace."""
+        """Return the readable partitions of each persistent topic, except the internal ones."""
         tenant, local = namespace_of(namespace)
         self._membership.check_serving()
         await self.permit(principal, WATCH, Resource(tenant, local))
         await self.resolver.resolve(TopicName(True, tenant, local, "any"))
-        return await self.catalog.partitions_by_topic(tenant, local)
+        return await self.internal_topics.users_topics(tenant, local)
 
     async def watch_topics(
         self,
@@ -229,12 +231,15 @@ class Broker:
         IncompatibleSchema if the topic refuses the schema, or requires one.
         """
         name = await self._authorize(principal, PRODUCE, topic)
+        # Without access control, only its name identifies a broker's own producer.
+        may_be_broker = principal.is_broker or not self.access.on
+        if not (may_be_broker and is_offsets_producer(name, producer_name)):
+            await self.internal_topics.refuse("publish to", name)
         known = None
         if schema is not None and self.schemas.is_on:
             known = await self.schemas.check(name, schema, automatic=True)
         opened = await (self.parts.leaders.open if access.at_leader else self._locator.open)(name)
-        # Without access control, only its name identifies a broker's forwarding producer.
-        forwards = is_forwarding(producer_name) and (principal.is_broker or not self.access.on)
+        forwards = is_forwarding(producer_name) and may_be_broker
         if opened.standby and not forwards:  # dead letters stay at their site
             raise NotOwner(f"{name.full}: {opened.standby}")
         if schema is None and not forwards:
@@ -363,8 +368,10 @@ class Broker:
         """Raise Unauthorized unless the principal may do the operation on the resource.
 
         The requests of all protocols pass through here. `broker.access.rules` lists the operations.
+        Raises InvalidTopicName if the operation would change an internal topic.
         """
         await self.access.check(principal, operation, resource)
+        await self.internal_topics.check(operation, resource)
 
     async def while_authenticated(
         self, principal: Principal, relaying: Coroutine[object, object, None]
@@ -410,9 +417,9 @@ class Broker:
         if request.schema is not None and request.joining is Joining.NEW:
             await self.schemas.check_reader(name, request.schema)
         if request.dead_letter_topic:
-            await self._authorize(
-                principal, PRODUCE, dead_letter_name(request.dead_letter_topic).full
-            )
+            target = dead_letter_name(request.dead_letter_topic)
+            await self._authorize(principal, PRODUCE, target.full)
+            await self.internal_topics.refuse("publish dead letters to", target)
             request = replace(request, roles=() if principal.is_broker else principal.roles)
         return name, request
 

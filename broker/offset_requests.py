@@ -10,7 +10,8 @@ from broker.api import NotServing, Principal, TopicDescription
 from broker.catalog.topic_pattern import TopicPattern
 from broker.fetching.fetcher import Fetcher
 from broker.group_api import AssignedDescription, GroupDescription
-from broker.groups.coordinator import TOPIC_NAMES, Coordinator, topic_of
+from broker.groups.coordinator import Coordinator, topic_of
+from broker.internal_topics import GROUP_TOPICS, is_offsets_topic
 from broker.parts import BrokerParts
 from magnetar.errors import TopicNotFound
 from magnetar.topic import TopicName
@@ -42,6 +43,7 @@ class OffsetRequests:
     async def _authorize(self, principal: Principal, operation: str, resource: Resource) -> None:
         self.check_serving()
         await self._access.check(principal, operation, resource)
+        await self._parts.internal_topics.check(operation, resource)
 
     # --- topics
 
@@ -51,12 +53,17 @@ class OffsetRequests:
         """Return the persistent topics of a namespace that the caller may look up.
 
         `pattern` must match the names within the namespace. An invalid one raises InvalidArgument.
+        The only internal topic in the result is `__consumer_offsets`, and no pattern matches it.
         """
         await self._authorize(principal, "cluster.get", Resource())
         wanted = TopicPattern(pattern) if pattern else None
         found = await self._parts.catalog.partitions_by_topic(namespace.tenant, namespace.namespace)
+        internal = await self._parts.internal_topics.among(found)
         names = [*map(TopicName.parse, sorted(found))]
-        names = [one for one in names if wanted is None or wanted.matches(one.local)]
+        if wanted is None:
+            names = [one for one in names if one.full not in internal or is_offsets_topic(one)]
+        else:
+            names = [one for one in names if one.full not in internal and wanted.matches(one.local)]
         return [
             one for one in names if await self._access.allows(principal, LOOKUP, Resource.of(one))
         ]
@@ -101,7 +108,7 @@ class OffsetRequests:
         """Return the groups that this broker coordinates and that the caller may use."""
         await self._authorize(principal, "cluster.get", Resource())
         found: list[GroupDescription | AssignedDescription] = []
-        for local in TOPIC_NAMES:
+        for local in GROUP_TOPICS:
             with suppress(TopicNotFound):
                 name = await self._leaders.coordinator_topic(_topic(namespace, local))
                 if await self._leaders.is_here(name):

@@ -7,11 +7,13 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
+from dataclasses import replace
 from itertools import count
 from typing import Final
 
 from broker.forwarding.port import Forwarder
 from broker.group_api import NO_OFFSET, Commit
+from broker.internal_topics import GROUP_TOPICS, OFFSETS_TOPIC, is_offsets_topic
 from broker.leaders import Leaders
 from magnetar.entry import encode_batch
 from magnetar.entry.kafka import Record, columns_of
@@ -19,7 +21,6 @@ from magnetar.errors import TopicNotFound
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
 
-OFFSETS_TOPIC: Final = "__consumer_offsets"
 KEY_VERSION, VALUE_VERSION = 1, 3
 COMMITS_PER_BATCH: Final = 100
 
@@ -56,6 +57,11 @@ class OffsetsTopic:
             producer.discard()
             raise
         producer.release()
+
+
+def is_offsets_producer(name: TopicName, producer_name: str) -> bool:
+    """Return whether this is a producer that `OffsetsTopic` opens, in any release."""
+    return is_offsets_topic(name) and replace(name, local=producer_name).base.local in GROUP_TOPICS
 
 
 def _record(group: str, commit: Commit) -> Record:

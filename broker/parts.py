@@ -14,6 +14,7 @@ from broker.balance.arrivals import Arrivals
 from broker.balance.balancer import Balancer
 from broker.balance.peer import delegate_takeover
 from broker.catalog.epoch_progress import EpochProgress
+from broker.catalog.internal_topic_rules import InternalTopicRules
 from broker.catalog.topic_catalog import TopicCatalog
 from broker.catalog.topic_deletion import TopicDeletion
 from broker.catalog.topic_lifecycle import TopicLifecycle
@@ -98,7 +99,12 @@ class BrokerParts:
         self.catalog = TopicCatalog(store, context.resolver, clock)
         self.topic_subscriptions = TopicSubscriptions(store, self.catalog, self._common_level)
         self.epoch_progress = EpochProgress(store, self.topic_subscriptions, clock, context.random)
-        self.topic_watches = TopicWatches(self.catalog, context.resolver, clock, limits)
+        self.internal_topics = InternalTopicRules(
+            self.catalog, context.resolver, lambda namespace: self.router.topology(namespace)
+        )
+        self.topic_watches = TopicWatches(
+            self.catalog, self.internal_topics, context.resolver, clock, limits
+        )
         self.membership = Membership(
             store,
             context.probe,
@@ -275,7 +281,9 @@ class BrokerParts:
         )
         self.router: Router = Router(self.links, self.link_server)
         self.mqtt_links: dict[str, MqttLink] = {}
-        self.redrives = Redrives(self.locator, context.access, self.reauthorizer, context.clock)
+        self.redrives = Redrives(
+            self.locator, context.access, self.internal_topics, self.reauthorizer, context.clock
+        )
         self.maintenance = Maintenance(
             context.store,
             self._gate,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from broker.access.audit import audited
@@ -10,6 +11,7 @@ from broker.access.control import AccessControl
 from broker.access.reauthorization import Reauthorizer
 from broker.access.rules import CONSUME, PRODUCE, Resource
 from broker.api import OnProgress, Principal, RedriveRequest
+from broker.catalog.internal_topic_rules import InternalTopicRules
 from broker.forwarding.redrive import Redrive
 from broker.topic_locator import TopicLocator
 from magnetar.errors import ConsumerBusy
@@ -23,10 +25,16 @@ class Redrives:
     """Republishes dead letters on request, running at most `MAX_REDRIVES` requests at a time."""
 
     def __init__(
-        self, locator: TopicLocator, access: AccessControl, reauthorizer: Reauthorizer, clock: Clock
+        self,
+        locator: TopicLocator,
+        access: AccessControl,
+        internal: InternalTopicRules,
+        reauthorizer: Reauthorizer,
+        clock: Clock,
     ) -> None:
         self._locator = locator
         self._access = access
+        self._internal = internal
         self._reauthorizer = reauthorizer
         self._clock = clock
         self._running = 0
@@ -54,7 +62,7 @@ class Redrives:
                 replace(request, topic=name.full),
                 self._clock,
                 on_progress,
-                lambda to: self._access.check(principal, PRODUCE, Resource.of(to)),
+                partial(self._check_target, principal),
             )
             try:
                 with audited(principal, f"Redrive: {name.full}"):
@@ -65,3 +73,7 @@ class Redrives:
                 on_progress(redrive.progress)
         finally:
             self._running -= 1
+
+    async def _check_target(self, principal: Principal, target: TopicName) -> None:
+        await self._access.check(principal, PRODUCE, Resource.of(target))
+        await self._internal.refuse("publish to", target)

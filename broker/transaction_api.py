@@ -12,10 +12,6 @@ from typing import Final, NamedTuple
 
 from magnetar.errors import MagnetarError, TransactionError
 
-COORDINATOR_PREFIX: Final = "__transaction_state-"
-COORDINATORS: Final = tuple(f"{COORDINATOR_PREFIX}{number}" for number in range(16))
-"""The hidden topics of a namespace. A transaction's id modulo their number selects its own."""
-
 PULSAR_NAMESPACE: Final = "pulsar/system"
 """The namespace of the coordinators for Pulsar's clients, which name none."""
 PULSAR_ASSIGNMENT: Final = f"persistent://{PULSAR_NAMESPACE}/transaction_coordinator_assign"

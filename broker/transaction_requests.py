@@ -11,9 +11,9 @@ from broker.access.control import AccessControl
 from broker.access.rules import CONSUME, LOOKUP, PRODUCE, Resource
 from broker.api import MessagePosition, Principal
 from broker.groups.coordinator import topic_of
+from broker.internal_topics import TRANSACTION_TOPICS
 from broker.parts import BrokerParts
 from broker.transaction_api import (
-    COORDINATORS,
     PULSAR_NAMESPACE,
     Action,
     Status,
@@ -223,7 +223,7 @@ class TransactionRequests:
         """Return the ids that this broker coordinates."""
         await self._authorize(principal, PRODUCE, namespace)
         found: list[TransactionalIdDescription] = []
-        for number in range(len(COORDINATORS)):
+        for number in range(len(TRANSACTION_TOPICS)):
             with suppress(TopicNotFound):
                 name = await self._leaders.coordinator_topic(_coordinator(namespace, number))
                 if await self._leaders.is_here(name):
@@ -252,5 +252,5 @@ def _hash(name: str) -> int:
 
 
 def _coordinator(namespace: Resource, number: int) -> TopicName:
-    local = COORDINATORS[number % len(COORDINATORS)]
+    local = TRANSACTION_TOPICS[number % len(TRANSACTION_TOPICS)]
     return TopicName(True, namespace.tenant, namespace.namespace, local)

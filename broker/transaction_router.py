@@ -10,7 +10,7 @@ from typing import Final
 from broker.access.context import acting_as
 from broker.api import SYSTEM
 from broker.context import SendStep
-from broker.groups.coordinator import TOPIC_NAMES
+from broker.internal_topics import GROUP_TOPICS
 from broker.leaders import Leaders
 from broker.transaction_api import Action, Status, Step, StepResult
 from magnetar.concurrency.together import all_done
@@ -81,7 +81,7 @@ class TransactionRouter:
 
     async def _apply(self, step: Step, name: TopicName) -> StepResult:
         action, info = step.action, step.transaction
-        creates = action is Action.BEGIN or (action is Action.JOIN and name.local in TOPIC_NAMES)
+        creates = action is Action.BEGIN or (action is Action.JOIN and name.local in GROUP_TOPICS)
         topic = await (self._leaders.open_hidden if creates else self._leaders.open)(name)
         status = Status.COMMITTED if action in (Action.COMMIT, Action.APPLY) else Status.ABORTED
         match action:

@@ -4,7 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Collection,
+    Iterable,
+    Mapping,
+    Sequence,
+)
 from dataclasses import replace
 from typing import Any, Final, TypeVar
 from weakref import WeakValueDictionary
@@ -64,6 +72,10 @@ async def _permit_all(_names: Iterable[str]) -> None:
     """Allow every policy change, for callers that have direct access to the metadata."""
 
 
+async def _accept_all(_topic: TopicName, _changes: Mapping[str, object]) -> None:
+    """Let every topic have every policy."""
+
+
 class TenantAdministration:
     """Creates, reads, changes and deletes tenants, namespaces and policies.
 
@@ -71,7 +83,8 @@ class TenantAdministration:
     PolicyError is raised if a value is out of range, or conflicts with an inherited policy.
 
     Before namespace or topic policies change, the `permit` callback receives their names. The
-    callback raises an exception if the caller may not change these policies.
+    callback raises an exception if the caller may not change these policies. `check_topic` does
+    the same if a topic cannot have them.
     """
 
     def __init__(
@@ -80,10 +93,12 @@ class TenantAdministration:
         *,
         defaults: TopicPolicies | None = None,
         permit: Callable[[Iterable[str]], Awaitable[None]] = _permit_all,
+        check_topic: Callable[[TopicName, Mapping[str, object]], Awaitable[None]] = _accept_all,
         clock: Clock | None = None,
     ) -> None:
         self._clock = clock or SystemClock()
         self._permit = permit
+        self._check_topic = check_topic
         self._store = store
         self._tenants = TenantRepository(store)
         self._namespaces = NamespaceRepository(store)
@@ -249,10 +264,11 @@ class TenantAdministration:
             f"{tenant}/{name}", checked_from_store(record.policies, Level.NAMESPACE)
         )
 
-    async def delete_namespace(self, tenant: str, name: str) -> None:
-        """Delete a namespace and the policies of its topics.
-
-        Raises ResourceNotFound, or ResourceInUse if the namespace has topics or is replicated.
+    async def check_deletable(
+        self, tenant: str, name: str, ignored: Collection[str] = ()
+    ) -> tuple[NamespaceRecord, int]:
+        """Return a namespace's record and version, if only the topics in `ignored` prevent its
+        deletion. Raises the errors of `delete_namespace`.
         """
         record, version = await self._existing_namespace(tenant, name)
         if len(cluster_names(record.policies.get("replication_clusters", ""))) > 1:
@@ -260,7 +276,15 @@ class TenantAdministration:
                 f"cannot delete namespace {tenant}/{name}: it is replicated, so a peer cluster"
                 " would create it again; remove its replication_clusters policy first"
             )
-        await self._refuse_topics(tenant, name)
+        await self._refuse_topics(tenant, name, ignored)
+        return record, version
+
+    async def delete_namespace(self, tenant: str, name: str) -> None:
+        """Delete a namespace and the policies of its topics.
+
+        Raises ResourceNotFound, or ResourceInUse if the namespace has topics or is replicated.
+        """
+        record, version = await self.check_deletable(tenant, name)
         try:
             await self._namespaces.delete(tenant, name, version)
         except NotFound:
@@ -306,8 +330,10 @@ class TenantAdministration:
                 with contextlib.suppress(NotFound, BadVersion):
                     await self._policies.delete_topic(topic, version)
 
-    async def _refuse_topics(self, tenant: str, name: str) -> None:
+    async def _refuse_topics(self, tenant: str, name: str, ignored: Collection[str] = ()) -> None:
         topics = await self._topics.list(tenant, name)
+        if ignored:
+            topics = [one for one in topics if TopicName.parse(one).base.full not in ignored]
         if topics:
             shown = ", ".join(topics[:MAX_SHOWN])
             raise ResourceInUse(
@@ -368,6 +394,7 @@ class TenantAdministration:
         topic with several partitions.
         """
         await self._permit(changes)
+        await self._check_topic(topic.base, changes)
         await self._check_clusters(topic.tenant, changes)
         name = topic.base.full
 

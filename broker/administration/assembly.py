@@ -23,6 +23,7 @@ from broker.administration.exchanges import ExchangeAdministration
 from broker.administration.failover import Failover
 from broker.administration.half_messages import RoutedHalfMessages
 from broker.administration.local import LocalAdministration
+from broker.administration.namespace_deletion import NamespaceDeletion
 from broker.administration.operation_values import PeerAdministration
 from broker.administration.outdated_configs import OutdatedConfigs
 from broker.administration.partitioned_operations import PartitionedOperations
@@ -78,7 +79,7 @@ def administration_of(
     to other clusters.
     """
     here = LocalAdministration(broker, store, clock)
-    catalog = AdministeredCatalog(store, broker.catalog, broker.directory)
+    catalog = AdministeredCatalog(store, broker.catalog, broker.internal_topics, broker.directory)
     routing = Routing(broker, here, peer, clock, catalog.partitions_of)
     operations = PartitionedOperations(broker, store, routing)
     subscribing = Subscribing(operations, broker.topic_subscriptions)
@@ -105,7 +106,13 @@ def administration_of(
                 " ignore it; try again ten minutes after all brokers were upgraded"
             )
 
-    tenants = TenantAdministration(store, defaults=defaults, permit=permit_policies, clock=clock)
+    tenants = TenantAdministration(
+        store,
+        defaults=defaults,
+        permit=permit_policies,
+        check_topic=broker.internal_topics.check_policies,
+        clock=clock,
+    )
     links = links or PeerLinks(broker.peers, clock, broker.random, TlsSettings())
     sharing = Sharing(store, broker.peers, links.transport, clock)
     search = TopicSearch(routing, catalog, broker.access, clock)
@@ -114,6 +121,7 @@ def administration_of(
         topics,
         here,
         tenants,
+        NamespaceDeletion(broker, tenants, topics.topics),
         PermissionAdministration(store),
         AccessAdministration(broker, store, peer),
         PolicyView(store, defaults=defaults),

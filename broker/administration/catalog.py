@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 
 from broker.administration.limits import MAX_CONCURRENT_PARTITIONS, PROPERTIES_BYTES
 from broker.administration.listing import check_page, page_of, split_namespace
+from broker.catalog.internal_topic_rules import InternalTopicRules
 from broker.catalog.topic_catalog import TopicCatalog
 from magnetar.admin.topic_values import TopicInfo, TopicPage, TopicSummary
 from magnetar.errors import InvalidArgument, NotFound, NotSupported, ResourceNotFound, TopicNotFound
@@ -25,12 +26,17 @@ class AdministeredCatalog:
     """Creates, lists and describes topics without loading them."""
 
     def __init__(
-        self, store: MetadataStore, catalog: TopicCatalog, brokers: BrokerDirectory
+        self,
+        store: MetadataStore,
+        catalog: TopicCatalog,
+        internal: InternalTopicRules,
+        brokers: BrokerDirectory,
     ) -> None:
         self._namespaces = NamespaceRepository(store)
         self._store = store
         self._marks = DeletionMarks(store)
         self._catalog = catalog
+        self.internal = internal
         self._brokers = brokers
 
     async def partitions_of(self, name: TopicName) -> int:
@@ -135,7 +141,13 @@ class AdministeredCatalog:
         return owner.broker_id
 
     async def list(
-        self, namespace: str, pattern: str = "", *, page_size: int = 0, page: str = ""
+        self,
+        namespace: str,
+        pattern: str = "",
+        *,
+        page_size: int = 0,
+        page: str = "",
+        include_internal: bool = False,
     ) -> TopicPage:
         """Return one page of the namespace's persistent topics.
 
@@ -147,10 +159,13 @@ class AdministeredCatalog:
             await self._namespaces.get(tenant, name)
         except NotFound:
             raise ResourceNotFound(f"namespace {namespace} does not exist") from None
+        found = await self._catalog.list_topics(tenant, name)
+        internal = await self.internal.among(one.name for one in found)
         return page_of(
             [
-                TopicSummary(one.name, one.partitions)
-                for one in await self._catalog.list_topics(tenant, name)
+                TopicSummary(one.name, one.partitions, one.name in internal)
+                for one in found
+                if include_internal or one.name not in internal
             ],
             namespace,
             pattern,

@@ -240,7 +240,9 @@ class Failover:
         found: list[TopicStats] = []
         page = ""
         while True:
-            listed = await topics.list(namespace, page_size=MAX_CONCURRENT_TOPICS, page=page)
+            listed = await topics.list(
+                namespace, page_size=MAX_CONCURRENT_TOPICS, page=page, include_internal=True
+            )
             names = (TopicName.parse(one.name) for one in listed.topics)
             for parts in await asyncio.gather(*map(of_topic, names)):
                 found += parts

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Final
 
 from broker.administration.half_messages import LocalHalfMessages
@@ -14,6 +15,7 @@ from broker.administration.places import id_of, position_of
 from broker.administration.stats import space_value, topic_stats
 from broker.administration.stored_messages import message_at
 from broker.broker import Broker
+from broker.internal_topics import TRANSACTION_TOPICS
 from broker.schemas.decoding import PayloadDecoder
 from broker.topic.space_report import space_report
 from magnetar.admin.topic_values import (
@@ -23,7 +25,7 @@ from magnetar.admin.topic_values import (
     TopicStats,
     TopicSummary,
 )
-from magnetar.errors import NotSupported
+from magnetar.errors import LedgerError, NotSupported, OperationTimeout, ResourceInUse, StorageError
 from magnetar.message_id import MessageId
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
@@ -80,16 +82,37 @@ class LocalTopics:
         await self._broker.unload(found)
 
     async def delete(self, topic: str, force: bool = False) -> None:
+        if TopicName.parse(topic).base.local in TRANSACTION_TOPICS:
+            await self._refuse_unfinished_transactions(topic)
         await self._broker.lifecycle.delete(topic, force=force)
 
+    async def _refuse_unfinished_transactions(self, topic: str) -> None:
+        """Keep a coordinator that can be loaded, since its participants may be in any namespace."""
+        with suppress(LedgerError, StorageError, OperationTimeout):
+            if (await self._broker.existing_topic(topic)).state.transactions.unfinished:
+                raise ResourceInUse(
+                    f"cannot delete {topic}: it coordinates unfinished transactions; commit or"
+                    " abort them, or wait for their timeout"
+                )
+
     async def list(
-        self, namespace: str, pattern: str = "", *, page_size: int = 0, page: str = ""
+        self,
+        namespace: str,
+        pattern: str = "",
+        *,
+        page_size: int = 0,
+        page: str = "",
+        include_internal: bool = False,
     ) -> TopicPage:
+        names = [
+            x.name for x in self._broker.registry.all() if x.memory is not None and not x.closing
+        ]
+        internal = await self._broker.internal_topics.among(names)
         return page_of(
             [
-                TopicSummary(topic.name)
-                for topic in self._broker.registry.all()
-                if topic.memory is not None and not topic.closing
+                TopicSummary(name, internal=name in internal)
+                for name in names
+                if include_internal or name not in internal
             ],
             namespace,
             pattern,

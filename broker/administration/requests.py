@@ -18,6 +18,7 @@ from broker.administration.exchanges import ExchangeAdministration
 from broker.administration.failover import Failover
 from broker.administration.half_messages import RoutedHalfMessages
 from broker.administration.local import LocalAdministration
+from broker.administration.namespace_deletion import NamespaceDeletion
 from broker.administration.patterns import Patterns
 from broker.administration.routed import RoutedAdministration
 from broker.administration.routed_trace import RoutedTrace
@@ -54,6 +55,7 @@ class AdministrationApi:
     here: LocalAdministration
     """Runs the calls that another broker has forwarded to this one."""
     tenants: TenantAdministration
+    namespace_deletion: NamespaceDeletion
     permissions: PermissionAdministration
     access: AccessAdministration
     policies: PolicyView

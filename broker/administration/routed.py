@@ -88,15 +88,29 @@ class RoutedTopics:
         return await self.get(topic)
 
     async def list(
-        self, namespace: str, pattern: str = "", *, page_size: int = 0, page: str = ""
+        self,
+        namespace: str,
+        pattern: str = "",
+        *,
+        page_size: int = 0,
+        page: str = "",
+        include_internal: bool = False,
     ) -> TopicPage:
         """List the topics of a namespace, sorted by name. Non-persistent topics are included.
 
         `pattern` is a glob for the last part of the name. Raises ResourceNotFound.
         """
-        stored = await self._catalog.list(namespace, pattern, page_size=page_size, page=page)
+        stored = await self._catalog.list(
+            namespace, pattern, page_size=page_size, page=page, include_internal=include_internal
+        )
         in_memory, silent = await self._routing.at_every_broker(
-            lambda broker, _: broker.topics.list(namespace, pattern, page_size=page_size, page=page)
+            lambda broker, _: broker.topics.list(
+                namespace,
+                pattern,
+                page_size=page_size,
+                page=page,
+                include_internal=include_internal,
+            )
         )
         return replace(joined([*in_memory, stored], page_size), unreachable_brokers=silent.brokers)
 
@@ -155,13 +169,17 @@ class RoutedTopics:
             topic, lambda owner, name: owner.topics.unload(name), lambda _: None
         )
 
-    async def delete(self, topic: str, force: bool = False) -> None:
+    async def delete(
+        self, topic: str, force: bool = False, *, allow_internal: bool = False
+    ) -> None:
         """Delete the topic with its messages and policies.
 
         Raises ResourceInUse if the topic has subscriptions, producers or readers, unless `force` is
-        true.
+        true. Raises InvalidTopicName for an internal topic, unless `allow_internal` is true.
         """
         name = TopicName.parse(topic)
+        if not allow_internal:
+            await self._catalog.internal.refuse("delete", name)
         if name.partition >= 0:
             raise InvalidArgument(
                 f"cannot delete {name.full}: it is a partition; delete {name.base.full}, or"

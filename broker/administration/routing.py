@@ -59,7 +59,13 @@ class OwnerTopicOperations(Protocol):
     async def why_space(self, topic: str) -> SpaceReport: ...
 
     async def list(
-        self, namespace: str, pattern: str = "", *, page_size: int = 0, page: str = ""
+        self,
+        namespace: str,
+        pattern: str = "",
+        *,
+        page_size: int = 0,
+        page: str = "",
+        include_internal: bool = False,
     ) -> TopicPage:
         """List the non-persistent topics that this broker holds."""
 

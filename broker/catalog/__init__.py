@@ -1,6 +1,7 @@
 """Creates, lists, watches and deletes topics.
 
 - `topic_catalog`: creates and lists topics, and adds partitions.
+- `internal_topic_rules`: keeps internal topics out of lists, and refuses changes to them.
 - `topic_lifecycle`: terminates, truncates and deletes a topic on the broker that owns it.
 - `topic_deletion`: runs the steps of a deletion, and resumes interrupted deletions.
 - `topic_subscriptions`: gives all partitions of a topic the same subscriptions.

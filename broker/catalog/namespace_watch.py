@@ -15,6 +15,7 @@ from functools import partial
 from typing import Final
 
 from broker.api import CatalogTopic, OnEnded, OnTopics
+from broker.catalog.internal_topic_rules import InternalTopicRules
 from broker.catalog.topic_catalog import TopicCatalog
 from broker.catalog.topic_pattern import TopicPattern
 from broker.settings import BrokerLimits
@@ -76,9 +77,16 @@ class NamespaceWatch:
     """Keeps the topic list of one namespace up to date for its watchers, using one task."""
 
     def __init__(
-        self, catalog: TopicCatalog, tenant: str, namespace: str, clock: Clock, limits: BrokerLimits
+        self,
+        catalog: TopicCatalog,
+        internal: InternalTopicRules,
+        tenant: str,
+        namespace: str,
+        clock: Clock,
+        limits: BrokerLimits,
     ) -> None:
         self._catalog = catalog
+        self._internal = internal
         self._tenant = tenant
         self._namespace = namespace
         self._clock = clock
@@ -217,9 +225,7 @@ class NamespaceWatch:
         try:
             await self._read_names(sorted(names))
             if listing:
-                await self._match(
-                    await self._catalog.partitions_by_topic(self._tenant, self._namespace)
-                )
+                await self._match(await self._internal.users_topics(self._tenant, self._namespace))
         except BaseException:
             self._stale_names |= names
             self._list_again = self._list_again or listing

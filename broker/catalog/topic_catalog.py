@@ -19,6 +19,7 @@ from weakref import WeakValueDictionary
 
 from broker.api import CatalogTopic
 from broker.catalog.topic_pattern import TopicPattern
+from broker.internal_topics import may_be_internal, stores_state
 from magnetar.errors import (
     AlreadyExists,
     BadVersion,
@@ -175,14 +176,19 @@ class TopicCatalog:
         Raises InvalidArgument if the limit would be exceeded. Non-persistent topics have no
         metadata records, so the function `unrecorded` supplies their number. Brokers do not
         coordinate this check, so concurrent requests to different brokers can exceed the limit.
+        The topics of coordinators do not count.
         """
         limit = await self._resolver.max_topics(name.tenant, name.namespace)
-        if limit <= 0:
+        if limit <= 0 or stores_state(name):
             yield
             return
         async with self._creating.setdefault((name.tenant, name.namespace), asyncio.Lock()):
             found = await self.partitions_by_topic(name.tenant, name.namespace)
-            sizes = {topic: max(count, 1) for topic, count in found.items()}
+            sizes = {
+                topic: max(count, 1)
+                for topic, count in found.items()
+                if not (may_be_internal(topic) and stores_state(TopicName.parse(topic)))
+            }
             used = sum(sizes.values()) + unrecorded(name)
             more = max(partitions, 1) - sizes.get(name.full, 0)
             if more > 0 and used + more > limit:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from broker.api import NotServing, OnEnded, OnTopics
+from broker.catalog.internal_topic_rules import InternalTopicRules
 from broker.catalog.namespace_watch import NamespaceWatch, TopicWatcher
 from broker.catalog.topic_catalog import TopicCatalog
 from broker.settings import BrokerLimits
@@ -18,9 +19,15 @@ class TopicWatches:
     """Opens and closes watches. A namespace is read only while a client watches it."""
 
     def __init__(
-        self, catalog: TopicCatalog, resolver: PolicyResolver, clock: Clock, limits: BrokerLimits
+        self,
+        catalog: TopicCatalog,
+        internal: InternalTopicRules,
+        resolver: PolicyResolver,
+        clock: Clock,
+        limits: BrokerLimits,
     ) -> None:
         self._catalog = catalog
+        self._internal = internal
         self._resolver = resolver
         self._clock = clock
         self._limits = limits
@@ -37,6 +44,8 @@ class TopicWatches:
         ended: OnEnded,
     ) -> TopicWatcher:
         """Watch the topics of a namespace that are listed in `topics` or match `pattern`.
+
+        No pattern matches an internal topic.
 
         Raises NamespaceNotFound, InvalidArgument for an invalid name or pattern, or NotServing if
         the broker is stopping or has reached its limit of watchers.
@@ -55,7 +64,9 @@ class TopicWatches:
             )
         watch = self._namespaces.get((tenant, local))
         if watch is None:
-            watch = NamespaceWatch(self._catalog, tenant, local, self._clock, self._limits)
+            watch = NamespaceWatch(
+                self._catalog, self._internal, tenant, local, self._clock, self._limits
+            )
         watcher = TopicWatcher(on_topics, ended, pattern, names, watch)
         watch.add(watcher)
         self._namespaces[tenant, local] = watch

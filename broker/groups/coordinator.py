@@ -32,6 +32,7 @@ from broker.group_api import (
 )
 from broker.groups.assigned_group import AssignedGroup
 from broker.groups.group import Group
+from broker.internal_topics import GROUP_TOPICS
 from broker.log.topic_log import TopicLog
 from broker.on_done import OnDone, done
 from broker.settings import GroupLimits
@@ -47,9 +48,6 @@ from broker.state.state_records import StateRecord
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
 
-TOPIC_PREFIX: Final = "__consumer_offsets-"
-TOPIC_NAMES: Final = tuple(f"{TOPIC_PREFIX}{number}" for number in range(16))
-"""The hidden topics of a namespace. Their number is part of the stored format."""
 MAX_NAME_BYTES: Final = 1_024
 MAX_METADATA_BYTES: Final = 4_096
 EXPIRY_INTERVAL_S: Final = 600.0
@@ -60,7 +58,7 @@ AnyGroup = TypeVar("AnyGroup", bound=Group | AssignedGroup)
 
 def topic_of(group: str) -> str:
     """Return the name of the hidden topic that stores a group."""
-    return TOPIC_NAMES[zlib.crc32(group.encode()) % len(TOPIC_NAMES)]
+    return GROUP_TOPICS[zlib.crc32(group.encode()) % len(GROUP_TOPICS)]
 
 
 class CoordinatorHost(Protocol):

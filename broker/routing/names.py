@@ -6,13 +6,10 @@ import re
 from hashlib import sha256
 from typing import Final
 
+from broker.internal_topics import EXCHANGE_PREFIX, TEMPORARY_PREFIX, TOPOLOGY_TOPIC
 from broker.routing.values import DELAYED_PREFIX, Queue
 from magnetar.topic import MAX_NAME_BYTES, TopicName
 
-TOPOLOGY_TOPIC: Final = "__exchanges"
-"""The hidden topic whose state ledger has a namespace's exchanges, queues and bindings."""
-EXCHANGE_PREFIX: Final = "__exchange-"
-TEMPORARY_PREFIX: Final = "__queue-"
 _RESERVED: Final = re.compile(r"^_(?=_)|^\.(?=\.?$)|-(?=partition-\d+$)|[%/\s]")
 
 

@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Final, Protocol
 
+from broker.internal_topics import TRANSACTION_TOPICS
 from broker.log.topic_log import TopicLog
 from broker.on_done import OnDone, done
 from broker.state.state_records import StateRecord
@@ -21,7 +22,6 @@ from broker.state.transaction_records import (
 )
 from broker.state.transaction_store import TransactionStore, Unfinished, added
 from broker.transaction_api import (
-    COORDINATORS,
     Action,
     Status,
     Step,
@@ -170,9 +170,9 @@ class TransactionCoordinator:
                 f"limit of open transactions reached ({context.limits.max_open:,} per coordinator;"
                 " setting transactions.max_open)"
             )
-        now_ms, count = context.clock.wall_ms(), len(COORDINATORS)
+        now_ms, count = context.clock.wall_ms(), len(TRANSACTION_TOPICS)
         number = (context.random.getrandbits(58) ^ now_ms) + 1
-        index = COORDINATORS.index(TopicName.parse(self._host.name).base.local)
+        index = TRANSACTION_TOPICS.index(TopicName.parse(self._host.name).base.local)
         info = info._replace(
             transaction_id=number * count + index,
             coordinator=self._host.name,

@@ -7,8 +7,8 @@ from contextlib import ExitStack
 
 import pytest
 
+from broker.internal_topics import TOPOLOGY_TOPIC
 from broker.protocols.amqp.methods import Method
-from broker.routing.names import TOPOLOGY_TOPIC
 from demo.cluster import ProcessCluster
 from demo.ports import LOOPBACK
 from magnetar import Client

@@ -57,7 +57,9 @@ async def _overview(call: Call) -> Values:
     if history is not None:
         charts = charts_of(history.samples, now_ms - minutes * 60_000, now_ms)
     behind = (one for one in usage.topics if one.backlog_messages)
+    internal = await call.broker.internal_topics.among(one.name for one in usage.topics)
     return {
+        "topic_count": len(usage.topics) - len(internal),
         "findings": Listing(
             "findings",
             enumerate(findings),

@@ -160,6 +160,7 @@ class _Request:
             call = Call(self._principal, api, self._broker, self._gateway, resource, self._query)
             values = await page.handler(call)
             permitted = {one for one in RULES if await call.may(one)}
+            permitted -= await self._broker.internal_topics.refused_operations(resource)
             namespace = Resource(resource.tenant, resource.namespace)
             values |= {
                 "page": page.name,

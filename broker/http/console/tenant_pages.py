@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
 from broker.access.rules import Resource
@@ -18,7 +18,7 @@ from broker.http.console.page import (
     Values,
     url,
 )
-from broker.http.console.topic_pages import topic_listing
+from broker.http.console.topic_pages import topic_table
 from broker.monitoring.usage import TopicUsage
 from magnetar.admin.values import Permission
 
@@ -32,17 +32,18 @@ class Group(NamedTuple):
     storage_bytes: int = 0
 
 
-def _groups(
-    call: Call, names: Iterable[str], topics: Iterable[TopicUsage], depth: int
+async def _groups(
+    call: Call, names: Iterable[str], topics: Sequence[TopicUsage], depth: int
 ) -> Listing[Group]:
     """List the groups. `depth` is the number of parts in their names."""
     groups = {name: Group(name) for name in names}
+    internal = await call.broker.internal_topics.among(one.name for one in topics)
     for topic in topics:
         name = "/".join(topic.name.split("/")[2 : 2 + depth])
         if (one := groups.get(name)) is not None:
             groups[name] = Group(
                 name,
-                one.topics + 1,
+                one.topics + (topic.name not in internal),
                 one.backlog_messages + topic.backlog_messages,
                 one.storage_bytes + topic.storage_bytes,
             )
@@ -63,7 +64,7 @@ async def _tenants(call: Call) -> Values:
     usage = await call.administration.cluster.usage()
     names = await call.administration.tenants.list_tenants()
     own = [name for name in names if await call.may("tenants.get", Resource(name))]
-    return {"usage": usage, "groups": _groups(call, own, usage.topics, 1)}
+    return {"usage": usage, "groups": await _groups(call, own, usage.topics, 1)}
 
 
 async def _tenant(call: Call) -> Values:
@@ -72,7 +73,7 @@ async def _tenant(call: Call) -> Values:
     usage = await api.cluster.usage(f"{tenant}/")
     return {
         "usage": usage,
-        "groups": _groups(call, names, usage.topics, 2),
+        "groups": await _groups(call, names, usage.topics, 2),
         "grants": _permissions(call, await api.permissions.list(tenant=tenant)),
     }
 
@@ -85,7 +86,7 @@ async def _namespace(call: Call) -> Values:
     grants = await api.permissions.list(namespace=call.namespace) if may_list else ()
     return {
         "usage": usage,
-        "topics": topic_listing(call, usage.topics),
+        **await topic_table(call, usage.topics),
         "grants": _permissions(call, grants),
     }
 
@@ -104,10 +105,11 @@ async def _create_namespace(call: Call) -> Done:
 
 async def _ask_to_delete(call: Call) -> Question:
     kind, content = ("namespace", "topics") if call.namespace else ("tenant", "namespaces")
+    own = f"settings{', consumer groups, exchanges' * bool(call.namespace)} and permissions"
     return Question(
         f"Delete the {kind} {call.namespace or call.resource.tenant}?",
-        f"This deletes its settings and permissions, and no messages: a {kind} that still has"
-        f" {content} cannot be deleted.",
+        f"This deletes its {own}, and no messages: a {kind} that still has {content} cannot be"
+        " deleted.",
         f"Delete {kind}",
     )
 
@@ -119,7 +121,7 @@ async def _delete_tenant(call: Call) -> Done:
 
 async def _delete_namespace(call: Call) -> Done:
     resource = call.resource
-    await call.administration.tenants.delete_namespace(resource.tenant, resource.namespace)
+    await call.administration.namespace_deletion.delete(resource.tenant, resource.namespace)
     return Done(url("tenant", tenant=resource.tenant), f"Deleted the namespace {call.namespace}.")
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from itertools import zip_longest
 from typing import Final, NamedTuple
@@ -90,7 +90,15 @@ def consumer_listing(
 
 async def _topics(call: Call) -> Values:
     usage = await call.administration.cluster.usage()
-    return {"usage": usage, "topics": topic_listing(call, usage.topics)}
+    return {"usage": usage, **await topic_table(call, usage.topics)}
+
+
+async def topic_table(call: Call, topics: Sequence[TopicUsage]) -> Values:
+    """List the topics. The internal ones are left out, unless the query has `internal`."""
+    internal = await call.broker.internal_topics.among(one.name for one in topics)
+    is_asked = bool(call.query.get("internal"))
+    shown = [one for one in topics if is_asked or one.name not in internal]
+    return {"topics": topic_listing(call, shown), "internal": internal, "shows_internal": is_asked}
 
 
 async def _topic(call: Call) -> Values:

@@ -101,7 +101,7 @@ async def _create_namespace(call: Call) -> None:
 
 async def _delete_namespace(call: Call) -> None:
     _refuse_force(call, "topics")
-    await call.administration.tenants.delete_namespace(call.path["tenant"], call.path["namespace"])
+    await call.administration.namespace_deletion.delete(call.path["tenant"], call.path["namespace"])
 
 
 async def _exists(call: Call) -> None:

@@ -48,7 +48,13 @@ NAMESPACE: Final = "/admin/v2/{domain}/{tenant}/{namespace}"
 TOPIC: Final = f"{NAMESPACE}/{{topic}}"
 
 
-class Domains(Page):
+class TopicsPage(Page):
+    """Whether to include internal topics."""
+
+    include_system_topic: bool = False
+
+
+class Domains(TopicsPage):
     """Selects persistent topics, non-persistent topics, or both."""
 
     mode: Literal["PERSISTENT", "NON_PERSISTENT", "ALL"] = "PERSISTENT"
@@ -80,7 +86,10 @@ def _names(topic: TopicSummary) -> list[str]:
 async def _listed(call: Call, schemes: tuple[str, ...], *, partitioned: bool = False) -> Listed:
     """Return one page of topic names. All partitions of a topic appear on the same page."""
     page = await call.administration.topics.topics.list(
-        call.namespace, page_size=call.query.page_size, page=call.query.page
+        call.namespace,
+        page_size=call.query.page_size,
+        page=call.query.page,
+        include_internal=call.query.include_system_topic,
     )
     names: list[str] = []
     after = page.next_page
@@ -290,7 +299,7 @@ ROUTES: Final = (
         "List the topics of a namespace, with one name per partition",
         _topics,
         response=list[str],
-        query=Page,
+        query=TopicsPage,
     ),
     Route(
         "GET",
@@ -299,7 +308,7 @@ ROUTES: Final = (
         "List the partitioned topics of a namespace",
         _partitioned_topics,
         response=list[str],
-        query=Page,
+        query=TopicsPage,
     ),
     Route(
         "PUT",

@@ -13,12 +13,12 @@ from broker.access.audit import audited
 from broker.access.rules import Resource
 from broker.administration.requests import AdministrationApi, AuditEntry
 from broker.api import Principal, TopicDescription
-from broker.groups.coordinator import TOPIC_PREFIX, Coordinator
+from broker.groups.coordinator import Coordinator
+from broker.internal_topics import stores_state
 from broker.protocol_handler import HandlerContext
 from broker.protocols.credentials import ConnectionCredentials
 from broker.protocols.kafka.apis import API_VERSIONS, Header
 from broker.protocols.kafka.errors import FAILURES
-from broker.transaction_api import COORDINATOR_PREFIX
 from magnetar.abridge import quoted
 from magnetar.concurrency.together import all_done
 from magnetar.errors import InvalidTopicName, TopicNotFound
@@ -33,7 +33,6 @@ DESCRIBE_TIMEOUT_S: Final = 20.0
 LOAD_TIMEOUT_S: Final = 5.0
 """How long a request waits for its partitions. Their loads continue, and the client retries."""
 
-_HIDDEN: Final = (TOPIC_PREFIX, COORDINATOR_PREFIX)
 _NAME: Final = re.compile(rf"[-.\w]{{1,{MAX_NAME_CHARACTERS}}}", re.ASCII)
 
 Key = TypeVar("Key")
@@ -43,7 +42,7 @@ Result = TypeVar("Result")
 def is_visible(name: TopicName) -> bool:
     """Return whether Kafka's clients can use a topic under its name."""
     local = name.local
-    is_reserved = local in (".", "..") or local.startswith(_HIDDEN) or name.partition >= 0
+    is_reserved = local in (".", "..") or name.partition >= 0 or stores_state(name)
     return bool(_NAME.fullmatch(local)) and not is_reserved
 
 
@@ -70,8 +69,7 @@ class Client:
         if not is_visible(name):
             raise InvalidTopicName(
                 f"invalid topic name {quoted(local)}; use 1 to {MAX_NAME_CHARACTERS} letters,"
-                f" digits and any of -_. that neither end in -partition-N nor begin with"
-                f" {TOPIC_PREFIX} or {COORDINATOR_PREFIX}"
+                " digits and any of -_. that neither end in -partition-N nor name an internal topic"
             )
         return name
 

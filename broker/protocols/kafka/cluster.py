@@ -9,7 +9,7 @@ from hashlib import blake2b
 from typing import Final
 
 from broker.api import TopicDescription
-from broker.offsets_topic import OFFSETS_TOPIC
+from broker.internal_topics import OFFSETS_TOPIC
 from broker.protocols.kafka import errors
 from broker.protocols.kafka.client import DESCRIBE_TIMEOUT_S, Client, concurrently
 from broker.protocols.kafka.errors import FAILURES, Code, Refusal, code_of, described
@@ -71,13 +71,14 @@ class Cluster:
         )
         brokers = client.broker.directory.all()
         nodes = nodes_of(brokers)
+        internal = await client.broker.internal_topics.among(one.name.full for one in found)
         for topic in found:
             described_partitions = [
                 _partition(index, leaders[topic, index], nodes) for index in topic.indexes
             ]
             name, topic_id = topic.name.local, client.topic_id(topic)
             results.append(
-                TopicMetadata(0, name, topic_id, name == OFFSETS_TOPIC, described_partitions)
+                TopicMetadata(0, name, topic_id, topic.name.full in internal, described_partitions)
             )
         staying = (one.broker_id for one in sorted(brokers, key=lambda one: one.draining))
         controller = next((nodes[one].node_id for one in staying if one in nodes), -1)

@@ -8,7 +8,7 @@ from typing import Final
 
 from broker.access.rules import LOOKUP, Resource
 from broker.administration.requests import AdministrationApi
-from broker.offsets_topic import OFFSETS_TOPIC
+from broker.internal_topics import OFFSETS_TOPIC
 from broker.protocols.kafka import configs
 from broker.protocols.kafka.client import Client
 from broker.protocols.kafka.configs import Configs

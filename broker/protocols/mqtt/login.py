@@ -31,8 +31,8 @@ def topic_and_user(name: str) -> tuple[TopicName, str]:
         return TopicName(True, DEFAULT_TENANT, DEFAULT_NAMESPACE, DEFAULT_TOPIC), name
     tenant, namespace, *local, user = name.split("/", 3)
     topic = TopicName.parse(f"{tenant}/{namespace}/{local[0] if local else DEFAULT_TOPIC}")
-    if topic.partition >= 0 or topic.local.startswith("__"):
-        raise InvalidArgument(f"{topic.full} is a partition or a hidden topic; use another name")
+    if topic.partition >= 0:
+        raise InvalidArgument(f"{topic.full} is a partition; use another name")
     return topic, user
 
 
@@ -54,6 +54,7 @@ async def log_in(
     try:
         topic, user = topic_and_user(login.user)
         await credentials.log_in(password_header(user, login.password) if login.password else "")
+        await broker.internal_topics.refuse("connect to", topic)
     except NotPermitted:
         raise
     except (Unauthorized, InvalidArgument) as error:

@@ -16,6 +16,7 @@ from magnetar.wire import admin_pb2 as pb
 class TenantCalls:
     def __init__(self, administration: AdministrationApi) -> None:
         self._tenants = administration.tenants
+        self._namespace_deletion = administration.namespace_deletion
         self._policies = administration.policies
         self._members = administration.members
 
@@ -54,7 +55,7 @@ class TenantCalls:
         fill(reply.namespace, found)
 
     async def DeleteNamespace(self, request: pb.DeleteNamespaceRequest, _: pb.DoneReply) -> None:
-        await self._tenants.delete_namespace(*split_namespace(request.namespace))
+        await self._namespace_deletion.delete(*split_namespace(request.namespace))
 
     async def SetPolicies(self, request: pb.SetPoliciesRequest, reply: pb.PoliciesReply) -> None:
         changes = {

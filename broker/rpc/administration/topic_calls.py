@@ -65,7 +65,11 @@ class TopicCalls:
         fill(
             reply,
             await self._for(request).topics.list(
-                request.namespace, request.pattern, page_size=request.page_size, page=request.page
+                request.namespace,
+                request.pattern,
+                page_size=request.page_size,
+                page=request.page,
+                include_internal=request.include_internal,
             ),
         )
 
@@ -89,7 +93,12 @@ class TopicCalls:
         await self._for(request).topics.unload(request.topic)
 
     async def DeleteTopic(self, request: pb.DeleteTopicRequest, _: pb.DoneReply) -> None:
-        await self._for(request).topics.delete(request.topic, request.force)
+        if request.forwarded:
+            await self._here.topics.delete(request.topic, request.force)
+        else:
+            await self._topics.topics.delete(
+                request.topic, request.force, allow_internal=request.allow_internal
+            )
 
     async def WhySpace(self, request: pb.TopicRequest, reply: pb.WhySpaceReply) -> None:
         fill(reply.report, await self._for(request).topics.why_space(request.topic))

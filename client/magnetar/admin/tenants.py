@@ -152,14 +152,16 @@ class Namespaces:
     async def delete(self, namespace: str) -> None:
         """Delete a namespace, which must have no topics.
 
-        Any topic policies that are stored in the namespace are deleted too.
+        Its topic policies and its internal topics are deleted too, and with those its consumer
+        groups and exchanges.
 
         Args:
             namespace: The namespace, as `tenant/namespace`.
 
         Raises:
             ResourceNotFound: The namespace does not exist.
-            ResourceInUse: The namespace still has topics, or is replicated.
+            ResourceInUse: The namespace still has topics or unfinished transactions, or is
+                replicated.
         """
         request = pb.DeleteNamespaceRequest(namespace=namespace)
         await invoke(self._transport, "DeleteNamespace", request, pb.DoneReply)

@@ -56,10 +56,12 @@ class TopicSummary:
     Attributes:
         name: The topic's full name.
         partitions: The number of partitions. 0 means that the topic is not partitioned.
+        internal: Whether brokers keep the topic for themselves.
     """
 
     name: str
     partitions: int = 0
+    internal: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -134,7 +134,13 @@ class Topics:
         return read(TopicInfo, reply.topic)
 
     async def list(
-        self, namespace: str, pattern: str = "", *, page_size: int = 0, page: str = ""
+        self,
+        namespace: str,
+        pattern: str = "",
+        *,
+        page_size: int = 0,
+        page: str = "",
+        include_internal: bool = False,
     ) -> TopicPage:
         """List one page of the topics in a namespace.
 
@@ -147,6 +153,8 @@ class Topics:
             page_size: The maximum number of topics, up to 10,000. 0 means the server's default of
                 1,000.
             page: The `next_page` of the previous result. Empty means the first page.
+            include_internal: Whether to list the topics that brokers keep for themselves, such as
+                `__exchanges`. Brokers before release 0.4 always list them.
 
         Returns:
             The topics, sorted by full name.
@@ -155,7 +163,11 @@ class Topics:
             ResourceNotFound: The namespace does not exist.
         """
         request = pb.ListTopicsRequest(
-            namespace=namespace, pattern=pattern, page_size=count(page_size, "page_size"), page=page
+            namespace=namespace,
+            pattern=pattern,
+            page_size=count(page_size, "page_size"),
+            page=page,
+            include_internal=include_internal,
         )
         return read(
             TopicPage, await invoke(self._transport, "ListTopics", request, pb.ListTopicsReply)
@@ -264,7 +276,9 @@ class Topics:
             self._transport, "UnloadTopic", pb.TopicRequest(topic=full(topic)), pb.DoneReply
         )
 
-    async def delete(self, topic: str, force: bool = False) -> None:
+    async def delete(
+        self, topic: str, force: bool = False, *, allow_internal: bool = False
+    ) -> None:
         """Delete a topic with all its partitions, messages, policies and grants.
 
         If a deletion fails midway, calling this again completes it.
@@ -273,14 +287,19 @@ class Topics:
             topic: The topic's name.
             force: Whether to delete a topic that is in use. This disconnects its clients, and
                 deletes its subscriptions and delayed messages.
+            allow_internal: Whether to delete an internal topic, with the consumer groups or
+                exchanges that it stores. This is for a topic that is damaged beyond repair.
 
         Raises:
             TopicNotFound: The topic does not exist.
+            InvalidTopicName: The topic is internal, and `allow_internal` is false.
             ResourceInUse: `force` is false and the topic has subscriptions, producers, readers
                 or delayed messages.
             InvalidArgument: The name is that of a single partition.
         """
-        request = pb.DeleteTopicRequest(topic=full(topic), force=force)
+        request = pb.DeleteTopicRequest(
+            topic=full(topic), force=force, allow_internal=allow_internal
+        )
         await invoke(self._transport, "DeleteTopic", request, pb.DoneReply)
 
     async def why_space(self, topic: str) -> SpaceReport:

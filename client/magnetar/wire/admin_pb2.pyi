@@ -1436,20 +1436,24 @@ class DeleteTopicRequest(_message.Message):
     TOPIC_FIELD_NUMBER: _builtins.int
     FORWARDED_FIELD_NUMBER: _builtins.int
     FORCE_FIELD_NUMBER: _builtins.int
+    ALLOW_INTERNAL_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     forwarded: _builtins.bool
     force: _builtins.bool
     """Also delete subscriptions, and disconnect producers and consumers."""
+    allow_internal: _builtins.bool
+    """Delete the topic even if brokers keep it for themselves."""
     def __init__(
         self,
         *,
         topic: _builtins.str = ...,
         forwarded: _builtins.bool = ...,
         force: _builtins.bool = ...,
+        allow_internal: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["force", b"force", "forwarded", b"forwarded", "topic", b"topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_internal", b"allow_internal", "force", b"force", "forwarded", b"forwarded", "topic", b"topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1685,6 +1689,7 @@ class ListTopicsRequest(_message.Message):
     PAGE_SIZE_FIELD_NUMBER: _builtins.int
     PAGE_FIELD_NUMBER: _builtins.int
     FORWARDED_FIELD_NUMBER: _builtins.int
+    INCLUDE_INTERNAL_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     pattern: _builtins.str
     """A glob for the last part of the name, such as "orders-*". Empty means all."""
@@ -1694,6 +1699,8 @@ class ListTopicsRequest(_message.Message):
     """The next_page of the previous reply. Empty means the first page."""
     forwarded: _builtins.bool
     """Set by brokers, to get only the receiving broker's non-persistent topics."""
+    include_internal: _builtins.bool
+    """Also list the topics that brokers keep for themselves."""
     def __init__(
         self,
         *,
@@ -1702,10 +1709,11 @@ class ListTopicsRequest(_message.Message):
         page_size: _builtins.int = ...,
         page: _builtins.str = ...,
         forwarded: _builtins.bool = ...,
+        include_internal: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["forwarded", b"forwarded", "namespace", b"namespace", "page", b"page", "page_size", b"page_size", "pattern", b"pattern"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["forwarded", b"forwarded", "include_internal", b"include_internal", "namespace", b"namespace", "page", b"page", "page_size", b"page_size", "pattern", b"pattern"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1717,19 +1725,22 @@ class TopicSummary(_message.Message):
 
     NAME_FIELD_NUMBER: _builtins.int
     PARTITIONS_FIELD_NUMBER: _builtins.int
+    INTERNAL_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """The full name, without a partition suffix."""
     partitions: _builtins.int
     """0 means not partitioned."""
+    internal: _builtins.bool
     def __init__(
         self,
         *,
         name: _builtins.str = ...,
         partitions: _builtins.int = ...,
+        internal: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "partitions", b"partitions"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["internal", b"internal", "name", b"name", "partitions", b"partitions"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -5,8 +5,9 @@ from dataclasses import dataclass
 import pytest
 
 from broker.api import SYSTEM, InitialPosition, Receipt
+from broker.internal_topics import TRANSACTION_TOPICS
 from broker.settings import TransactionLimits
-from broker.transaction_api import COORDINATORS, Status, TransactionHandle
+from broker.transaction_api import Status, TransactionHandle
 from magnetar.entry import with_transaction
 from tests.broker.world import TOPIC, Node, Publisher, Subscriber, until, world
 
@@ -30,7 +31,7 @@ class Transaction:
 
     @property
     def coordinator(self) -> str:
-        return f"persistent://public/default/{COORDINATORS[self.handle.transaction_id % 16]}"
+        return f"persistent://public/default/{TRANSACTION_TOPICS[self.handle.transaction_id % 16]}"
 
     async def send(self, *payloads: bytes, topic: str = TOPIC, **columns) -> Receipt:
         publisher = await Publisher.open(self.node, topic=topic)

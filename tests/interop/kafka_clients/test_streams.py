@@ -15,7 +15,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from bench.peers.servers import start_server
 from bench.peers.servers.java import java
 from broker.groups.coordinator import topic_of
-from broker.transaction_api import COORDINATOR_PREFIX
+from broker.internal_topics import TRANSACTION_TOPICS
 from demo.cluster import ProcessCluster
 from magnetar import sync
 from tests.interop.kafka_clients.programs import streams_jars
@@ -85,9 +85,10 @@ def test_a_word_count_is_exact_although_owners_coordinators_and_the_application_
 
         def transactions() -> str:
             names = [
-                one.name.rsplit("/", 1)[1] for one in admin.topics.list("public/default").topics
+                one.name.rsplit("/", 1)[1]
+                for one in admin.topics.list("public/default", include_internal=True).topics
             ]
-            return next(one for one in names if one.startswith(COORDINATOR_PREFIX))
+            return next(one for one in names if one in TRANSACTION_TOPICS)
 
         def has_open_results() -> bool:
             [waiting] = admin.topics.stats("counts").subscriptions

@@ -7,10 +7,11 @@ from collections import Counter
 from functools import partial
 
 from broker.groups.coordinator import topic_of
+from broker.internal_topics import TRANSACTION_TOPICS
 from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.messages import commits, records
 from broker.protocols.kafka.messages import transactions as txn
-from broker.transaction_api import COORDINATORS, Status
+from broker.transaction_api import Status
 from magnetar.entry import kafka
 from magnetar.errors import ConnectionFailed, TransactionError
 from magnetar.runtime.network import Address
@@ -23,7 +24,9 @@ from tests.sim.transactions.clients import OUTPUTS, PARTITIONED, Client
 from tests.sim.transactions.history import Transaction, key_of
 
 ID = "application"
-COORDINATOR = TopicName.parse(COORDINATORS[zlib.crc32(ID.encode()) % len(COORDINATORS)]).full
+COORDINATOR = TopicName.parse(
+    TRANSACTION_TOPICS[zlib.crc32(ID.encode()) % len(TRANSACTION_TOPICS)]
+).full
 GROUP_TOPIC = TopicName.parse(topic_of(GROUP)).full
 OUTPUT = TopicName.parse(PARTITIONED).local
 REFUSALS = (Code.PRODUCER_FENCED, Code.INVALID_PRODUCER_EPOCH, Code.INVALID_TXN_STATE)

@@ -116,6 +116,12 @@ def list_topics(
         str, typer.Option(help="Only names that match this glob, such as 'orders-*'.")
     ] = "",
     limit: Annotated[int, typer.Option(min=0, help="Maximum number of topics; 0 means all.")] = 0,
+    include_internal: Annotated[
+        bool,
+        typer.Option(
+            "--include-internal", help="Also list the topics that brokers keep for themselves."
+        ),
+    ] = False,
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
@@ -129,9 +135,19 @@ def list_topics(
     with administration(url) as admin:
         page = ""
         while True:
-            some = admin.topics.list(namespace, pattern, page_size=TOPICS_PER_CALL, page=page)
+            some = admin.topics.list(
+                namespace,
+                pattern,
+                page_size=TOPICS_PER_CALL,
+                page=page,
+                include_internal=include_internal,
+            )
             unreachable.update(some.unreachable_brokers)
-            found += [{"topic": one.name, "partitions": one.partitions} for one in some.topics]
+            found += [
+                {"topic": one.name, "partitions": one.partitions}
+                | ({"internal": one.internal} if include_internal else {})
+                for one in some.topics
+            ]
             page = some.next_page
             if not page or (limit and len(found) >= limit):
                 break
@@ -247,7 +263,17 @@ def unload(topic: Topic, url: ServiceUrl = DEFAULT_URL) -> None:
 
 @app.command()
 def delete(
-    topic: Topic, force: Force = False, yes: Yes = False, url: ServiceUrl = DEFAULT_URL
+    topic: Topic,
+    force: Force = False,
+    allow_internal: Annotated[
+        bool,
+        typer.Option(
+            "--allow-internal",
+            help="Delete a damaged internal topic, with the groups or exchanges that it stores.",
+        ),
+    ] = False,
+    yes: Yes = False,
+    url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Delete a topic with its messages, policies and grants. All partitions are deleted.
 
@@ -256,4 +282,4 @@ def delete(
     """
     confirm(yes, f"deletes the topic {topic}", topic)
     with administration(url) as admin:
-        admin.topics.delete(topic, force)
+        admin.topics.delete(topic, force, allow_internal=allow_internal)

@@ -453,7 +453,7 @@ async def test_a_rejected_message_without_a_dead_letter_exchange_is_counted(clus
 async def test_an_unused_follower_does_not_create_the_hidden_topic_again(cluster, raw):
     router, sdk = cluster.nodes[0].broker.parts.router, await cluster.sdk()
 
-    await sdk.admin.topics.delete("__exchanges", force=True)
+    await sdk.admin.topics.delete("__exchanges", force=True, allow_internal=True)
 
     await eventually(lambda: asyncio.sleep(0, not router._followers))
     assert cluster.nodes[0].broker.registry.get(f"{NAMESPACE}/__exchanges") is None

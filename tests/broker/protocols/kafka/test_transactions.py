@@ -8,10 +8,10 @@ from itertools import count
 import pytest
 
 from broker.groups.coordinator import topic_of
+from broker.internal_topics import TRANSACTION_TOPICS
 from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.messages import commits, records, topics
 from broker.protocols.kafka.messages import transactions as txn
-from broker.transaction_api import COORDINATOR_PREFIX
 from broker.transactions.transactional_ids import MAX_EPOCH
 from magnetar import InitialPosition
 from magnetar.entry import kafka
@@ -305,7 +305,7 @@ async def test_tools_list_and_describe_transactions(raw):
         [records.TopicPartitions("t", [0])],
         idle.producer_id,
     )
-    assert (await raw.metadata(f"{COORDINATOR_PREFIX}0")).error == Code.INVALID_TOPIC
+    assert (await raw.metadata(TRANSACTION_TOPICS[0])).error == Code.INVALID_TOPIC
 
 
 async def test_bad_ids_and_timeouts_are_refused(raw):

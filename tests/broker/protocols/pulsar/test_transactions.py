@@ -7,8 +7,9 @@ from dataclasses import dataclass
 
 import pytest
 
+from broker.internal_topics import TRANSACTION_TOPICS
 from broker.protocols.pulsar.errors import Code
-from broker.transaction_api import COORDINATORS, PULSAR_ASSIGNMENT
+from broker.transaction_api import PULSAR_ASSIGNMENT
 from metadata.levels import TRANSACTIONS
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import ORDERS, access, bearer, get, prepare
@@ -285,7 +286,7 @@ async def test_a_transaction_outlives_the_broker_of_its_topic_and_its_coordinato
             running.broker("b3", pulsar_port=0) as other,
         ):
             descriptions = {await get(node, f"{METADATA}/3/{number}") for node in (one, other)}
-            coordinator = f"persistent://pulsar/system/{COORDINATORS[number % 16]}"
+            coordinator = f"persistent://pulsar/system/{TRANSACTION_TOPICS[number % 16]}"
             remote = other if one.broker.registry.get(coordinator) else one
             async with connected(remote.pulsar_address) as transaction.client:
                 await transaction.add_subscription(name="other")
@@ -336,7 +337,7 @@ async def test_any_role_begins_a_transaction_but_needs_permissions_for_its_topic
             assert (
                 await refusal(Transaction(stranger, own.id).abort()) is Code.TRANSACTION_NOT_FOUND
             )
-            hidden = f"persistent://pulsar/system/{COORDINATORS[0]}"
+            hidden = f"persistent://pulsar/system/{TRANSACTION_TOPICS[0]}"
             assert await refusal(stranger.open_producer(hidden)) is Code.AUTHORIZATION
             assert [(await get(node, path, bearer(x)))[0] for x in ("app", "root")] == [403, 200]
             await own.send(b"x")

@@ -1,0 +1,39 @@
+"""Deletes a namespace together with its internal topics."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from broker.administration.routed import RoutedTopics
+from broker.broker import Broker
+from broker.internal_topics import TOPOLOGY_TOPIC, TRANSACTION_TOPICS
+from magnetar.errors import TopicNotFound
+from magnetar.topic import TopicName
+from tenants.administration import TenantAdministration
+
+
+class NamespaceDeletion:
+    def __init__(self, broker: Broker, tenants: TenantAdministration, topics: RoutedTopics) -> None:
+        self._broker = broker
+        self._tenants = tenants
+        self._topics = topics
+
+    async def delete(self, tenant: str, namespace: str) -> None:
+        """Delete a namespace that has no topics of users.
+
+        Raises the errors of `TenantAdministration.delete_namespace`, and ResourceInUse while the
+        namespace coordinates an unfinished transaction.
+        """
+        await self._tenants.get_namespace(tenant, namespace)
+        topics = await self._broker.catalog.partitions_by_topic(tenant, namespace)
+        internal = await self._broker.internal_topics.among(topics)
+        await self._tenants.check_deletable(tenant, namespace, internal)
+        for name in sorted(map(TopicName.parse, internal), key=_order):
+            with suppress(TopicNotFound):
+                await self._topics.delete(name.full, force=True, allow_internal=True)
+        await self._tenants.delete_namespace(tenant, namespace)
+
+
+def _order(name: TopicName) -> tuple[bool, bool]:
+    """First the topics that may refuse, and last the one that says which others are internal."""
+    return name.local not in TRANSACTION_TOPICS, name.local == TOPOLOGY_TOPIC

@@ -1,0 +1,74 @@
+"""Internal topics in a cluster with a broker of this tree and a real one of release 0.3.0."""
+
+from __future__ import annotations
+
+import subprocess
+from contextlib import ExitStack
+from functools import partial
+
+import pytest
+
+from demo.cluster import READY, ROOT, ProcessCluster, magnetar, tree_environment
+from demo.ports import LOOPBACK, free_port
+from demo.processes import start, stop
+from magnetar import Client
+from magnetar.runtime.network import Address
+from tests.broker.peers.sites import eventually
+from tests.broker.protocols.kafka.raw import connected
+
+pytestmark = pytest.mark.slow
+GROUPS = [f"group-{number}" for number in range(32)]
+
+
+@pytest.fixture
+def brokers(tmp_path):
+    """Return the gRPC URL and the Kafka address of the old broker, and those of the new one."""
+    archive = subprocess.check_output(["git", "-C", ROOT, "archive", "946a2738"])
+    subprocess.run(["tar", "-x", "-C", tmp_path], input=archive, check=True)
+    environment = {"PYTHONPATH": f"{tmp_path}:{tmp_path / 'client'}", "PYTHONSAFEPATH": "1"}
+    with ExitStack() as stack:
+        old = stack.enter_context(
+            ProcessCluster(tmp_path / "cluster", brokers=1, environment=environment, kafka=True)
+        )
+        port, kafka_port = free_port(), free_port()
+        command = magnetar("broker", "--metadata", old.metadata_url, f"--port={port}")
+        command += [f"--admin-port={free_port()}", f"--kafka-port={kafka_port}"]
+        child = start("new", command, old.directory / "new.log", tree_environment())
+        stack.callback(stop, [child])
+        child.wait_until_ready(READY)
+        yield (
+            (old.service_url, Address(LOOPBACK, int(old.kafka_servers.rpartition(":")[2]))),
+            (f"magnetar://{LOOPBACK}:{port}", Address(LOOPBACK, kafka_port)),
+        )
+
+
+async def test_both_releases_copy_commits_and_the_namespace_is_deleted(brokers):
+    (old_url, old_kafka), (new_url, new_kafka) = brokers
+    async with (
+        Client(old_url) as old,
+        Client(new_url) as new,
+        connected(old_kafka) as at_old,
+        connected(new_kafka) as at_new,
+    ):
+        await new.admin.topics.create("t")
+        await at_new.metadata("__consumer_offsets")
+        await old.admin.exchanges.create("events", "fanout")
+        await old.subscribe(pattern="persistent://public/default/.*", subscription_name="all")
+
+        async def commit(group: str) -> bool:
+            return 0 in [await raw.commit(group, "t", 0) for raw in (at_old, at_new)]
+
+        for group in GROUPS:
+            await eventually(partial(commit, group))
+        reader, copied = await new.create_reader("__consumer_offsets"), set()
+        for _ in range(10 * len(GROUPS)):
+            copied.add((await reader.read_next(30_000)).key_bytes)
+            if len(copied) == len(GROUPS):
+                break
+        await old.close()
+
+        page = await new.admin.topics.list("public/default", include_internal=True)
+        owners = {(await new.admin.topics.get(one.name)).owner for one in page.topics}
+        assert len(copied) == len(GROUPS) and len(owners - {""}) == 2
+        await new.admin.topics.delete("t", force=True)
+        await new.admin.namespaces.delete("public/default")
