@@ -81,6 +81,8 @@ OFFSET_GAPS: Final = 13
 """The format version from which topics skip offsets after a restore from a backup."""
 ABORTED_INPUTS: Final = 13
 """The format version from which a subscription stores the inputs of aborted transactions."""
+REPLICATED_VALUES: Final = 13
+"""The format version from which clusters compare and exchange the values of compacted topics."""
 LEVEL: Final = 13
 """The newest format version that this release can read."""
 

@@ -1,8 +1,8 @@
 """Failover, which makes one cluster the only one that accepts a namespace's producers.
 
 A planned failover checks that all replication links are up, puts all clusters on standby, waits
-until everything is replicated, compares the backlogs, and activates the target. A forced failover
-only activates the target.
+until everything is replicated, compares the backlogs and the values of compacted topics, and
+activates the target. A forced failover only activates the target.
 
 The state is stored in two namespace policies, so any broker of any cluster can run the next step.
 """
@@ -11,13 +11,15 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from typing import Final
 
 from broker.administration.backlog_comparison import missing_backlogs
 from broker.administration.routed import RoutedTopics
 from broker.broker import Broker
 from broker.peers.sharing import Sharing
-from broker.replication.replicator import connecting_to
+from broker.replication.replicator import connecting_to, values_gap
+from broker.replication.value_replicator import COMPARING, UNSUPPORTED
 from magnetar.admin.topic_values import FailoverStatus, OriginStats, SubscriptionLag, TopicStats
 from magnetar.admin.topics import Topics
 from magnetar.admin.transport import Transport
@@ -65,7 +67,9 @@ class Failover:
         elif waiting := await self._drain(namespace, sources, target):
             return FailoverStatus(target, waiting)
         else:  # compare first, because new messages at the target could hide a gap
-            behind, gaps = await self._compare(namespace, sources, target)
+            behind, gaps, waiting = await self._compare(namespace, sources, target)
+            if waiting:
+                return FailoverStatus(target, waiting)
             await self._activate(namespace, sources, target)
         await self._share(namespace, [target], target)
         topics = await self._statistics(target, namespace, target)
@@ -102,11 +106,12 @@ class Failover:
 
     async def _compare(
         self, namespace: str, sources: Sequence[str], target: str
-    ) -> tuple[list[str], list[str]]:
+    ) -> tuple[list[str], list[str], str]:
         """Compare the source clusters with the target cluster, and return two lists of problems.
 
         The first list describes subscriptions with an incomplete backlog at the target. The second
-        list describes any other messages that are missing at the target.
+        list describes any other messages that are missing at the target. The third result names
+        a comparison of compacted values that must end first, or is "".
         """
 
         async def at_sources() -> dict[str, list[TopicStats]]:
@@ -124,12 +129,22 @@ class Failover:
             found = await at_sources()
             after = await self._statistics(target, namespace, target)
             behind = missing_backlogs(found, target, before, after)
-        return behind, [
+        gaps = [
             f"{topic.topic} in {source}: {gap}"
             for source, topics in found.items()
             for topic in topics
             for gap in _gaps(topic)
         ]
+        gaps += (
+            f"{topic.topic} in {target}: compacted values that {link.cluster} lacks or has deleted:"
+            f" {link.missing_values:,}"
+            for topic in before
+            for link in topic.replication
+            if link.missing_values
+        )
+        # The target's own comparison finds the keys whose deletion it has missed.
+        waits = (_first_obstacle(*one, _comparing) for one in {**found, target: before}.items())
+        return behind, gaps, next(filter(None, waits), "")
 
     async def _state(self, namespace: str, target: str) -> tuple[tuple[str, ...], str, bool]:
         """Return the source clusters, the active cluster, and whether a failover is pending.
@@ -296,6 +311,13 @@ def _not_drained(topic: TopicStats) -> str:
     return _broken_link(topic)
 
 
+def _comparing(topic: TopicStats) -> str:
+    for link in topic.replication:
+        if link.connected and link.values_status == COMPARING:
+            return f"is comparing its compacted values with {link.cluster}"
+    return ""
+
+
 def _gaps(topic: TopicStats) -> Iterator[str]:
     """Describe why a peer cluster may lack messages even if the replication backlog is empty.
 
@@ -304,8 +326,14 @@ def _gaps(topic: TopicStats) -> Iterator[str]:
     for link in topic.replication:
         if link.dropped_messages:
             yield f"messages removed before {link.cluster} got them: {link.dropped_messages:,}"
-        if link.waiting:
-            yield link.waiting
+        is_older = _is_compacted(topic) and not link.values_status
+        values = values_gap(replace(link, values_status=UNSUPPORTED) if is_older else link)
+        yield from filter(None, dict.fromkeys((link.waiting, values)))
+
+
+def _is_compacted(topic: TopicStats) -> bool:
+    stats = topic.compaction
+    return stats is not None and bool(stats.messages or stats.uncompacted_bytes)
 
 
 def _complete_until(source: str, topics: Sequence[TopicStats]) -> OriginStats:

@@ -20,10 +20,12 @@ from magnetar.admin.topic_values import (
     Traffic,
 )
 
+_VALUES_STATUSES: Final = ("", "COMPARED", "COMPARING", "UNSUPPORTED", "FAILED")
 SUMMED: Final = (
     "backlog_messages",
     "unacknowledged_messages",
     "redelivering_messages",
+    "aborted_messages",
     "expired_messages",
     "dead_lettered_messages",
     "dropped_messages",
@@ -143,6 +145,8 @@ def sum_of_links(cluster: str, parts: Sequence[ReplicationStats]) -> Replication
         waiting=next((one.waiting for one in parts if one.waiting), ""),
         outgoing=sum((one.outgoing for one in parts), Traffic()),
         dropped_messages=sum(one.dropped_messages for one in parts),
+        values_status=max((one.values_status for one in parts), key=_VALUES_STATUSES.index),
+        missing_values=sum(one.missing_values for one in parts),
     )
 
 
@@ -187,10 +191,12 @@ def sum_of_partitions(partitions: Sequence[SubscriptionStats]) -> SubscriptionSt
 
 def group_of_members(name: str, members: Sequence[SubscriptionStats]) -> SubscriptionStats:
     """Compute a broadcast group's statistics from the statistics of one or more members."""
+    slowest = max(members, key=lambda one: one.backlog_messages - one.aborted_messages)
     return replace(
         _sum_of(name, members),
         members=tuple(members),
-        backlog_messages=max(one.backlog_messages for one in members),
+        backlog_messages=slowest.backlog_messages,
+        aborted_messages=slowest.aborted_messages,
     )
 
 

@@ -95,8 +95,15 @@ class Resizing:
         """Start a layout epoch, unless the topic's layout covers a peer's already (Z4)."""
         check_partitions(peer.partitions)
         check_partitions(max(readable_partitions, 1))
-        ignored = (THIS_CLUSTER, self._broker.peers.own_name)
-        peer = replace(peer, versions=tuple(one for one in peer.versions if one[0] not in ignored))
+        record, own_name = await self._resizable(topic), self._broker.peers.own_name
+        # A version under this cluster's name is new only if the cluster has lost that resize (G13).
+        own = dict(record.current_layout.versions).get(THIS_CLUSTER, 0)
+        versions = tuple(
+            (name, version)
+            for name, version in peer.versions
+            if name != THIS_CLUSTER and (name != own_name or version > own)
+        )
+        peer = replace(peer, versions=versions)
 
         def is_done(record: PartitionedTopicRecord) -> bool:
             return record.current_layout.covers(peer) and record.partitions >= readable_partitions
@@ -108,7 +115,7 @@ class Resizing:
             wanted = record.current_layout.merged(peer, self._broker.clock.wall_ms())
             return await self._plan(record, wanted, readable_partitions, None)
 
-        if not is_done(record := await self._resizable(topic)):
+        if not is_done(record):
             await self._operations.run(record, Proposal(OperationKind.RESIZE), plan)
 
     async def _resizable(self, topic: str) -> PartitionedTopicRecord:

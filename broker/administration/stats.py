@@ -285,6 +285,12 @@ def _stats(subscription: Subscription, topic: Topic, now_s: float) -> Subscripti
         dead_letter_topic=now.dead_letter_topic,
         replicated=name in topic.replication.subscriptions,
         oldest_backlog_ms=topic.backlogs.oldest_ms(subscription),
+        aborted_messages=sum(
+            end - first - subscription.cursor.mask(first, end - first).bit_count()
+            for first, end in topic.log.transactions.aborted.between(
+                subscription.cursor.floor, topic.log.end_ordinal
+            )
+        ),
     )
 
 

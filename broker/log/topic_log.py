@@ -144,6 +144,13 @@ class TopicLog:
     def pending_entries(self) -> int:
         return len(self._pending)
 
+    def unconfirmed(self) -> list[StoredEntry]:
+        """Return the entries that are being written. They have no position yet."""
+        return [
+            StoredEntry(-1, -1, one.first_ordinal, one.messages, one.append_time_ms, one.body)
+            for one in self._pending
+        ]
+
     def resume(
         self, next_ordinal: int, append_time_ms: int, mark: ScheduleMark | None = None
     ) -> None:

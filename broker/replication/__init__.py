@@ -8,7 +8,7 @@ receiving side on the right::
     cursors ─▶ cursor_changes ──┘     (a link)         └─▶ shared_subscriptions ─▶ cursors
 
 A message's *origin* is the topic, in some cluster, to which it was first published. Its *origin id*
-identifies it in every cluster (see `broker.state.origin_map`). The labels G1 to G9 refer to rules
+identifies it in every cluster (see `broker.state.origin_map`). The labels G1 to G13 refer to rules
 in docs/protocol.md.
 
 Modules, in reading order:
@@ -26,6 +26,11 @@ Modules, in reading order:
 - `cursor_changes`: finds the acknowledgements to send
 - `receiver`: stores the messages that peers send
 - `shared_subscriptions`: applies the subscription updates that peers send
+- `value_replicator`: decides when a compacted topic's values are compared with a peer
+- `value_sender`, `value_receiver`: the two ends of such a comparison
+- `value_table`: finds the latest message of each key
+- `value_choice`: decides which of two values a key keeps
+- `value_link`: carries a comparison, and stores its values
 - `own_ids`: keeps origin ids unique after a cluster is restored from a backup
 - `link`: the interface for connecting to other clusters
 - `sdk_dialer`: implements that interface over gRPC

@@ -13,7 +13,7 @@ from dataclasses import replace
 from broker.replication.holdings import Holdings
 from broker.replication.replica import Replica
 from broker.replication.routes import Route
-from broker.state.origin_map import OriginMap, Run, cluster_of, created_ms_of, key_after
+from broker.state.origin_map import HERE, OriginMap, Run, cluster_of, created_ms_of, key_after
 from broker.state.replication_records import PeerCheck, PeerCursor, Progress
 from broker.state.replication_state import Watermarks
 from magnetar.wire import broker_pb2 as pb
@@ -116,7 +116,7 @@ class Comparison:
         `ended_ms` is the creation time of the last topic that the peer deleted on purpose.
         """
         cluster, replica = cluster_of(origin), self._replica
-        if self._route.carries(origin):
+        if self._route.carries(origin) or cluster == HERE:
             return False
         if cluster == self._route.peer:
             return created_ms_of(origin) > ended_ms

@@ -168,6 +168,10 @@ class CursorChanges:
                 continue
             update.type = pb.SubscriptionType.ValueType(subscription.kind)
             cursor = subscription.cursor
+            compacted = self._replica.log.compacted_run
+            update.is_past_values = cursor.floor >= (
+                compacted.horizon if compacted else self._replica.log.end_ordinal
+            )
             if is_new and shared.generation:
                 update.rewound.extend(self._range(cursor.floor, self._origins.end))
                 update.seek_scope.extend(

@@ -68,21 +68,46 @@ class LayoutOrder:
         self._gate.close()
 
     async def _share(self, mark: LayoutMark, wait: EpochWait) -> None:
-        replica, site, peer = self._replica, self._replica.site, self._route.peer
-        await site.until_reached(wait)
-        versions = tuple(
-            (cluster or site.peers.own_name, version)
-            for cluster, version in mark.versions
-            if self._route.carries(cluster)
-        )
-        backoff = Backoff(site.random, max_s=replica.limits.retry_max_s)
-        while True:
-            try:
-                shape = await shape_of(replica, versions)
-                # A link adds the partitions that it needs. This must not bring back deleted ones.
-                return await site.dialer.share_layout(peer, shape._replace(partitions=0))
-            except NotSupported:
-                return  # an older peer gets all messages, but cannot order them across the resize
-            except MagnetarError as error:
-                wait.reason = f"cannot resize the topic in cluster {peer}: {error}"
-            await replica.clock.sleep(backoff.next_s())
+        versions = shared_versions(self._replica, self._route, mark)
+        await share_versions(self._replica, self._route.peer, wait, versions)
+
+
+def named_versions(replica: Replica, mark: LayoutMark) -> dict[str, int]:
+    """Return a mark's versions, with this cluster's under its name."""
+    named: dict[str, int] = {}
+    for cluster, version in mark.versions:
+        name = cluster or replica.site.peers.own_name
+        named[name] = max(named.get(name, 0), version)
+    return named
+
+
+def shared_versions(replica: Replica, route: Route, mark: LayoutMark) -> Versions:
+    """Return the versions of a mark that the peer does not get from a third cluster.
+
+    A compacted topic keeps values from all epochs, so it also passes on the resizes of the peer
+    itself and of former clusters.
+    """
+
+    def is_shared(name: str) -> bool:
+        if name == replica.site.peers.own_name or route.carries(name):
+            return True
+        return replica.is_compacted and (name == route.peer or not replica.lists(name))
+
+    return tuple(one for one in named_versions(replica, mark).items() if is_shared(one[0]))
+
+
+async def share_versions(replica: Replica, peer: str, wait: EpochWait, versions: Versions) -> None:
+    """Wait until the peer has the earlier epochs of all partitions, and then give it a mark."""
+    site = replica.site
+    await site.until_reached(wait)
+    backoff = Backoff(site.random, max_s=replica.limits.retry_max_s)
+    while True:
+        try:
+            shape = await shape_of(replica, versions)
+            # A link adds the partitions that it needs. This must not bring back deleted ones.
+            return await site.dialer.share_layout(peer, shape._replace(partitions=0))
+        except NotSupported:
+            return  # an older peer gets all messages, but cannot order them across the resize
+        except MagnetarError as error:
+            wait.reason = f"cannot resize the topic in cluster {peer}: {error}"
+        await replica.clock.sleep(backoff.next_s())

@@ -108,6 +108,7 @@ class Receiver:
             holdings=describe(replica, deleted.created_ms) if replica.state.verifies else None,
             ignores_subscriptions=not inbound.is_listed,
             entry_formats=entry_formats(replica.site.level()),
+            compares_values=replica.compares_values,
         )
         try:
             await link.write(reply.SerializeToString())
@@ -210,6 +211,7 @@ class Receiver:
             or (is_refill and (delayed or not replica.state.verifies))
             or len(copy.origin.encode()) > MAX_ORIGIN_BYTES
             or copy.number > MAX_NUMBER
+            or copy.entry_id < DUE
         ):
             raise InvalidFrame(
                 f"invalid origin in a replicated batch: origin topic {copy.origin!r}, message"

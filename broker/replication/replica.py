@@ -11,6 +11,7 @@ from random import Random
 from typing import Final, Protocol
 
 from broker.api import SubscriptionKind
+from broker.compaction.compactor import Compactor
 from broker.log.epoch_gate import UntilReached
 from broker.log.topic_log import TopicLog
 from broker.meters import Meters
@@ -33,6 +34,7 @@ from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
 from metadata.deletion_marks import DeletionMark
+from metadata.levels import REPLICATED_VALUES
 from metadata.partitioned_topics import AnyTopicRecord
 from tenants.policies import TopicPolicies
 
@@ -53,6 +55,9 @@ class Site:
     until_reached: UntilReached
     schemas: SchemaRegistry
     dialer: Dialer = field(default_factory=NoDialer)
+    sending_values: asyncio.Lock = field(default_factory=asyncio.Lock)
+    receiving_values: asyncio.Lock = field(default_factory=asyncio.Lock)
+    """Held for each comparison of values, so that a broker has at most two tables of them."""
     discarded: Counter[tuple[str, str]] = field(default_factory=Counter)
     """The number of messages discarded without being replicated, by namespace label and peer.
 
@@ -74,6 +79,7 @@ class ReplicatedTopic(Protocol):
     policies: TopicPolicies
     log: TopicLog
     schedule: Schedule
+    compactor: Compactor
     publish_gate: PublishGate
     meters: Meters
     closing: bool
@@ -155,6 +161,20 @@ class Replica:
             if self.log.managed.entries_of(info):
                 return await self.log.first_ordinal_of(info.ledger_id) or 0
         return self.log.end_ordinal
+
+    @property
+    def is_compacted(self) -> bool:
+        """Whether the topic keeps the latest value of each key."""
+        return self.topic.compactor.needed_from is not None
+
+    @property
+    def compares_values(self) -> bool:
+        return self.state.verifies and self.site.level() >= REPLICATED_VALUES
+
+    async def values_start(self) -> int:
+        """Return the ordinal from which a compacted topic has lost no value."""
+        first = await self.first_ordinal()
+        return first if (run := self.log.compacted_run) is None else run.start
 
     def record(self, record: ReplicationRecord, on_done: OnDone = lambda _error: None) -> None:
         """Apply a record to the state and write it. A failed write closes the topic."""

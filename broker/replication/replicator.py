@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import replace
 from typing import Final
 
@@ -12,10 +12,11 @@ from broker.replication.comparison import Comparison
 from broker.replication.cursor_changes import CursorChanges
 from broker.replication.layout_order import shape_of
 from broker.replication.link import OutboundLink
-from broker.replication.replica import Replica
+from broker.replication.replica import Replica, until_first_ends
 from broker.replication.routes import Route
 from broker.replication.selection import Selection
 from broker.replication.sender import PendingFrame, Sender
+from broker.replication.value_replicator import COMPARING, FAILED, UNSUPPORTED, ValueReplicator
 from broker.schedule.core import NOTHING
 from broker.schedule.records import decode_schedule_record
 from broker.state.origin_map import Run, cluster_of, key_after, key_of, place_of
@@ -46,16 +47,42 @@ def connecting_to(peer: str) -> str:
     return f"connecting to {peer}"
 
 
+def values_gap(link: ReplicationStats) -> str:
+    """Return why a peer may lack some values of a compacted topic, or ""."""
+    if link.values_status == COMPARING:
+        return f"the compacted values are being compared with {link.cluster}"
+    if link.values_status == FAILED:
+        return f"cannot compare the compacted values with {link.cluster}; see the broker's log"
+    if link.values_status == UNSUPPORTED:
+        return (
+            f"{link.cluster} may lack compacted values; comparing them needs release 0.4 on all"
+            " brokers of both clusters"
+        )
+    if link.missing_values:
+        return (
+            f"compacted values that {link.cluster} lacks: {link.missing_values:,}; publish them"
+            " again there"
+        )
+    return ""
+
+
 class Replicator:
     """Replicates a topic to one peer. Its task runs from construction until `stop`."""
 
-    def __init__(self, replica: Replica, route: Route, senders: Collection[str]) -> None:
+    def __init__(
+        self,
+        replica: Replica,
+        route: Route,
+        senders: Collection[str],
+        values_changed: Callable[[], None],
+    ) -> None:
         self._replica = replica
         self._senders = senders
         self._route = route
         self._peer = route.peer
         self._selection = Selection(replica, route)
         self.changes = CursorChanges(replica)
+        self.values = ValueReplicator(replica, route, values_changed)
         self.traffic = TrafficCounter(replica.clock.monotonic_s())
         self.sender: Sender | None = None
         self._backoff = Backoff(replica.site.random, max_s=replica.limits.retry_max_s)
@@ -123,6 +150,7 @@ class Replicator:
             if not self._is_drained:
                 raise
             self.removed_at_peer_ms, self._problem = began_ms, ""
+            self.values.disconnected(is_removed=True)
             return
         self.removed_at_peer_ms = 0
         try:
@@ -135,9 +163,11 @@ class Replicator:
             self.sender = Sender(
                 replica, self._route, self._selection, self.changes, self._confirmed
             )
-            await self.sender.run(link)
+            self.values.connected(peer_compares=reply.compares_values)
+            await until_first_ends(self.sender.run(link), self.values.run())
         finally:
             self.sender = None
+            self.values.disconnected()
             link.close()
 
     async def _open(self) -> tuple[OutboundLink, pb.ReplicateReply]:
@@ -170,7 +200,8 @@ class Replicator:
 
     @property
     def _is_empty(self) -> bool:
-        return not (self._replica.log.managed.entries or self._replica.topic.schedule.count)
+        log = self._replica.log
+        return not (log.managed.entries or log.compacted_run or self._replica.topic.schedule.count)
 
     async def _continue_from(self, cursor: PeerCursor) -> None:
         before = self.cursor
@@ -190,6 +221,7 @@ class Replicator:
             sent = tuple(Watermarks([*check.sent, *pending.sent]))
             self._replica.state.apply(replace(self.cursor, check=replace(check, sent=sent)))
         self._advance(pending.end)
+        self.values.confirmed()
         self.traffic.count(pending.messages, pending.size_bytes)
         self._replica.topic.meters.replicated.count(pending.messages, pending.size_bytes)
         caught_up = pending.end == self._replica.end
@@ -326,7 +358,12 @@ class Replicator:
     def stats(self) -> ReplicationStats:
         if self.removed_at_peer_ms and self._is_drained:
             dropped = self.cursor.dropped_messages
-            return ReplicationStats(self._peer, connected=True, dropped_messages=dropped)
+            return ReplicationStats(
+                self._peer,
+                connected=True,
+                dropped_messages=dropped,
+                values_status=self.values.status,
+            )
         log, clock, sender = self._replica.log, self._replica.clock, self.sender
         first, logged = self.cursor.confirmed.ordinal, self._logged_messages()
         messages, lags = logged + self._delayed_messages(), self.changes.lags()
@@ -337,7 +374,7 @@ class Replicator:
                 f"delayed messages from before {self._peer} was added or restored are sent only"
                 " when due"
             )
-        return ReplicationStats(
+        stats = ReplicationStats(
             self._peer,
             connected=sender is not None,
             backlog_messages=messages,
@@ -350,4 +387,9 @@ class Replicator:
             waiting=waiting or self.changes.problem,
             outgoing=self.traffic.read(clock.monotonic_s()),
             dropped_messages=self.cursor.dropped_messages,
+            values_status=self.values.status,
+            missing_values=self.values.missing,
         )
+        if self._replica.topic.policies.failover_pending and not stats.waiting:
+            return replace(stats, waiting=values_gap(stats))  # release 0.3 reports only this field
+        return stats

@@ -16,7 +16,7 @@ class Route(NamedTuple):
     ring: bool = False
 
     def carries(self, origin: str) -> bool:
-        return origin == HERE or (self.ring and cluster_of(origin) != self.peer)
+        return origin == HERE or (self.ring and cluster_of(origin) not in (self.peer, HERE))
 
 
 def routes_of(policies: TopicPolicies, own_name: str) -> list[Route]:

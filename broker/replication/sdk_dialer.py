@@ -91,7 +91,8 @@ class SdkDialer:
         except TopicNotFound:
             return False
         is_sender = any(link.cluster == self._links.own_name for link in stats.replication)
-        return is_sender and bool(stats.entries or stats.scheduled_messages)
+        values = stats.compaction.messages if stats.compaction else 0
+        return is_sender and bool(stats.entries or stats.scheduled_messages or values)
 
     async def open(self, opening: pb.OpenReplication) -> tuple[OutboundLink, pb.ReplicateReply]:
         reply = pb.ReplicateReply()

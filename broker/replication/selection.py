@@ -19,7 +19,7 @@ from broker.schedule.records import BatchScheduled, Cancelled, Moved, ScheduleRe
 from broker.state.cursor import full_mask
 from broker.state.origin_map import HERE, OriginLedger, Run, cluster_of, key_of, schedule_number
 from broker.state.replication_records import OriginsForgotten, PeerCursor
-from broker.state.replication_state import DUE, Copied, Watermarks, fired_keys
+from broker.state.replication_state import DUE, VALUE, Copied, Watermarks, fired_keys
 from ledger.position import Position
 from magnetar import dead_letter
 from magnetar.cluster_names import CLUSTERS_PROPERTY
@@ -31,6 +31,7 @@ from magnetar.entry import (
     SchedulePlace,
     convert,
     formats_needed,
+    indexes_of,
     parse_header,
     parse_prefix,
     select,
@@ -121,6 +122,8 @@ class Selection:
         own = self._state.own_ledger(entry.ledger_id)
         copied = Copied(Origin(HERE, own.ledger_id, entry.entry_id), first)
         if prefix.origin is not None:
+            if prefix.origin.entry_id == VALUE:
+                return 0
             ledger = self._state.ledger_of(prefix.origin)
             wanted = self._may_send if self._is_refilled(first) else self._route.carries
             if not wanted(ledger.origin):
@@ -242,6 +245,21 @@ class Selection:
         )
 
 
+def withheld(entry: StoredEntry, peer: str) -> int:
+    """Return a bitmask of the messages in a log entry that are not meant for `peer`."""
+    prefix, batch = parse_prefix(entry.body)
+    if prefix.origin is not None and cluster_of(prefix.origin.cluster_id) == peer:
+        return 0
+    try:
+        mask = _withheld(batch, parse_header(batch), peer)
+    except InvalidFrame:
+        return full_mask(entry.count)
+    if not (mask and entry.picked):
+        return mask
+    indexes = indexes_of(entry.picked)
+    return sum(1 << indexes[place] for place in indexes_of(mask))
+
+
 def _withheld(batch: Buffer, header: EntryHeader, peer: str) -> int:
     """Return a bitmask of the messages in a batch that must not be sent to `peer`.
 
@@ -268,6 +286,10 @@ def cut(batch: Buffer, mask: int) -> Iterator[tuple[int, bytes]]:
     `mask` is a bitmask of the messages to keep. Each yielded pair has the original index of a new
     batch's first message, and the new batch.
     """
-    view = EntryView(batch, verify=False)
+    return cut_view(EntryView(batch, verify=False), mask)
+
+
+def cut_view(view: EntryView, mask: int) -> Iterator[tuple[int, bytes]]:
+    """Like `cut`, for a batch that is already decoded."""
     for ones in re.finditer("1+", f"{mask:b}"[::-1]):
         yield ones.start(), select(view, range(*ones.span()))

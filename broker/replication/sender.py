@@ -49,6 +49,13 @@ def until_tick_s(now_s: float, step_s: float) -> float:
     return 1.5 * step_s - (now_s + step_s / 2) % step_s
 
 
+def rate_limit(replica: Replica) -> Limit:
+    policies = replica.topic.policies
+    return Limit(
+        "replication_rate", policies.replication_rate_messages, policies.replication_rate_bytes
+    )
+
+
 class _Claim(NamedTuple):
     """A notice that tells the peer up to what time it has received all messages.
 
@@ -104,7 +111,7 @@ class Sender:
         self._order = LayoutOrder(replica, route, self._reader, self.wake)
         self._records: deque[LogEntry] = deque()
         self._sent = self._cursor._replace(ordinal=-1)
-        self._rate = Rate(self._limit(), self._clock.monotonic_s())
+        self._rate = Rate(rate_limit(replica), self._clock.monotonic_s())
         self._claims: deque[_Claim] = deque()
         self._changes_due = self._frame_due = True
         self.in_flight: deque[PendingFrame] = deque()
@@ -211,7 +218,7 @@ class Sender:
 
     async def _send_frame(self, link: Link) -> bool:
         """Build and send the next frame. Return False if there was nothing to do."""
-        if self._rate.limit != (limit := self._limit()):
+        if self._rate.limit != (limit := rate_limit(self._replica)):
             self._rate = Rate(limit, self._clock.monotonic_s())
         if self._sent.ordinal < self._cursor.ordinal:  # at first, and after a quota dropped some
             self._sent = self._sent._replace(ordinal=self._cursor.ordinal)
@@ -295,12 +302,6 @@ class Sender:
             pending.oldest_ms = min(pending.oldest_ms or append_time_ms, append_time_ms)
             if self._rate.limit:
                 self._rate.take(messages, size_bytes, self._clock.monotonic_s())
-
-    def _limit(self) -> Limit:
-        policies = self._replica.topic.policies
-        return Limit(
-            "replication_rate", policies.replication_rate_messages, policies.replication_rate_bytes
-        )
 
     def _throttled_s(self) -> float:
         return self._rate.wait_s(1, self._clock.monotonic_s()) if self._rate.limit else 0.0

@@ -164,6 +164,14 @@ class SharedSubscriptions:
                 await self._follow_seek(subscription, update)
             if update.name in self and not self._is_outdated(update):
                 self._acknowledge(subscription, [*self._skipped(update), *update.acknowledged])
+                if update.is_past_values and self._state.shared[update.name].adopted:
+                    self._acknowledge_values(subscription)
+
+    def _acknowledge_values(self, subscription: Subscription) -> None:
+        """Acknowledge the values from comparisons, which a peer cannot name by an origin id."""
+        state, floor = self._state, subscription.cursor.floor
+        runs = state.log.find(state.values_ledger, floor, state.log.end - floor)
+        subscription.acknowledge_ordinals((run.first, run.end, -1) for run in runs)
 
     async def _follow_topic_deletion(self, name: str) -> None:
         """Catch up on a deletion that was recorded while this partition was being loaded."""

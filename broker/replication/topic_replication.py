@@ -15,6 +15,7 @@ from broker.replication.replica import Replica
 from broker.replication.replicator import Replicator
 from broker.replication.routes import Route, routes_of
 from broker.replication.shared_subscriptions import SharedSubscriptions
+from broker.replication.value_receiver import ValueReceiver
 from broker.state.origin_map import Run, key_after
 from broker.state.replication_records import LedgerOffset, PeerCursor, Progress, Received
 from broker.subscriptions.subscription import Subscription
@@ -149,7 +150,9 @@ class TopicReplication:
         for route in routes:
             if route not in self._replicators:
                 self._state.apply(self._cursor_for(route.peer))
-                self._replicators[route] = Replicator(self._replica, route, self.receiver.links)
+                self._replicators[route] = Replicator(
+                    self._replica, route, self.receiver.links, self._values_changed
+                )
         for subscription in self._replica.ledger.subscriptions.values():
             self.subscribed(subscription, requested=False)
 
@@ -167,7 +170,7 @@ class TopicReplication:
         )
 
     async def receive(self, opening: pb.OpenReplication, link: Link) -> None:
-        """Serve a peer's link until it ends, and raise the error that ended it."""
+        """Serve a peer's link or comparison. Raises the error that ends it, as any link does."""
         await self._track()
         self._follow_routes()
         if opening.ring and not any(route.ring for route in self._replicators):
@@ -176,6 +179,11 @@ class TopicReplication:
                 f" {self._topic.name} in a ring, but cluster {opening.receiver} does not; set the"
                 " same replication_clusters and replication_topology in both clusters"
             )
+        if opening.HasField("values"):
+            if not self._replica.compares_values:
+                raise NotSupported(f"cannot compare values while {opening.receiver} is upgraded")
+            await ValueReceiver(self._replica, opening, self._values_changed).serve(link)
+            return
         await self._replica.record_durably(Received((), ((opening.sender, 0),)))
         await self.receiver.serve(opening.sender, link)
 
@@ -200,6 +208,10 @@ class TopicReplication:
             self.receiver.wake()
             for replicator in self._replicators.values():
                 replicator.messages_stored()
+
+    def _values_changed(self) -> None:
+        for replicator in self._replicators.values():
+            replicator.values.compare_again()
 
     def marks_changed(self) -> None:
         for replicator in self._replicators.values():
@@ -231,6 +243,14 @@ class TopicReplication:
         """
         started = {route: one.cursor.confirmed.ordinal for route, one in self._replicators.items()}
         return {route.peer: started.get(route, 0) for route in self.routes}
+
+    def finished_below(self, peer: str) -> int:
+        """Return the ordinal below which a peer has all messages and compacted values (Z4, G13)."""
+        ends = [self.floors().get(peer, self._replica.log.end_ordinal)]
+        for route, replicator in self._replicators.items():
+            if route.peer == peer and (below := replicator.values.sent_below) is not None:
+                ends.append(below)
+        return min(ends)
 
     def unfinished_peers(self) -> list[str]:
         """Return the peers that may lack messages or acknowledgements of this topic."""

@@ -208,6 +208,20 @@ class RunsLost:
     end: int
 
 
+@dataclass(frozen=True, slots=True)
+class ValuesCompared:
+    """A record that this topic once had the key of each value that a peer has below an ordinal.
+
+    `origin` names the peer's topic, and `below` is an ordinal there. `peer_start` and `start` are
+    the ordinals from which the two topics kept all values. A truncation changes them.
+    """
+
+    origin: str
+    peer_start: int
+    start: int
+    below: int
+
+
 ReplicationRecord = (
     RunsAdded
     | Received
@@ -218,6 +232,7 @@ ReplicationRecord = (
     | LedgerOffset
     | OriginsForgotten
     | RunsLost
+    | ValuesCompared
 )
 
 
@@ -233,6 +248,7 @@ class _Kind(IntEnum):
     RUNS_LOST = 56
     CHECKED_PEER_CURSOR = 57
     SHARED_WITH_SCOPE = 58
+    VALUES_COMPARED = 59
 
 
 def write_replication(record: ReplicationRecord) -> Writer:
@@ -308,6 +324,10 @@ def write_replication(record: ReplicationRecord) -> Writer:
             out.number(record.scheduled)
             out.bitmap(record.first)
             out.bitmap(record.end)
+        case ValuesCompared():
+            out = Writer(_Kind.VALUES_COMPARED)
+            out.text(record.origin)
+            _write_numbers(out, record.peer_start, record.start, record.below)
     return out
 
 
@@ -397,6 +417,9 @@ REPLICATION_READERS: Final[Mapping[int, Callable[[Reader], ReplicationRecord]]] 
     _Kind.LEDGER_OFFSET: lambda data: LedgerOffset(data.number(), data.number(), data.number()),
     _Kind.ORIGINS_FORGOTTEN: lambda data: OriginsForgotten(_read_ids(data)),
     _Kind.RUNS_LOST: lambda data: RunsLost(bool(data.number()), data.bitmap(), data.bitmap()),
+    _Kind.VALUES_COMPARED: lambda data: ValuesCompared(
+        data.text(), data.number(), data.number(), data.number()
+    ),
     _Kind.SUBSCRIPTION_SHARED: _read_shared,
     _Kind.SHARED_WITH_SCOPE: lambda data: replace(_read_shared(data), seek_scope=_read_ids(data)),
     _Kind.ACKNOWLEDGEMENTS_HELD: lambda data: AcknowledgementsHeld(

@@ -33,6 +33,7 @@ from broker.state.replication_records import (
     RunsAdded,
     RunsLost,
     SubscriptionShared,
+    ValuesCompared,
 )
 from ledger.position import Position
 from magnetar.entry import EntryView, Origin, Prefix
@@ -45,6 +46,8 @@ DUE: Final = -1
 
 It means that the batch holds delayed messages that became due before they were replicated.
 """
+VALUE: Final = -2
+"""Likewise, it means that the batch came from a comparison of values, and stays here (G11)."""
 
 
 class Copied(NamedTuple):
@@ -119,6 +122,7 @@ class ReplicationState:
         self.shared: dict[str, SubscriptionShared] = {}
         self.dropped_below: dict[str, int] = {}
         self.held: dict[tuple[str, OriginLedger], OrdinalBitmap] = {}
+        self.compared: dict[str, ValuesCompared] = {}
         self._written = 0, 0
         """The local message numbers up to which the id maps `log` and `schedule` have been
         persisted.
@@ -140,6 +144,14 @@ class ReplicationState:
         """Return the cross-cluster identity of one of this topic's own ledgers."""
         at = self._offsets_up_to(ledger_id, scheduled)
         return OriginLedger(HERE, ledger_id + (self.offsets[at - 1].offset if at else 0), scheduled)
+
+    @property
+    def values_ledger(self) -> OriginLedger:
+        """The ledger under which the map lists the batches from comparisons, by their ordinals.
+
+        Its origin names no cluster, so no route carries them.
+        """
+        return OriginLedger(f"/{self.own_origin}", 0)
 
     def ledger_of(self, origin: Origin) -> OriginLedger:
         """Return the origin ledger of a replicated entry in the log."""
@@ -207,6 +219,9 @@ class ReplicationState:
 
     def _add(self, ledger_id: int, prefix: Prefix, count: int, fired: Sequence[int]) -> None:
         first = prefix.first_ordinal
+        if prefix.origin is not None and prefix.origin.entry_id == VALUE:
+            self.log.add(Run(first, count, self.values_ledger, first))
+            return
         if prefix.origin is not None:
             ledger = self.ledger_of(prefix.origin)
             self.log.add(Run(first, count, ledger, prefix.watermark))
@@ -284,6 +299,10 @@ class ReplicationState:
                     self.forgotten.advance(ledger, end)
             case RunsLost():
                 (self.schedule if record.scheduled else self.log).remove(record.first, record.end)
+                if not record.scheduled:
+                    self.compared.clear()
+            case ValuesCompared():
+                self.compared[record.origin] = record
             case AcknowledgementsHeld():
                 held = self.held.setdefault((record.name, record.ledger), OrdinalBitmap()).chunks
                 for chunk, bits in record.chunks:
@@ -295,7 +314,7 @@ class ReplicationState:
         return [*self._origins(*written)]
 
     def snapshot(self) -> list[ReplicationRecord]:
-        records = [*self._origins(0, 0), *self.shared.values()]
+        records = [*self._origins(0, 0), *self.shared.values(), *self.compared.values()]
         if self.verifies:
             records += [OriginsForgotten(tuple(self.forgotten)), *self.offsets]
         records += [BacklogDropped(*one) for one in self.dropped_below.items()]

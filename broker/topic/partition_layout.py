@@ -125,7 +125,7 @@ class PartitionLayout:
         """Return the epoch of the first message that a subscription or a peer has not finished."""
         log = self._topic.log
         if peer:
-            floor = self._topic.replication.floors().get(peer, log.end_ordinal)
+            floor = self._topic.replication.finished_below(peer)
         else:
             found = self._topic.subscription_named(subscription)
             floor = log.end_ordinal if found is None else found.durable_floor

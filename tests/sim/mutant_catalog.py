@@ -860,7 +860,7 @@ CATALOG: tuple[Mutant, ...] = (
         "G2: a ring sends messages back to where they came from",
         (
             "broker/replication/routes.py",
-            "(self.ring and cluster_of(origin) != self.peer)",
+            "(self.ring and cluster_of(origin) not in (self.peer, HERE))",
             "self.ring",
         ),
         workload="sites",

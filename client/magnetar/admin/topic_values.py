@@ -252,6 +252,8 @@ class SubscriptionStats:
         replicated: Whether acknowledgements are sent to the topic's other clusters.
         oldest_backlog_ms: The time when the oldest message in the backlog was stored, in
             milliseconds since the epoch. 0 if there is no backlog or the time is unknown.
+        aborted_messages: The messages in the backlog whose transactions were aborted. They are
+            never delivered, and leave the backlog when a consumer has passed them.
     """
 
     name: str
@@ -280,6 +282,7 @@ class SubscriptionStats:
     members: tuple[SubscriptionStats, ...] = ()
     replicated: bool = False
     oldest_backlog_ms: int = 0
+    aborted_messages: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -318,6 +321,11 @@ class ReplicationStats:
         outgoing: The traffic to the peer.
         dropped_messages: The number of messages that a backlog quota or a truncation removed before
             the peer confirmed them.
+        values_status: The state of the comparison that gives the peer a compacted topic's values:
+            `COMPARING`, `COMPARED`, `FAILED`, or `UNSUPPORTED` while a broker of either cluster
+            runs release 0.3 or older. Empty if the topic is not compacted.
+        missing_values: The number of values that the peer lacked in the last comparison, and could
+            not be given.
     """
 
     cluster: str
@@ -330,6 +338,8 @@ class ReplicationStats:
     waiting: str = ""
     outgoing: Traffic = Traffic()
     dropped_messages: int = 0
+    values_status: str = ""
+    missing_values: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -1951,6 +1951,7 @@ class SubscriptionStats(_message.Message):
     MEMBERS_FIELD_NUMBER: _builtins.int
     REPLICATED_FIELD_NUMBER: _builtins.int
     OLDEST_BACKLOG_MS_FIELD_NUMBER: _builtins.int
+    ABORTED_MESSAGES_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     type: _broker_pb2.SubscriptionType.ValueType
     durable: _builtins.bool
@@ -1986,6 +1987,8 @@ class SubscriptionStats(_message.Message):
     replicated: _builtins.bool
     oldest_backlog_ms: _builtins.int
     """When the oldest message in the backlog was stored. 0 if unknown."""
+    aborted_messages: _builtins.int
+    """The part of the backlog whose transactions were aborted."""
     @_builtins.property
     def outgoing(self) -> Global___Traffic: ...
     @_builtins.property
@@ -2029,10 +2032,11 @@ class SubscriptionStats(_message.Message):
         members: _abc.Iterable[Global___SubscriptionStats] | None = ...,
         replicated: _builtins.bool = ...,
         oldest_backlog_ms: _builtins.int = ...,
+        aborted_messages: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["outgoing", b"outgoing"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_messages", b"backlog_messages", "blocked", b"blocked", "consumers", b"consumers", "created_ms", b"created_ms", "dead_letter_topic", b"dead_letter_topic", "dead_lettered_messages", b"dead_lettered_messages", "dead_lettering_messages", b"dead_lettering_messages", "delayed_messages", b"delayed_messages", "draining_keys", b"draining_keys", "dropped_messages", b"dropped_messages", "durable", b"durable", "expired_messages", b"expired_messages", "filter", b"filter", "held_keys", b"held_keys", "hold_failed_keys", b"hold_failed_keys", "max_deliveries", b"max_deliveries", "members", b"members", "name", b"name", "oldest_backlog_ms", b"oldest_backlog_ms", "outgoing", b"outgoing", "redelivering_messages", b"redelivering_messages", "replicated", b"replicated", "set_aside_messages", b"set_aside_messages", "tags", b"tags", "type", b"type", "unacknowledged_messages", b"unacknowledged_messages"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["aborted_messages", b"aborted_messages", "backlog_messages", b"backlog_messages", "blocked", b"blocked", "consumers", b"consumers", "created_ms", b"created_ms", "dead_letter_topic", b"dead_letter_topic", "dead_lettered_messages", b"dead_lettered_messages", "dead_lettering_messages", b"dead_lettering_messages", "delayed_messages", b"delayed_messages", "draining_keys", b"draining_keys", "dropped_messages", b"dropped_messages", "durable", b"durable", "expired_messages", b"expired_messages", "filter", b"filter", "held_keys", b"held_keys", "hold_failed_keys", b"hold_failed_keys", "max_deliveries", b"max_deliveries", "members", b"members", "name", b"name", "oldest_backlog_ms", b"oldest_backlog_ms", "outgoing", b"outgoing", "redelivering_messages", b"redelivering_messages", "replicated", b"replicated", "set_aside_messages", b"set_aside_messages", "tags", b"tags", "type", b"type", "unacknowledged_messages", b"unacknowledged_messages"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2156,6 +2160,8 @@ class ReplicationStats(_message.Message):
     WAITING_FIELD_NUMBER: _builtins.int
     OUTGOING_FIELD_NUMBER: _builtins.int
     DROPPED_MESSAGES_FIELD_NUMBER: _builtins.int
+    VALUES_STATUS_FIELD_NUMBER: _builtins.int
+    MISSING_VALUES_FIELD_NUMBER: _builtins.int
     cluster: _builtins.str
     connected: _builtins.bool
     backlog_messages: _builtins.int
@@ -2167,6 +2173,10 @@ class ReplicationStats(_message.Message):
     """The reason why replication is blocked. Empty if it is not."""
     dropped_messages: _builtins.int
     """Removed by a quota or a truncation before the peer confirmed them."""
+    values_status: _builtins.str
+    """For a compacted topic: "COMPARING", "COMPARED", "FAILED" or "UNSUPPORTED"."""
+    missing_values: _builtins.int
+    """Values that the peer lacked in the last comparison, and cannot get."""
     @_builtins.property
     def subscriptions(self) -> _containers.RepeatedCompositeFieldContainer[Global___SubscriptionLag]: ...
     @_builtins.property
@@ -2184,10 +2194,12 @@ class ReplicationStats(_message.Message):
         waiting: _builtins.str = ...,
         outgoing: Global___Traffic | None = ...,
         dropped_messages: _builtins.int = ...,
+        values_status: _builtins.str = ...,
+        missing_values: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["outgoing", b"outgoing"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_bytes", b"backlog_bytes", "backlog_messages", b"backlog_messages", "backlog_seconds", b"backlog_seconds", "cluster", b"cluster", "connected", b"connected", "dropped_messages", b"dropped_messages", "outgoing", b"outgoing", "pending_acknowledgements", b"pending_acknowledgements", "subscriptions", b"subscriptions", "waiting", b"waiting"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_bytes", b"backlog_bytes", "backlog_messages", b"backlog_messages", "backlog_seconds", b"backlog_seconds", "cluster", b"cluster", "connected", b"connected", "dropped_messages", b"dropped_messages", "missing_values", b"missing_values", "outgoing", b"outgoing", "pending_acknowledgements", b"pending_acknowledgements", "subscriptions", b"subscriptions", "values_status", b"values_status", "waiting", b"waiting"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -2339,6 +2339,7 @@ class OpenReplication(_message.Message):
     RECEIVER_FIELD_NUMBER: _builtins.int
     RING_FIELD_NUMBER: _builtins.int
     RELAY_FIELD_NUMBER: _builtins.int
+    VALUES_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     sender: _builtins.str
     """The name of the sending cluster."""
@@ -2348,6 +2349,12 @@ class OpenReplication(_message.Message):
     """The sender relies on the receiver to forward its messages to the next cluster."""
     relay: _builtins.bool
     """See OpenProducer.relay."""
+    @_builtins.property
+    def values(self) -> Global___OpenValues:
+        """Set if the stream compares the values of a compacted topic, beside the link that carries its
+        messages. Its ends then take turns, and the one that is working sends empty frames.
+        """
+
     def __init__(
         self,
         *,
@@ -2356,14 +2363,212 @@ class OpenReplication(_message.Message):
         receiver: _builtins.str = ...,
         ring: _builtins.bool = ...,
         relay: _builtins.bool = ...,
+        values: Global___OpenValues | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["values", b"values"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["receiver", b"receiver", "relay", b"relay", "ring", b"ring", "sender", b"sender", "topic", b"topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["receiver", b"receiver", "relay", b"relay", "ring", b"ring", "sender", b"sender", "topic", b"topic", "values", b"values"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___OpenReplication: _TypeAlias = OpenReplication  # noqa: Y015
+
+@_typing.final
+class OpenValues(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ORIGIN_FIELD_NUMBER: _builtins.int
+    START_FIELD_NUMBER: _builtins.int
+    END_FIELD_NUMBER: _builtins.int
+    LAST_APPEND_MS_FIELD_NUMBER: _builtins.int
+    HOLDINGS_FIELD_NUMBER: _builtins.int
+    IS_RESIZED_FIELD_NUMBER: _builtins.int
+    BEFORE_RESIZE_FIELD_NUMBER: _builtins.int
+    origin: _builtins.str
+    """The sender's topic. See Span.origin."""
+    start: _builtins.int
+    """The ordinal from which the sender keeps all values."""
+    end: _builtins.int
+    """The values below this ordinal are compared."""
+    last_append_ms: _builtins.int
+    """No compared value was stored later."""
+    is_resized: _builtins.bool
+    before_resize: _builtins.bool
+    """Only the values of one earlier layout epoch are compared."""
+    @_builtins.property
+    def holdings(self) -> Global___Holdings:
+        """The sender's."""
+
+    def __init__(
+        self,
+        *,
+        origin: _builtins.str = ...,
+        start: _builtins.int = ...,
+        end: _builtins.int = ...,
+        last_append_ms: _builtins.int = ...,
+        holdings: Global___Holdings | None = ...,
+        is_resized: _builtins.bool = ...,
+        before_resize: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["holdings", b"holdings"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["before_resize", b"before_resize", "end", b"end", "holdings", b"holdings", "is_resized", b"is_resized", "last_append_ms", b"last_append_ms", "origin", b"origin", "start", b"start"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___OpenValues: _TypeAlias = OpenValues  # noqa: Y015
+
+@_typing.final
+class OfferedValue(_message.Message):
+    """The latest message of a key."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KEY_FIELD_NUMBER: _builtins.int
+    ORDINAL_FIELD_NUMBER: _builtins.int
+    DIGEST_FIELD_NUMBER: _builtins.int
+    PUBLISH_TIME_MS_FIELD_NUMBER: _builtins.int
+    ORIGIN_FIELD_NUMBER: _builtins.int
+    LEDGER_ID_FIELD_NUMBER: _builtins.int
+    NUMBER_FIELD_NUMBER: _builtins.int
+    KIND_FIELD_NUMBER: _builtins.int
+    IS_HELD_BACK_FIELD_NUMBER: _builtins.int
+    key: _builtins.bytes
+    """A hash of the key."""
+    ordinal: _builtins.int
+    """In the sender's topic."""
+    digest: _builtins.bytes
+    """A hash of the publish time and the payload."""
+    publish_time_ms: _builtins.int
+    origin: _builtins.str
+    ledger_id: _builtins.int
+    """0 means unknown."""
+    number: _builtins.int
+    kind: _builtins.int
+    """Bits: 1 tombstone, 2 no key, 4 was delayed, 8 came from a comparison."""
+    is_held_back: _builtins.bool
+    """The receiver must not ask for it."""
+    def __init__(
+        self,
+        *,
+        key: _builtins.bytes = ...,
+        ordinal: _builtins.int = ...,
+        digest: _builtins.bytes = ...,
+        publish_time_ms: _builtins.int = ...,
+        origin: _builtins.str = ...,
+        ledger_id: _builtins.int = ...,
+        number: _builtins.int = ...,
+        kind: _builtins.int = ...,
+        is_held_back: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "is_held_back", b"is_held_back", "key", b"key", "kind", b"kind", "ledger_id", b"ledger_id", "number", b"number", "ordinal", b"ordinal", "origin", b"origin", "publish_time_ms", b"publish_time_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___OfferedValue: _TypeAlias = OfferedValue  # noqa: Y015
+
+@_typing.final
+class ValuesRequest(_message.Message):
+    """One step of a comparison. The wanted values follow the offers, in ReplicateRequest.copies."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    FIRST_KEY_FIELD_NUMBER: _builtins.int
+    KEYS_END_FIELD_NUMBER: _builtins.int
+    OFFERS_FIELD_NUMBER: _builtins.int
+    IS_LAST_FIELD_NUMBER: _builtins.int
+    first_key: _builtins.int
+    """If `keys_end` is set, this proposes the next range of key hashes, by their first 63 bits."""
+    keys_end: _builtins.int
+    is_last: _builtins.bool
+    @_builtins.property
+    def offers(self) -> _containers.RepeatedCompositeFieldContainer[Global___OfferedValue]: ...
+    def __init__(
+        self,
+        *,
+        first_key: _builtins.int = ...,
+        keys_end: _builtins.int = ...,
+        offers: _abc.Iterable[Global___OfferedValue] | None = ...,
+        is_last: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["first_key", b"first_key", "is_last", b"is_last", "keys_end", b"keys_end", "offers", b"offers"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ValuesRequest: _TypeAlias = ValuesRequest  # noqa: Y015
+
+@_typing.final
+class ValuesReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class LayoutVersionsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    LAYOUT_VERSIONS_FIELD_NUMBER: _builtins.int
+    KEYS_END_FIELD_NUMBER: _builtins.int
+    WANTED_FIELD_NUMBER: _builtins.int
+    DELETED_FIELD_NUMBER: _builtins.int
+    MISSING_FIELD_NUMBER: _builtins.int
+    POSTPONED_FIELD_NUMBER: _builtins.int
+    IS_COMPACTED_FIELD_NUMBER: _builtins.int
+    keys_end: _builtins.int
+    """The end of the range, which the receiver may have lowered."""
+    missing: _builtins.int
+    """The rest is set in the last reply.
+    Values that the receiver lacks and does not take.
+    """
+    postponed: _builtins.int
+    """Values that must be offered again."""
+    is_compacted: _builtins.bool
+    @_builtins.property
+    def layout_versions(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """In the first reply: those of the newest layout mark."""
+
+    @_builtins.property
+    def wanted(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
+    @_builtins.property
+    def deleted(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """Keys whose tombstones the sender has missed."""
+
+    def __init__(
+        self,
+        *,
+        layout_versions: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        keys_end: _builtins.int = ...,
+        wanted: _abc.Iterable[_builtins.bytes] | None = ...,
+        deleted: _abc.Iterable[_builtins.bytes] | None = ...,
+        missing: _builtins.int = ...,
+        postponed: _builtins.int = ...,
+        is_compacted: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deleted", b"deleted", "is_compacted", b"is_compacted", "keys_end", b"keys_end", "layout_versions", b"layout_versions", "missing", b"missing", "postponed", b"postponed", "wanted", b"wanted"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ValuesReply: _TypeAlias = ValuesReply  # noqa: Y015
 
 @_typing.final
 class Span(_message.Message):
@@ -2415,6 +2620,26 @@ class Copy(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class AcknowledgedEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.bytes
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.bytes = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     ORIGIN_FIELD_NUMBER: _builtins.int
     LEDGER_ID_FIELD_NUMBER: _builtins.int
     ENTRY_ID_FIELD_NUMBER: _builtins.int
@@ -2423,6 +2648,7 @@ class Copy(_message.Message):
     MOVED_FIELD_NUMBER: _builtins.int
     DELIVER_AT_MS_FIELD_NUMBER: _builtins.int
     APPEND_TIME_MS_FIELD_NUMBER: _builtins.int
+    ACKNOWLEDGED_FIELD_NUMBER: _builtins.int
     origin: _builtins.str
     ledger_id: _builtins.int
     entry_id: _builtins.int
@@ -2438,6 +2664,10 @@ class Copy(_message.Message):
     def moved(self) -> Global___Span:
         """Instead of a batch: the delayed message that moves to `deliver_at_ms`."""
 
+    @_builtins.property
+    def acknowledged(self) -> _containers.ScalarMap[_builtins.str, _builtins.bytes]:
+        """In a comparison of values: for each replicated subscription, a bitmap like Span.mask."""
+
     def __init__(
         self,
         *,
@@ -2449,10 +2679,11 @@ class Copy(_message.Message):
         moved: Global___Span | None = ...,
         deliver_at_ms: _builtins.int = ...,
         append_time_ms: _builtins.int = ...,
+        acknowledged: _abc.Mapping[_builtins.str, _builtins.bytes] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["moved", b"moved"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["append_time_ms", b"append_time_ms", "batch", b"batch", "deliver_at_ms", b"deliver_at_ms", "entry_id", b"entry_id", "ledger_id", b"ledger_id", "moved", b"moved", "number", b"number", "origin", b"origin"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acknowledged", b"acknowledged", "append_time_ms", b"append_time_ms", "batch", b"batch", "deliver_at_ms", b"deliver_at_ms", "entry_id", b"entry_id", "ledger_id", b"ledger_id", "moved", b"moved", "number", b"number", "origin", b"origin"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2494,11 +2725,14 @@ class SubscriptionUpdate(_message.Message):
     ACKNOWLEDGED_FIELD_NUMBER: _builtins.int
     FAILED_FIELD_NUMBER: _builtins.int
     SEEK_SCOPE_FIELD_NUMBER: _builtins.int
+    IS_PAST_VALUES_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     type: Global___SubscriptionType.ValueType
     generation: _builtins.int
     """Grows with each seek and deletion. The higher generation wins."""
     deleted: _builtins.bool
+    is_past_values: _builtins.bool
+    """The subscription has acknowledged all compacted messages."""
     @_builtins.property
     def rewound(self) -> _containers.RepeatedCompositeFieldContainer[Global___Span]:
         """Messages to deliver again, if the generation is new."""
@@ -2529,10 +2763,11 @@ class SubscriptionUpdate(_message.Message):
         acknowledged: _abc.Iterable[Global___Span] | None = ...,
         failed: _abc.Iterable[Global___Failed] | None = ...,
         seek_scope: _abc.Iterable[Global___Span] | None = ...,
+        is_past_values: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["acknowledged", b"acknowledged", "before_start", b"before_start", "deleted", b"deleted", "failed", b"failed", "generation", b"generation", "name", b"name", "rewound", b"rewound", "seek_scope", b"seek_scope", "type", b"type"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acknowledged", b"acknowledged", "before_start", b"before_start", "deleted", b"deleted", "failed", b"failed", "generation", b"generation", "is_past_values", b"is_past_values", "name", b"name", "rewound", b"rewound", "seek_scope", b"seek_scope", "type", b"type"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2569,6 +2804,7 @@ class ReplicateRequest(_message.Message):
     COMPLETE_UNTIL_MS_FIELD_NUMBER: _builtins.int
     IDS_WENT_BACK_FIELD_NUMBER: _builtins.int
     SCHEMAS_FIELD_NUMBER: _builtins.int
+    VALUES_FIELD_NUMBER: _builtins.int
     ids_went_back: _builtins.bool
     """The sender's new ids may be below the receiver's watermarks, so the receiver must not use the
     watermarks to detect duplicates.
@@ -2593,6 +2829,8 @@ class ReplicateRequest(_message.Message):
     def schemas(self) -> _containers.RepeatedCompositeFieldContainer[Global___SchemaVersion]:
         """The sender's schemas, each once per stream, no later than the first copy that refers to it."""
 
+    @_builtins.property
+    def values(self) -> Global___ValuesRequest: ...
     def __init__(
         self,
         *,
@@ -2603,10 +2841,11 @@ class ReplicateRequest(_message.Message):
         complete_until_ms: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
         ids_went_back: _builtins.bool = ...,
         schemas: _abc.Iterable[Global___SchemaVersion] | None = ...,
+        values: Global___ValuesRequest | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["open", b"open"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["open", b"open", "values", b"values"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "complete_until_ms", b"complete_until_ms", "copies", b"copies", "ids_went_back", b"ids_went_back", "open", b"open", "schemas", b"schemas", "subscriptions", b"subscriptions"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "complete_until_ms", b"complete_until_ms", "copies", b"copies", "ids_went_back", b"ids_went_back", "open", b"open", "schemas", b"schemas", "subscriptions", b"subscriptions", "values", b"values"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2656,6 +2895,8 @@ class ReplicateReply(_message.Message):
     HOLDINGS_FIELD_NUMBER: _builtins.int
     IGNORES_SUBSCRIPTIONS_FIELD_NUMBER: _builtins.int
     ENTRY_FORMATS_FIELD_NUMBER: _builtins.int
+    COMPARES_VALUES_FIELD_NUMBER: _builtins.int
+    VALUES_FIELD_NUMBER: _builtins.int
     confirmed_frames: _builtins.int
     """The number of durable frames, not counting the opening frame."""
     topic_created_ms: _builtins.int
@@ -2664,6 +2905,8 @@ class ReplicateReply(_message.Message):
     """Set in the first reply if the receiver's policy does not list the sender."""
     entry_formats: _builtins.int
     """Set in the first reply; see OpenConsumer.entry_formats."""
+    compares_values: _builtins.bool
+    """Set in the first reply if OpenReplication.values may be used."""
     @_builtins.property
     def error(self) -> Global___Error:
         """Ends the stream."""
@@ -2672,6 +2915,8 @@ class ReplicateReply(_message.Message):
     def holdings(self) -> Global___Holdings:
         """Set in the first reply, unless the receiver cannot determine them."""
 
+    @_builtins.property
+    def values(self) -> Global___ValuesReply: ...
     def __init__(
         self,
         *,
@@ -2681,10 +2926,12 @@ class ReplicateReply(_message.Message):
         holdings: Global___Holdings | None = ...,
         ignores_subscriptions: _builtins.bool = ...,
         entry_formats: _builtins.int = ...,
+        compares_values: _builtins.bool = ...,
+        values: Global___ValuesReply | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "holdings", b"holdings"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "holdings", b"holdings", "values", b"values"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["confirmed_frames", b"confirmed_frames", "entry_formats", b"entry_formats", "error", b"error", "holdings", b"holdings", "ignores_subscriptions", b"ignores_subscriptions", "topic_created_ms", b"topic_created_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["compares_values", b"compares_values", "confirmed_frames", b"confirmed_frames", "entry_formats", b"entry_formats", "error", b"error", "holdings", b"holdings", "ignores_subscriptions", b"ignores_subscriptions", "topic_created_ms", b"topic_created_ms", "values", b"values"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

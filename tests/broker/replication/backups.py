@@ -21,7 +21,8 @@ NAMESPACE = "public/default"
 class Restorable(Cluster):
     """A cluster with a new address after each start, which peers learn through `introduce`."""
 
-    def __init__(self, name, folder) -> None:
+    def __init__(self, name, folder, limits=LIMITS) -> None:
+        self._limits = limits
         self.name = name
         self._folders = (folder / f"{name}-{number}" for number in count())
         self._running = AsyncExitStack()
@@ -35,7 +36,7 @@ class Restorable(Cluster):
         if is_noticed:
             session = self.machine.store.open_session()
             await Restorations(session).note_whole(SystemClock().wall_ms())
-        self.node = await enter(self.machine.broker("b1", limits=LIMITS))
+        self.node = await enter(self.machine.broker("b1", limits=self._limits))
         self.client = await enter(Client(f"magnetar://{self.node.address}"))
         self.admin = self.client.admin
         await self.admin.clusters.rename(self.name)
@@ -85,16 +86,16 @@ async def introduce(*everyone: Restorable) -> None:
         await one.node.broker.peers.refresh()
 
 
-async def settle(*everyone: Restorable) -> None:
+async def settle(*everyone: Restorable, topic: str = TOPIC) -> None:
     await introduce(*everyone)
     for one in (*everyone, *everyone):
-        await one.drained()
+        await one.drained(topic)
 
 
 @asynccontextmanager
-async def two_sites(folder, **policies):
+async def two_sites(folder, limits=LIMITS, **policies):
     """Run the clusters east and west, with a replicated subscription `s`."""
-    east, west = Restorable("east", folder), Restorable("west", folder)
+    east, west = Restorable("east", folder, limits), Restorable("west", folder, limits)
     async with AsyncExitStack() as stack:
         stack.enter_context(patch("broker.peers.sharing.INTERVAL_S", 0.02))
         for one in (east, west):

@@ -81,7 +81,10 @@ class Cluster:
         async def is_drained() -> bool:
             links = (await self.client.admin.topics.stats(topic)).replication
             return bool(links) and all(
-                one.connected and not one.backlog_messages and not one.pending_acknowledgements
+                one.connected
+                and not one.backlog_messages
+                and not one.pending_acknowledgements
+                and one.values_status != "COMPARING"
                 for one in links
             )
 

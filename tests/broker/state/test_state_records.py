@@ -29,6 +29,7 @@ from broker.state.replication_records import (
     RunsAdded,
     RunsLost,
     SubscriptionShared,
+    ValuesCompared,
 )
 from broker.state.state_records import (
     Acknowledged,
@@ -108,6 +109,7 @@ RECORDS: dict[str, StateRecord] = {
     "ledger_offset": LedgerOffset(7, 9, 2**56),
     "origins_forgotten": OriginsForgotten(((EAST, 300),)),
     "runs_lost": RunsLost(True, 2**60, 2**100),
+    "values_compared": ValuesCompared("east/1", 3, 300, 2**41),
     "checked_peer_cursor": PeerCursor(
         "west",
         Progress(9, Position(4, 2), 7),

@@ -11,6 +11,7 @@ from magnetar.cli.printing import counted, line, rate, record, size, table, when
 if TYPE_CHECKING:
     from magnetar.admin.topic_values import (
         Holder,
+        ReplicationStats,
         SpaceReport,
         SubscriptionStats,
         TopicStats,
@@ -89,6 +90,10 @@ def report(stats: TopicStats) -> None:
                 line(f"partition {number} is draining: {part.draining}")
 
 
+def _compared_values(link: ReplicationStats) -> dict[str, object]:
+    return {"compacted values": link.values_status.lower(), "missing": link.missing_values}
+
+
 def _report_replication(stats: TopicStats) -> None:
     if stats.replication:
         _title("replication")
@@ -102,6 +107,7 @@ def _report_replication(stats: TopicStats) -> None:
                     "age": f"{one.backlog_seconds:.1f} s",
                     "pending acknowledgements": one.pending_acknowledgements,
                     "dropped": one.dropped_messages,
+                    **(_compared_values(one) if stats.compaction else {}),
                     "out": rate(one.outgoing.messages_per_second, one.outgoing.bytes_per_second),
                 }
                 for one in stats.replication

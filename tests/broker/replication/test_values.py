@@ -1,0 +1,338 @@
+"""The values of a compacted topic reach every site."""
+
+from __future__ import annotations
+
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+import pytest
+
+from broker.replication.value_sender import ValueSender
+from magnetar import TOMBSTONE, InitialPosition
+from magnetar.errors import ConnectionFailed
+from metadata.levels import REPLICATED_VALUES
+from tests.broker.peers.sites import eventually
+from tests.broker.replication.backups import NAMESPACE, Restorable, introduce, settle, two_sites
+from tests.broker.replication.clusters import LIMITS, TOPIC, WAIT_MS
+
+SHORT = {"retention_minutes": 0, "max_ledger_entries": 1, "tombstone_retention_ms": 0}
+PRICES = "persistent://public/default/prices"
+TEN = {f"k{number}": "1" for number in range(10)}
+
+
+async def put(site, topic=TOPIC, /, *, together=False, options=None, **values) -> None:
+    async with await site.client.create_producer(topic) as producer:
+        for key, value in values.items():
+            data = TOMBSTONE if value is None else value.encode()
+            sent = producer.send(data, partition_key=key, **options or {})
+            if not together:
+                await sent
+
+
+async def table(site, topic=TOPIC) -> dict[str, str]:
+    async with await site.client.create_table_view(topic) as view:
+        return {key: value.decode() for key, value in view.items()}
+
+
+async def compact(site, topic=TOPIC) -> None:
+    async def is_done() -> bool:
+        return (await site.admin.topics.stats(topic)).compaction.status == "SUCCESS"
+
+    await site.admin.topics.compact(topic)
+    await eventually(is_done)
+
+
+async def trim(site, topic=TOPIC) -> None:
+    """Let retention delete the whole log, which must be consumed and replicated."""
+    stats = await site.admin.topics.stats(topic)
+    for part in stats.partitions or (stats,):
+        loaded = await site.node.broker.existing_topic(part.topic)
+        await loaded.log.managed.roll()
+
+        async def is_empty(loaded=loaded) -> bool:
+            await loaded.maintain()
+            return not loaded.log.managed.entries
+
+        await eventually(is_empty)
+
+
+async def consume_all(site, topic=TOPIC) -> None:
+    await site.admin.subscriptions.clear_backlog(topic, "s")
+
+
+async def compact_and_trim(site, *others, topic=TOPIC) -> None:
+    await consume_all(site, topic)
+    await settle(site, *others, topic=topic)
+    await compact(site, topic)
+    await trim(site, topic)
+
+
+async def backlog(site, name="s") -> int:
+    return (await site.admin.subscriptions.stats(TOPIC, name)).backlog_messages
+
+
+@asynccontextmanager
+async def added(name, folder, *everyone):
+    site = Restorable(name, folder)
+    await site.start()
+    try:
+        await introduce(site, *everyone)
+        names = ",".join(one.name for one in (*everyone, site))
+        await everyone[0].set(replication_clusters=names)
+        for one in (*everyone, site):
+
+            async def is_listed(one=one) -> bool:
+                found = await one.admin.policies.get(namespace=NAMESPACE)
+                return found.get("replication_clusters") == names
+
+            await eventually(is_listed)
+        await everyone[-1].until_link(lambda link: link.cluster == name and link.connected)
+        await eventually(site.links)
+        yield site
+    finally:
+        await site.stop()
+
+
+async def test_a_compaction_at_one_site_makes_the_other_keep_the_values(tmp_path):
+    async with two_sites(tmp_path, **SHORT) as (east, west):
+        await put(east, **TEN)
+        await compact(east)
+        await settle(east, west)
+        await put(east, k0="2", k1=None)
+        await compact_and_trim(east, west)
+        await (await west.topic()).maintain()
+
+        assert not (await west.fail_over()).gaps
+        assert await table(west) == await table(east) != TEN
+        assert (await west.topic()).log.end_ordinal == 12
+
+
+@pytest.mark.parametrize("compaction_keys", [8, 1_000])
+async def test_values_that_a_site_has_deleted_return_without_duplicates(tmp_path, compaction_keys):
+    limits = replace(LIMITS, compaction_keys=compaction_keys)
+    async with two_sites(tmp_path, limits, **SHORT) as (east, west):
+        await east.admin.policies.set({"replicate_subscriptions": False}, topic=TOPIC)
+        await eventually(lambda: west.admin.policies.get(topic=TOPIC))
+        await east.admin.subscriptions.create(TOPIC, "slow", InitialPosition.Earliest)
+        await west.admin.subscriptions.create(TOPIC, "local", InitialPosition.Earliest)
+        await put(east, **TEN)
+        await consume_all(east)
+        await settle(east, west)
+        await west.admin.subscriptions.clear_backlog(TOPIC, "local")
+        await trim(west)
+        assert await table(west) == {}
+
+        await compact(east)
+        await settle(east, west)
+
+        assert await table(west) == TEN
+        assert await backlog(west) == await backlog(west, "local") == 0
+        assert (await east.topic()).log.end_ordinal == 10
+
+
+@pytest.mark.parametrize("together", [False, True])
+async def test_a_rebuilt_site_gets_the_latest_values_of_both_sites(tmp_path, together):
+    async with two_sites(tmp_path, **SHORT) as (east, west):
+        await put(west, w="1", both="1")
+        await settle(east, west)
+        await put(east, together=together, a="1", gone="1", b="1", both="2", later="1", c="1")
+        await put(east, options={"replication_clusters": []}, secret="1")
+        await put(east, gone=None, b="2")
+        await compact_and_trim(east, west)
+        await put(east, a="3", later=None)
+        await settle(east, west)
+
+        await west.restore()
+        await settle(east, west)
+
+        assert await table(west) == {"a": "3", "b": "2", "both": "2", "c": "1", "w": "1"}
+        assert await backlog(west) == await backlog(east) == 2
+        await east.admin.subscriptions.create(TOPIC, "new", InitialPosition.Latest)
+        await settle(east, west)
+        assert await backlog(west, "new") == 0
+
+
+async def test_a_subscription_that_has_not_read_the_values_gets_them_at_the_new_site(tmp_path):
+    async with two_sites(tmp_path, **SHORT) as (east, west):
+        await put(east, **TEN)
+        await compact_and_trim(east, west)
+        options = {"read_compacted": True, "initial_position": InitialPosition.Earliest}
+        async with await east.client.subscribe(TOPIC, "cache", **options) as consumer:
+            await consumer.acknowledge_many([await consumer.receive(WAIT_MS) for _ in range(4)])
+
+        await west.restore()
+        await settle(east, west)
+
+        assert not (await west.fail_over()).gaps
+        async with await west.client.subscribe(TOPIC, "cache", **options) as consumer:
+            keys = [(await consumer.receive(WAIT_MS)).partition_key for _ in range(6)]
+        assert keys == [*TEN][4:]
+
+
+async def test_a_restored_site_deletes_a_key_whose_tombstone_is_gone(tmp_path):
+    async with two_sites(tmp_path, **SHORT) as (east, west):
+        await put(east, gone="1", changed="1", same="1")
+        await compact_and_trim(east, west)
+        await settle(east, west)
+        backup = await west.back_up()
+        await put(east, gone=None, changed="2")
+        await compact_and_trim(east, west)
+        await put(east, last="1")
+        await compact_and_trim(east, west)
+
+        await west.restore(backup)
+        await settle(east, west)
+
+        expected = {"changed": "2", "same": "1", "last": "1"}
+        assert await table(east) == await table(west) == expected
+        assert (await east.topic()).log.end_ordinal == 6
+
+
+async def test_a_lost_value_that_returns_does_not_replace_a_newer_one(tmp_path):
+    async with two_sites(tmp_path) as (east, west):
+        await put(east, first="1")
+        await compact(east)
+        backup = await east.back_up()
+        await put(east, k="lost")
+        await settle(east, west)
+
+        await east.restore(backup)
+        await put(east, k="new")
+        await settle(east, west)
+
+        assert not (await west.fail_over()).gaps
+        assert await table(east) == await table(west) == {"first": "1", "k": "new"}
+        assert await backlog(east) == await backlog(west) == 3
+
+
+async def test_sites_that_wrote_a_key_at_once_agree_after_a_failover(tmp_path):
+    async with two_sites(tmp_path) as (east, west):
+        await put(east, first="1")
+        await compact(east)
+        await settle(east, west)
+        await east.cut_off(west)
+        await west.cut_off(east)
+        await put(east, k="earlier", gone="1")
+        await put(west, k="later", gone=None)
+        await introduce(east, west)
+
+        assert not (await east.fail_over()).gaps
+        assert await table(east) == await table(west) == {"first": "1", "k": "later"}
+
+
+@pytest.mark.parametrize("topology", ["mesh", pytest.param("ring", marks=pytest.mark.extended)])
+async def test_a_third_site_gets_each_value_once(tmp_path, topology):
+    async with two_sites(tmp_path, **SHORT, replication_topology=topology) as (east, west):
+        await put(east, a="1", b="1")
+        await settle(east, west)
+        await put(west, b="2", c="1")
+        await compact_and_trim(west, east)
+        await compact_and_trim(east, west)
+
+        async with added("north", tmp_path, east, west) as north:
+            await settle(east, west, north)
+
+            assert await table(north) == {"a": "1", "b": "2", "c": "1"}
+            assert (await north.topic()).log.end_ordinal == 3
+            assert (await east.topic()).log.end_ordinal == 4
+            assert not (await north.fail_over()).gaps
+
+
+async def test_an_interrupted_transfer_continues(tmp_path, monkeypatch):
+    limits = replace(LIMITS, replication=replace(LIMITS.replication, frame_bytes=1))
+    async with two_sites(tmp_path, limits, **SHORT) as (east, west):
+        await put(east, **TEN)
+        await compact_and_trim(east, west)
+        send, frames = ValueSender._send, []
+
+        async def failing(self, *arguments) -> None:
+            await send(self, *arguments)
+            frames.append(arguments)
+            if len(frames) in (3, 6):
+                raise ConnectionFailed("interrupted")
+
+        monkeypatch.setattr(ValueSender, "_send", failing)
+        await west.restore()
+        await settle(east, west)
+
+        assert await table(west) == TEN
+        assert len(frames) == (await west.topic()).log.end_ordinal == 10
+
+
+async def test_a_truncated_site_stays_empty_and_the_failover_says_so(tmp_path):
+    async with two_sites(tmp_path, **SHORT) as (east, west):
+        await put(east, **TEN)
+        await compact_and_trim(east, west)
+        await settle(east, west)
+
+        await west.admin.topics.truncate(TOPIC)
+
+        [gap] = (await west.fail_over()).gaps
+        assert "compacted values that west lacks: 10" in gap
+        assert (await table(east), await table(west)) == (TEN, {})
+
+
+async def test_a_site_that_starts_at_the_latest_message_gets_no_values(tmp_path):
+    async with two_sites(tmp_path, **SHORT, replication_start="latest") as (east, west):
+        await put(east, **TEN)
+        await compact_and_trim(east, west)
+
+        async with added("north", tmp_path, east, west) as north:
+            await settle(east, west, north)
+
+            assert {link.cluster: link.missing_values for link in await east.links()} == {
+                "west": 0,
+                "north": 10,
+            }
+            assert await table(north) == {}
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("sizes", [(4, 2), (1, 3, 2)])
+async def test_rebuilt_sites_get_the_values_of_a_resized_topic_in_order(tmp_path, sizes):
+    async with two_sites(tmp_path, **SHORT) as (east, west):
+        await east.admin.topics.create(PRICES, sizes[0])
+        await east.admin.subscriptions.create(PRICES, "s", InitialPosition.Earliest)
+        await put(east, PRICES, together=True, **TEN)
+        for size in sizes[1:]:
+            await east.admin.topics.resize(PRICES, size)
+            changes = {key: str(size) if key < "k5" else None for key in [*TEN][1:]}
+            await put(east, PRICES, together=True, **changes)
+        await compact(east, PRICES)
+        await compact_and_trim(east, west, topic=PRICES)
+        expected = {"k0": "1", "k1": "2", "k2": "2", "k3": "2", "k4": "2"}
+
+        for site in (west, east):
+            await site.restore()
+            await settle(east, west, topic=PRICES)
+
+            assert await table(site, PRICES) == expected
+            assert not (await site.fail_over()).gaps
+
+
+@pytest.mark.parametrize("older", [0, 1])
+async def test_a_failover_warns_while_a_broker_cannot_compare_values(tmp_path, monkeypatch, older):
+    async with two_sites(tmp_path, **SHORT) as (east, west):
+        await put(east, **TEN)
+        site = (await (east, west)[older].topic()).replication._replica.site
+        monkeypatch.setattr(site, "level", lambda: REPLICATED_VALUES - 1)
+        await west.admin.topics.unload(TOPIC)
+        await compact(east)
+
+        [gap] = (await west.fail_over()).gaps
+        assert "west may lack compacted values" in gap
+
+
+async def test_aborted_messages_are_neither_values_nor_a_missing_backlog(tmp_path):
+    async with two_sites(tmp_path) as (east, west):
+        await put(east, k="kept")
+        async with await east.client.create_producer(TOPIC) as producer:
+            transaction = east.client.transaction()
+            await producer.send(b"aborted", partition_key="k", transaction=transaction)
+            await transaction.abort()
+        await compact(east)
+
+        status = await west.fail_over()
+
+        assert (status.gaps, status.incomplete_subscriptions) == ((), 0)
+        assert await table(west) == {"k": "kept"}
