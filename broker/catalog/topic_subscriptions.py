@@ -80,7 +80,7 @@ class TopicSubscriptions:
             raise PartitionNotFound(f"{topic.name} was removed")
         await topic.layout.load(base.layout)
         # It may have been removed and added again since a subscription was recorded (Z6).
-        may_be_new = base.layout is not None and not topic.log.end_ordinal
+        may_be_new = base.layout is not None and not topic.log.has_had_messages
         keys = await self.records.keys(base)
         present = {paths.key_of(one.name): one for one in topic.durable_subscriptions()}
         for key in keys:

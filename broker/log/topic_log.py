@@ -122,6 +122,11 @@ class TopicLog:
         """The ordinals that were skipped after restores. They change only while the topic loads."""
         return self.managed.record.gaps
 
+    @property
+    def has_had_messages(self) -> bool:
+        """Whether a message was appended. A new topic may begin with a gap."""
+        return self.messages_between(0, self.next_ordinal) > 0
+
     def messages_between(self, first: int, end: int) -> int:
         """Return the number of messages with ordinals in `range(first, end)`, which omits gaps."""
         return self.managed.record.gaps.count(first, end)

@@ -94,7 +94,7 @@ class QueueRoles:
                     f"{topic.name} cannot be a queue, because its subscription {SUBSCRIPTION!r} is"
                     " not a plain shared one; use another name"
                 )
-            if not (topic.log.next_ordinal or topic.in_use or topic.state.subscriptions):
+            if not (topic.log.has_had_messages or topic.in_use or topic.state.subscriptions):
                 # First, because the next owner could not tell once the subscription exists.
                 store.apply(QueueSet(wanted, owns_topic=True))
                 topic.write_state(store.own, lambda _error: None)

@@ -9,7 +9,7 @@ import pytest
 
 from broker.topic.restore_gap import needs_gap
 from magnetar import Client, InitialPosition, ProducerAccessMode
-from magnetar.errors import InvalidArgument
+from magnetar.errors import InvalidArgument, TopicNotFound
 from metadata.levels import OFFSET_GAPS
 from metadata.restorations import Restoration, Restorations
 from metadata.topics import TopicRecord
@@ -73,6 +73,10 @@ class Restorable(Site):
 
         await self.admin.topics.compact(topic)
         await eventually(is_done)
+
+
+def connect_amqp(site):
+    return amqp.connected(site.amqp_addresses[0], "root", f"token:{ROOT_TOKEN}")
 
 
 @pytest.fixture
@@ -187,18 +191,25 @@ async def test_a_search_neither_counts_the_gap_nor_warns_of_it(restored):
 
 
 async def test_a_queue_keeps_its_limit_in_bytes_across_the_gap(site):
-    def connected():
-        return amqp.connected(site.amqp_addresses[0], "root", f"token:{ROOT_TOKEN}")
-
-    async with connected() as raw:
+    async with connect_amqp(site) as raw:
         await raw.declare("q", max_length_bytes=7)
         await raw.publish("q", b"11", b"22")
     async with site.losing():
         pass
 
-    async with connected() as raw:
+    async with connect_amqp(site) as raw:
         await raw.publish("q", b"33", b"44", b"55", b"66")
         assert await raw.drained("q") == [b"44", b"55", b"66"]
+
+
+async def test_a_queue_that_is_declared_after_a_restore_is_deleted_with_its_topic(restored):
+    async with connect_amqp(restored) as raw:
+        await raw.declare("q")
+        assert restored.loaded("q").log.gaps.ranges
+        await raw.delete("q")
+
+    with pytest.raises(TopicNotFound):
+        await restored.admin.topics.get("q")
 
 
 async def test_a_topic_that_was_loaded_before_the_restore_was_noticed_is_loaded_again(site):
