@@ -51,6 +51,8 @@ class CompactorHost(Protocol):
     def acknowledged_below(self) -> int:
         """Return the ordinal below which no client or peer needs a message."""
 
+    def messages_erased(self) -> None: ...
+
 
 @dataclass(frozen=True, slots=True)
 class CompactionContext:
@@ -223,6 +225,7 @@ class Compactor:
             await self._host.log.compacted_blocks.store.change(
                 lambda now: replace(now, erased_below=now.run.horizon) if now.run else now
             )
+            self._host.messages_erased()
 
     async def expire_below(self, consumed: int) -> None:
         """Start to remove the compacted messages that are past their retention, if that is due.

@@ -139,6 +139,12 @@ class Dispatcher:
         """Switch to or from compacted reads. Call `restart` afterwards."""
         self._log_reader.log = self._cache.log = log
 
+    def read_again(self) -> None:
+        """Drop the cached entries, because compaction may have erased some of their messages."""
+        self._log_reader.read_again()
+        self._cache.close()
+        self.schedule()
+
     # --- status
 
     @property

@@ -65,6 +65,10 @@ class LogReader:
         self._ledger_id, self._entry_id = after.ledger_id, after.entry_id
         self._next_ordinal = 0
 
+    def read_again(self) -> None:
+        """Drop what was read ahead, and continue at the same position."""
+        self.seek(Position(LedgerId(self._ledger_id), EntryId(self._entry_id)))
+
     @property
     def at_end(self) -> bool:
         """Whether all stored entries have been returned."""

@@ -687,6 +687,11 @@ class Topic:
         """Return the ordinal below which no client or peer needs a message."""
         return self.holds.kept_from(COMPACTION, FIRST_SUBSCRIPTION)
 
+    def messages_erased(self) -> None:
+        """Make dispatch forget the entries that it read before compaction erased messages."""
+        for subscription in self.subscriptions():
+            subscription.dispatcher.read_again()
+
     def acknowledged(self, subscription: Subscription) -> None:
         """Notify the quota and replication that a subscription's acknowledgements are durable."""
         self.quota.moved(subscription)

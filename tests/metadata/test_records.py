@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from magnetar.admin.topic_values import HoldStats
 from magnetar.errors import InvalidArgument, InvalidFrame, InvalidTopicName, NotSupported
 from magnetar.ids import BookieId, BrokerId, EntryId, LedgerId
 from magnetar.runtime.network import Address
@@ -68,6 +69,7 @@ from metadata.tenants import (
 )
 from metadata.topic_generations import GENERATION
 from metadata.topics import LedgerInfo, Owner, ScheduleRun, TopicRecord, decode_topic, encode_topic
+from metadata.unloaded_state import UnloadedState
 
 GOLDEN = Path(__file__).parent / "golden"
 SESSION_ID = 0xABCDEF
@@ -116,6 +118,20 @@ RECORDS: dict[str, tuple[Any, Encode, Decode]] = {
             compaction=Compaction(
                 CompactedRun(LedgerId(50), 3, 9_000, 70, 5, 200, (42, 8), (42, 7, 1), 1 << 40),
                 251, LedgerId(52),
+            ),
+        ),
+        encode_topic, decode_topic,
+    ),
+    "topic_erased": (
+        replace(
+            TOPIC,
+            compaction=Compaction(
+                CompactedRun(LedgerId(50), 3, 9_000, 70, 5, 200, (42, 8), (), 1 << 40),
+                erased_below=150,
+            ),
+            unloaded=UnloadedState(
+                TOPIC.owner.epoch, 9, holds=(HoldStats("group", "g", 3, 1 << 40, False),),
+                oldest_uncompacted_ms=1 << 41, oldest_compacted_ms=1 << 39,
             ),
         ),
         encode_topic, decode_topic,

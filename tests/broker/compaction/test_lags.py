@@ -80,6 +80,23 @@ async def test_after_the_lag_nobody_can_read_a_deleted_value(cluster, wait, kind
     await eventually(lambda: backlog(cluster), 0)
 
 
+async def test_a_stalled_consumer_does_not_get_what_was_read_ahead_for_it(cluster, wait):
+    await create(cluster, compaction_max_lag_ms=MINUTE_MS, retention_minutes=-1)
+    await publish(cluster, *(f"k{n}=1" for n in range(5)), "ann=secret", "ann=")
+    await cluster.topics.unload(TOPIC)
+    for node in cluster.nodes:
+        node.broker.parts.cache.evict_before(1 << 62)
+    consumer = await cluster.client.subscribe(
+        TOPIC, "s", initial_position=InitialPosition.Earliest, receiver_queue_size=1
+    )
+    await consumed(consumer, 1)
+    wait(1)
+
+    await settle(cluster)
+
+    assert shown(await consumed(consumer, 5)) == "k1=1 k2=1 k3=1 k4=1 ann="
+
+
 async def test_a_time_to_live_does_not_expire_the_rest_of_an_erased_batch(cluster, wait):
     await cluster.create(0, "s")
     await set_policies(cluster, compaction_max_lag_ms=1, message_ttl_ms=60 * MINUTE_MS)
