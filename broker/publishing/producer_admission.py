@@ -1,7 +1,8 @@
 """Admits producers to one topic, according to the rules in `broker.state.producer_access`.
 
 The identity of an exclusive producer is stored durably, so that the producer can regain its access
-after a reconnect.
+after a reconnect. A shared producer that is admitted meanwhile *displaces* it. The displaced one
+keeps its epoch if the shared one leaves at once without a batch, as when a partition refuses it.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from collections.abc import Callable
 from broker.api import Access
 from broker.on_done import OnDone
 from broker.state.producer_access import AccessState, Decision, ProducerAccess, ProducerGrant
-from broker.state.state_records import StateRecord
+from broker.state.state_records import StateRecord, TopicEpoch
 from magnetar.errors import ConnectionFailed, MagnetarError, ProducerBusy
 
 
@@ -36,6 +37,8 @@ class ProducerAdmission:
         self._turns: dict[ProducerGrant, asyncio.Future[None]] = {}
         self._grace: asyncio.TimerHandle | None = None
         self._reserved: dict[str, tuple[ProducerGrant, asyncio.TimerHandle]] = {}
+        self._grace_s = 0.0
+        self._displaced: tuple[TopicEpoch, asyncio.TimerHandle] | None = None
         self._close_error: MagnetarError | None = None
 
     @property
@@ -54,7 +57,7 @@ class ProducerAdmission:
         The producer that had exclusive access on the previous broker has `grace_s` seconds to
         reconnect.
         """
-        self._last_written = self._access.record
+        self._last_written, self._grace_s = self._access.record, grace_s
         if self._access.state is AccessState.EXPECTED:
             self._grace = asyncio.get_running_loop().call_later(grace_s, self._end_grace_period)
 
@@ -66,7 +69,9 @@ class ProducerAdmission:
         ProducerFenced, InvalidArgument, or the error that closed the topic.
         """
         grant = ProducerGrant(name, access.mode, access.topic_epoch)
-        reconnected = bool(access.topic_epoch)
+        reconnected, before = bool(access.topic_epoch), self._access.record
+        if self._displaced and self._displaced[0] == TopicEpoch(access.topic_epoch, name, False):
+            raise ConnectionFailed("a shared producer is opening, and may be refused; try again")
         try:
             entered = self._access.enter(grant, returning=name in self._reserved)
         except ProducerBusy as error:
@@ -76,6 +81,11 @@ class ProducerAdmission:
                 "the topic is briefly reserved for a producer that is reconnecting with new"
                 f" credentials (setting exclusive_return_s); try again (cause: {error})"
             ) from None
+        if entered.decision is Decision.GRANTED:
+            self.forget_displaced()
+        elif before.claimant:
+            timer = asyncio.get_running_loop().call_later(self._grace_s, self.forget_displaced)
+            self._displaced = before, timer
         try:
             if entered.fenced:
                 self._end_fenced(entered.fenced)
@@ -101,9 +111,19 @@ class ProducerAdmission:
         if self._close_error is not None:
             return  # the next owner must wait for it to reconnect
         promoted = self._access.leave(grant, permanently=permanently)
+        if self._displaced is not None and self._access.state is not AccessState.SHARED:
+            if promoted is None:
+                self._access.restore(self._displaced[0])
+            self.forget_displaced()
         self._record()
         if promoted is not None:
             self._wake((promoted,))
+
+    def forget_displaced(self) -> None:
+        """Stop waiting for the shared producers to leave, so that a displaced one stays fenced."""
+        if self._displaced is not None:
+            self._displaced[1].cancel()
+            self._displaced = None
 
     def reserve(self, grant: ProducerGrant, grace_s: float) -> None:
         """Reserve a producer's access for up to `grace_s`, while it renews its credentials."""
@@ -123,6 +143,7 @@ class ProducerAdmission:
     def close(self, error: MagnetarError) -> None:
         """Fail all waiting producers with `error`, because the topic is closing on this broker."""
         self._close_error = error
+        self.forget_displaced()
         if self._grace is not None:
             self._grace.cancel()
         for name in list(self._reserved):

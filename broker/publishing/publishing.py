@@ -61,6 +61,7 @@ from magnetar.errors import (
 )
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Buffer
+from magnetar.topic import TopicName
 from metadata.layouts import Layout
 from metadata.levels import PRIORITIES, entry_formats
 from tenants.policies import TopicPolicies
@@ -268,6 +269,7 @@ class Publishing:
                 " topic; setting producers_per_topic)"
             )
         self._check_name(name, access)
+        self._state.sources.check(name, epoch, new_name=new_name)
         self.opening += 1
         try:
             grant = await self.admission.enter(name, access)
@@ -302,6 +304,8 @@ class Publishing:
             await self._take_name(session, new_epoch=new_epoch, permanently=not access.topic_epoch)
         finally:
             self.opening -= 1
+        if TopicName.parse(self.name).partition < 0:  # otherwise another one may still refuse it
+            self.admission.forget_displaced()
         return session
 
     def _check_name(self, name: str, access: Access) -> None:
@@ -422,6 +426,7 @@ class Publishing:
         """
         if self._host.closing:
             return
+        self.admission.forget_displaced()
         header = parse_header(batch)
         receipt = Receipt(header.first_sequence_id, header.count)
         session.expect(receipt, batch)

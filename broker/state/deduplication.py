@@ -236,21 +236,24 @@ class Deduplication:
         re-created or restored. With a reused name and epoch, a new producer's messages would be
         mistaken for duplicates.
         """
-        automatic = name.startswith(AUTOMATIC_PREFIX)
-        if automatic and epoch == 0 and not new_name:
-            raise InvalidArgument(
-                f"invalid producer name {name!r}: names beginning with {AUTOMATIC_PREFIX!r} are"
-                " reserved for names that brokers generate"
-            )
+        self.check(name, epoch, new_name=new_name)
         source = self._sources.get(name)
         if source is None:
-            source = self._sources[name] = Source(name, automatic)
-        if epoch and epoch < source.epoch:
-            raise ProducerFenced(f"producer fenced: a newer producer took over the name {name!r}")
+            source = self._sources[name] = Source(name, name.startswith(AUTOMATIC_PREFIX))
         source.epoch = epoch or max(source.epoch + 1, now_ms)
         source.idle_since_ms = 0
         self._dirty[name] = source
         return source
+
+    def check(self, name: str, epoch: int, *, new_name: bool) -> None:
+        """Raise the error with which `open` would refuse this producer."""
+        if name.startswith(AUTOMATIC_PREFIX) and epoch == 0 and not new_name:
+            raise InvalidArgument(
+                f"invalid producer name {name!r}: names beginning with {AUTOMATIC_PREFIX!r} are"
+                " reserved for names that brokers generate"
+            )
+        if (source := self._sources.get(name)) is not None and 0 < epoch < source.epoch:
+            raise ProducerFenced(f"producer fenced: a newer producer took over the name {name!r}")
 
     def get(self, name: str) -> Source | None:
         return self._sources.get(name)

@@ -9,8 +9,9 @@ import pytest
 
 from broker.api import Access, AccessMode
 from broker.settings import BrokerLimits
-from magnetar.errors import NotOwner, ProducerBusy, ProducerFenced
-from tests.broker.world import Node, Publisher, settle, until, world
+from magnetar.errors import ConnectionFailed, NotOwner, ProducerBusy, ProducerFenced
+from metadata.partitioned_topics import PartitionedTopicRecord, PartitionedTopicRepository
+from tests.broker.world import TOPIC, Node, Publisher, settle, until, world
 
 EXCLUSIVE = Access(AccessMode.EXCLUSIVE)
 FENCING = Access(AccessMode.EXCLUSIVE_WITH_FENCING)
@@ -254,3 +255,49 @@ async def test_an_opening_that_fails_gives_the_topic_back() -> None:
             await Publisher.open(node, "n", named.session.producer_epoch, access=replace(EXCLUSIVE))
 
         assert (await Publisher.open(node, "n", access=EXCLUSIVE)).session.topic_epoch
+
+
+@pytest.mark.parametrize("access", [Access(), EXCLUSIVE, FENCING])
+async def test_a_refused_producer_does_not_fence_one_that_is_reconnecting(access: Access) -> None:
+    async with world() as made:
+        node = await made.broker()
+        stale = await Publisher.open(node, "p")
+        (await Publisher.open(node, "p")).session.close(permanently=True)
+        leader = await Publisher.open(node, "e", access=EXCLUSIVE)
+        leader.session.close()
+
+        with pytest.raises(ProducerFenced):
+            await Publisher.open(node, "p", stale.session.producer_epoch, access=access)
+
+        again = await Publisher.open(node, "e", leader.session.producer_epoch, access=back(leader))
+        assert again.session.topic_epoch == leader.session.topic_epoch
+
+
+@pytest.mark.parametrize("then", ["leaves", "leaves before a move", "publishes", "is followed"])
+async def test_a_shared_producer_may_still_be_refused_by_another_partition(then: str) -> None:
+    async with world() as made:
+        node, topic = await made.broker(), f"{TOPIC}-partition-0"
+        await PartitionedTopicRepository(node.session).create(PartitionedTopicRecord(TOPIC, 2))
+        leader = await Publisher.open(node, "e", topic=topic, access=EXCLUSIVE)
+        leader.session.close()
+        shared = await Publisher.open(node, topic=topic)
+
+        def reconnect():
+            return Publisher.open(node, "e", leader.session.producer_epoch, topic, back(leader))
+
+        with pytest.raises(ConnectionFailed, match="try again"):
+            await reconnect()
+        if then == "publishes":
+            await shared.publish(b"in between")
+        elif then == "is followed":
+            other = await Publisher.open(node, topic=topic, access=FENCING)
+            other.session.close(permanently=True)
+        shared.session.close(permanently=True)
+        if then == "leaves before a move":
+            await node.broker.unload(await node.topic(topic))
+
+        if then.startswith("leaves"):
+            assert (await reconnect()).session.topic_epoch == leader.session.topic_epoch
+        else:
+            with pytest.raises(ProducerFenced):
+                await reconnect()
