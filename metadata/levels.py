@@ -83,6 +83,8 @@ ABORTED_INPUTS: Final = 13
 """The format version from which a subscription stores the inputs of aborted transactions."""
 REPLICATED_VALUES: Final = 13
 """The format version from which clusters compare and exchange the values of compacted topics."""
+RELEASE_TIMES: Final = 13
+"""The format version from which a topic stores when a transaction stopped hiding messages."""
 LEVEL: Final = 13
 """The newest format version that this release can read."""
 

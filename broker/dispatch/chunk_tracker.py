@@ -6,7 +6,7 @@ A cumulative acknowledgement can cover the first chunks of a message that has no
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -77,6 +77,11 @@ class ChunkTracker:
             if not one.ordinals:
                 del self._messages[key]
         self._limit = max(MAX_CHUNKS, 2 * self._chunks)
+
+    def before_last(self) -> Iterator[int]:
+        """Yield the ordinals of the chunks that do not end their message."""
+        for one in self._messages.values():
+            yield from (ordinal for ordinal in one.ordinals.values() if ordinal != one.last_ordinal)
 
     def needed_before(self, floor: int) -> list[int]:
         """Return the ordinals below `floor` of the chunks whose message ends at or after it."""

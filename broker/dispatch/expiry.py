@@ -1,9 +1,10 @@
 """Expires a subscription's messages when they are about to be delivered or redelivered.
 
 A message expires after its own time to live or the topic's, whichever is shorter. The time counts
-from when the message was appended. An expired message is acknowledged without being delivered. It
-is first copied to the dead-letter topic if the policy `dead_letter_expired` is set, or if it has
-reached `max_deliveries`. Messages never expire for readers.
+from when the message was appended, or from when a transaction stopped hiding it. An expired message
+is acknowledged without being delivered. It is first copied to the dead-letter topic if the policy
+`dead_letter_expired` is set, or if it has reached `max_deliveries`. Messages never expire for
+readers, and compacted ones do not for consumers with `read_compacted`.
 
 Append times never decrease, so setting a clock back makes messages expire late, never early.
 """
@@ -17,6 +18,7 @@ from broker.dispatch.dead_letter_port import DeadLetters
 from broker.log.stored_entry import StoredEntry
 from broker.state.cursor import Cursor
 from broker.state.redelivery import RedeliveryCounts
+from broker.state.transaction_state import TransactionState
 from magnetar.errors import InvalidFrame, MagnetarError
 from magnetar.runtime.clock import Clock
 from tenants.policies import TopicPolicies
@@ -36,6 +38,7 @@ class ExpiryHost(Protocol):
     epoch: int
     cursor: Cursor
     counts: RedeliveryCounts
+    transactions: TransactionState
 
     @property
     def policies(self) -> TopicPolicies: ...
@@ -113,10 +116,8 @@ class Expiry:
         The expired messages are acknowledged or dead-lettered. `mask` must select only
         unacknowledged messages.
         """
-        if self._host.is_reader:
+        if self._host.is_reader or entry.is_compacted:
             return mask
-        if entry.is_compacted and self._dead_letters is not None:
-            return mask  # dead letters are copied from the log, which may not have these any more
         if self._dead_lettering:
             mask &= ~self._dead_lettering.get(entry.first_ordinal, 0)
         expired = self.expired_of(entry, mask)
@@ -126,7 +127,10 @@ class Expiry:
 
     def expired_of(self, entry: StoredEntry, mask: int) -> int:
         """Return a bitmap of the messages in `mask` that had expired when this turn began."""
-        age_ms = self._now_ms - entry.append_time_ms
+        if not (self._ttl_ms or entry.expires):
+            return 0
+        age_ms = self._now_ms - self.start_ms(entry)
+        mask &= ~self._host.counts.pending_in(entry.first_ordinal)  # a commit may acknowledge them
         if self._ttl_ms and age_ms >= self._ttl_ms:
             expired = mask
         elif not entry.expires:
@@ -141,6 +145,11 @@ class Expiry:
             expired &= ~self.exhausted(entry)  # those must still reach the dead-letter topic
         return expired
 
+    def start_ms(self, entry: StoredEntry) -> int:
+        """Return when the time to live of a visible entry began."""
+        released_ms = self._host.transactions.released.time_ms(entry.first_ordinal)
+        return max(entry.append_time_ms, released_ms)
+
     def due_ms(self, entry: StoredEntry, mask: int) -> int | None:
         """Return the wall-clock time when the first of these messages expires, or None."""
         ttls_ms = [ttl_ms for ttl_ms in (self._ttl_ms,) if ttl_ms]
@@ -150,7 +159,7 @@ class Expiry:
                 for index, ttl_ms in enumerate(ttls_ms_of(entry))
                 if ttl_ms > 0 and mask >> index & 1
             ]
-        return entry.append_time_ms + min(ttls_ms) if ttls_ms else None
+        return self.start_ms(entry) + min(ttls_ms) if ttls_ms else None
 
     def _expire(self, entry: StoredEntry, mask: int) -> None:
         if self._dead_letters is None:

@@ -23,6 +23,7 @@ selects messages of one log entry.
 - `priority_index`: the entries that have messages of each priority.
 - `queue_records`: a queue, and the exchanges, queues and bindings of a namespace.
 - `transaction_state`: a participant's open transactions and aborted messages.
+- `release_times`: when transactions stopped hiding messages.
 - `transaction_store`: the transactions and transactional ids of a coordinator.
 - `transaction_records`: the records that store these two.
 """

@@ -394,7 +394,7 @@ class _Kind(IntEnum):
     # 48 to 58 are in `replication_records`.
     EPOCH_PASSED = 59
     # 64 to 72 are in `offset_records`.
-    # 80 to 90 are in `transaction_records`.
+    # 80 to 90 and 92 are in `transaction_records`.
     INPUTS_ABORTED = 91
     SOURCES_WITH_TRANSACTIONS = 95
 

@@ -68,6 +68,15 @@ class TransactionEnded:
     status: Status
 
 
+@dataclass(frozen=True, slots=True)
+class MessagesReleased:
+    """A record that a transaction hid these ordinals until this time. It needs `RELEASE_TIMES`."""
+
+    first: int
+    end: int
+    time_ms: int
+
+
 # --- in the topic of a coordinator
 
 
@@ -117,7 +126,12 @@ class ProducerStored:
 
 
 ParticipantRecord = (
-    TransactionJoined | RangesWritten | AcknowledgementsPending | OffsetsPending | TransactionEnded
+    TransactionJoined
+    | RangesWritten
+    | AcknowledgementsPending
+    | OffsetsPending
+    | TransactionEnded
+    | MessagesReleased
 )
 CoordinatorRecord = (
     TransactionBegun
@@ -142,6 +156,7 @@ class _Kind(IntEnum):
     FINISHED = 88
     PRODUCER_STORED = 89
     USE_ADDED = 90
+    MESSAGES_RELEASED = 92
 
 
 def write_transaction(record: TransactionRecord) -> Writer:
@@ -163,6 +178,8 @@ def write_transaction(record: TransactionRecord) -> Writer:
             return out
         case TransactionEnded(transaction_id, status):
             return Writer(_Kind.ENDED).values(transaction_id, status)
+        case MessagesReleased(first, end, time_ms):
+            return Writer(_Kind.MESSAGES_RELEASED).values(first, end, time_ms)
         case TransactionBegun(info):
             return Writer(_Kind.BEGUN).values(*info[:-1], *info.producer)
         case ParticipantsAdded(transaction_id, topics):
@@ -205,6 +222,7 @@ TRANSACTION_READERS: Final[Mapping[int, Callable[[Reader], TransactionRecord]]] 
         data.number(), data.text(), tuple(read_commit(data) for _ in range(data.number()))
     ),
     _Kind.ENDED: lambda data: TransactionEnded(data.number(), Status(data.number())),
+    _Kind.MESSAGES_RELEASED: lambda data: MessagesReleased(*data.numbers(3)),
     _Kind.BEGUN: lambda data: TransactionBegun(_read_info(data)),
     _Kind.PARTICIPANTS_ADDED: lambda data: ParticipantsAdded(
         data.number(), tuple(data.text() for _ in range(data.number()))

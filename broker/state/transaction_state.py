@@ -13,9 +13,11 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Final
 
+from broker.state.release_times import ReleaseTimes
 from broker.state.transaction_records import (
     AcknowledgementsPending,
     CursorId,
+    MessagesReleased,
     OffsetsPending,
     ParticipantRecord,
     RangesWritten,
@@ -123,13 +125,23 @@ class OpenTransaction:
 
 
 class TransactionState:
-    __slots__ = ("_by_producer", "_ended", "_writing", "aborted", "known_from", "open", "open_from")
+    __slots__ = (
+        "_by_producer",
+        "_ended",
+        "_writing",
+        "aborted",
+        "known_from",
+        "open",
+        "open_from",
+        "released",
+    )
 
     def __init__(self) -> None:
         self.open: dict[int, OpenTransaction] = {}
         self.open_from = NONE_OPEN
         """The first ordinal of any open transaction."""
         self.aborted = Ranges()
+        self.released = ReleaseTimes()
         self.known_from = 0
         """Aborted messages below this ordinal are deleted, and may be missing from `aborted`."""
         self._writing: dict[int, int] = {}
@@ -186,6 +198,8 @@ class TransactionState:
                     masks[one.first_ordinal] = masks.get(one.first_ordinal, 0) | one.mask
             case OffsetsPending():
                 self.open[record.transaction_id].offsets.append(record)
+            case MessagesReleased():
+                self.released.add(record)
             case TransactionEnded(transaction_id, status):
                 self._end(self.open.pop(transaction_id), status)
 
@@ -205,6 +219,7 @@ class TransactionState:
                 del self._by_producer[info.producer.producer_id]
 
     def forget_below(self, ordinal: int) -> None:
+        self.released.forget_below(ordinal)
         if self.aborted and self.aborted.first < ordinal:
             self.known_from = max(self.known_from, ordinal)
             self.aborted.forget_below(ordinal)
@@ -256,6 +271,7 @@ class TransactionState:
 
     def snapshot(self, end_ordinal: int) -> Iterator[ParticipantRecord]:
         yield from range_records(0, self.aborted.between())
+        yield from self.released
         for transaction_id, one in self.open.items():
             yield TransactionJoined(one.info)
             yield from range_records(transaction_id, one.ranges.between(0, end_ordinal))

@@ -105,6 +105,12 @@ class Acknowledging:
         )
 
     @property
+    def is_durable(self) -> bool:
+        """Whether the whole cursor is durable."""
+        is_written = not self._dirty and self._writing_since_s is None and self._ended_by is None
+        return is_written and self.durable_floor == self._host.cursor.floor
+
+    @property
     def _unwritten(self) -> bool:
         """Whether anything changed since the last write."""
         return self._dirty or self._host.counts.changed

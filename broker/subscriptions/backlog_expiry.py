@@ -33,6 +33,10 @@ class BacklogHost(ExpiryHost, Protocol):
     @property
     def backlog_messages(self) -> int: ...
 
+    @property
+    def awaits_compacted(self) -> bool:
+        """Whether a consumer may be about to get compacted messages, which do not expire."""
+
     def dropping(self, below: int) -> None:
         """Report that messages before the offset `below` are about to expire in this cluster."""
 
@@ -67,7 +71,7 @@ class BacklogExpiry:
         host = self._host
         # Messages in flight cannot expire, so there is nothing to read if all are in flight.
         waiting = host.backlog_messages - self._in_flight.messages
-        if not host.durable or waiting <= 0 or self._expiry.full:
+        if not host.durable or waiting <= 0 or self._expiry.full or host.awaits_compacted:
             return
         floor = host.cursor.floor
         if floor != self._seen_floor:
@@ -81,7 +85,7 @@ class BacklogExpiry:
         before = host.backlog_messages
         ttl_ms = host.policies.message_ttl_ms
         if ttl_ms and not host.policies.dead_letter_expired:
-            await self._expire_until(now_ms - ttl_ms, exhausted=True)
+            await self._expire_until(now_ms - ttl_ms, by_ttl=True)
         try:
             await self._read_head()
         except BaseException:
@@ -119,7 +123,7 @@ class BacklogExpiry:
         """
         self._expiry.begin_turn()
         before = self._host.backlog_messages
-        await self._expire_until(self._clock.wall_ms() - age_ms, exhausted=False)
+        await self._expire_until(self._clock.wall_ms() - age_ms, by_ttl=False)
         self._host.wake()
         return before - self._host.backlog_messages
 
@@ -127,22 +131,28 @@ class BacklogExpiry:
         """Force the next scan to check the backlog, for example after a policy change."""
         self._quiet_until_ms = 0
 
-    async def _expire_until(self, time_ms: int, *, exhausted: bool) -> None:
+    async def _expire_until(self, time_ms: int, *, by_ttl: bool) -> None:
         """Discard the messages appended up to this time, except for messages in flight.
 
-        If `exhausted` is true, messages that reached `max_deliveries` are also kept, because they
-        must still be dead-lettered.
+        If `by_ttl` is true, messages that reached `max_deliveries` are also kept, because they must
+        still be dead-lettered. So are those that a transaction hid later, or acknowledges.
         """
         after = await self._log.before_time(time_ms + 1)
         if after == BEFORE_FIRST:
             return  # earlier messages are deleted, or compacted and perhaps not expired
         end = await self._log.ordinal_after(after)
         at = self._host.cursor.floor
+        if by_ttl:
+            released = self._log.transactions.released.first_after(time_ms)
+            end = min(end, self._log.stable_ordinal, end if released is None else released)
+            if self._host.awaits_compacted:
+                return
+            at = max(at, self._host.counts.pending_below)
         if end <= at:
             return
         self._host.dropping(end)
         before = self._host.backlog_messages
-        for first, mask in sorted(self._kept_masks(exhausted=exhausted).items()):
+        for first, mask in sorted(self._kept_masks(by_ttl=by_ttl).items()):
             kept_end = first + mask.bit_length()
             if kept_end <= at:
                 continue
@@ -156,10 +166,12 @@ class BacklogExpiry:
         self._host.acknowledge_range(at, end)
         self._expiry.expired_messages += before - self._host.backlog_messages
 
-    def _kept_masks(self, *, exhausted: bool) -> dict[int, int]:
-        kept = dict(self._in_flight.masks())
-        others = self._expiry.dead_lettering_masks()
-        for first, mask in chain(others, self._expiry.exhausted_masks() if exhausted else ()):
+    def _kept_masks(self, *, by_ttl: bool) -> dict[int, int]:
+        kept, others = dict(self._in_flight.masks()), self._expiry.dead_lettering_masks()
+        if by_ttl:
+            pending = self._host.counts.pending.items()
+            others = chain(others, self._expiry.exhausted_masks(), pending)
+        for first, mask in others:
             kept[first] = kept.get(first, 0) | mask
         return kept
 
@@ -173,12 +185,12 @@ class BacklogExpiry:
         for turn in range(READS_PER_SCAN):
             count = READ_ENTRIES if turn else FIRST_READ_ENTRIES
             entries = await self._log.read_stable(after, count, READ_BYTES)
-            if not entries:
+            if not entries or self._host.awaits_compacted:
                 self._quiet_until_ms = 0  # new messages may follow those in flight
                 break
             if ttl_ms := self._host.policies.message_ttl_ms:
                 until_ms = self._clock.wall_ms() - ttl_ms
-                expired = (one.end_ordinal for one in entries if one.append_time_ms <= until_ms)
+                expired = (x.end_ordinal for x in entries if self._expiry.start_ms(x) <= until_ms)
                 self._host.dropping(max(expired, default=0))
             in_flight = self._in_flight.masks()
             for entry in entries:

@@ -13,6 +13,7 @@ from broker.api import EpochReached
 from broker.dispatch.dispatcher import Dispatcher
 from broker.log.epoch_gate import EpochWait, UntilReached
 from broker.on_done import OnDone
+from broker.state.cursor import Cursor
 from broker.state.state_records import EpochPassed, StateRecord
 
 
@@ -20,6 +21,7 @@ class OrderedSubscription(Protocol):
     """The members of `Subscription` that `EpochOrder` uses."""
 
     name: str
+    cursor: Cursor
     dispatcher: Dispatcher
 
     @property
@@ -27,6 +29,9 @@ class OrderedSubscription(Protocol):
 
     @property
     def durable_floor(self) -> int: ...
+
+    @property
+    def is_cursor_durable(self) -> bool: ...
 
     @property
     def spans_partitions(self) -> bool: ...
@@ -37,14 +42,29 @@ class OrderedSubscription(Protocol):
 class EpochOrder:
     """Decides when one subscription or reader passes the marks of its partition."""
 
-    __slots__ = ("_announced", "_gate", "_subscription", "_until_reached", "_wait")
+    __slots__ = ("_announced", "_floor", "_gate", "_subscription", "_until_reached", "_wait")
 
     def __init__(self, subscription: OrderedSubscription, until_reached: UntilReached) -> None:
         self._subscription = subscription
         self._gate = subscription.dispatcher.epoch_gate
         self._until_reached = until_reached
         self._wait: EpochWait | None = None
-        self._announced = 0
+        self._announced = self._floor = 0
+
+    def finished_floor(self) -> int:
+        """Return the ordinal below which all messages that end there are durably acknowledged.
+
+        A chunked message counts where it ends, so one whose producer has died holds nothing back.
+        """
+        subscription, cursor = self._subscription, self._subscription.cursor
+        chunks = subscription.dispatcher.sender.chunk_tracker
+        if subscription.is_cursor_durable and cursor.floor in (early := [*chunks.before_last()]):
+            finished = Cursor(cursor.floor, cursor.gaps)
+            finished.add_chunks(cursor.chunks())
+            for ordinal in early:
+                finished.add_mask(ordinal, 1)
+            self._floor = finished.floor
+        return max(self._floor, subscription.durable_floor)
 
     def refresh(self) -> None:
         """Apply a change of the marks, the consumers or the subscription's type."""
@@ -54,7 +74,7 @@ class EpochOrder:
 
     def set_epoch(self, epoch: int) -> None:
         """Allow the messages up to the end of this epoch. A seek goes back to epoch 0."""
-        self._announced = 0
+        self._announced = self._floor = 0
         self._gate.set_epoch(epoch)
 
     def check(self) -> None:
@@ -65,7 +85,7 @@ class EpochOrder:
             return
         if not subscription.name:
             self._announce(mark.epoch)
-        elif subscription.durable_floor >= mark.ordinal:
+        elif self.finished_floor() >= mark.ordinal:
             self._wait = EpochWait(subscription.topic_name, mark.epoch, subscription.name)
             gate.pass_after(mark, partial(self._until_reached, self._wait), self._passed)
 

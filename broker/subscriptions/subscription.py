@@ -282,6 +282,13 @@ class Subscription:
         return self._readable is not self._log
 
     @property
+    def awaits_compacted(self) -> bool:
+        run = self._log.compacted_run
+        if run is None or self.cursor.floor >= run.horizon:
+            return False
+        return self.reads_compacted if self.consumers else bool(self.expected)
+
+    @property
     def spans_partitions(self) -> bool:
         """Whether the subscription or reader belongs to a partitioned topic as a whole."""
         if self.name:
@@ -312,6 +319,10 @@ class Subscription:
     def durable_floor(self) -> int:
         """The offset before which all messages are durably acknowledged."""
         return self._acknowledging.durable_floor
+
+    @property
+    def is_cursor_durable(self) -> bool:
+        return self._acknowledging.is_durable
 
     @property
     def backlog_messages(self) -> int:

@@ -128,7 +128,7 @@ class PartitionLayout:
             floor = self._topic.replication.finished_below(peer)
         else:
             found = self._topic.subscription_named(subscription)
-            floor = log.end_ordinal if found is None else found.durable_floor
+            floor = log.end_ordinal if found is None else found.epoch_order.finished_floor()
         return mark_at(log.layout_marks, floor).epoch
 
     # --- resizing

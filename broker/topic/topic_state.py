@@ -48,7 +48,7 @@ from broker.state.state_records import (
     encode,
     in_parts,
 )
-from broker.state.transaction_records import CoordinatorRecord, ParticipantRecord
+from broker.state.transaction_records import CoordinatorRecord, MessagesReleased, ParticipantRecord
 from broker.state.transaction_state import Ranges, range_records
 from broker.state.transaction_store import TransactionStore
 from broker.subscriptions.by_name import Subscriptions
@@ -61,6 +61,7 @@ from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import Clock
 from metadata.levels import (
     ABORTED_INPUTS,
+    RELEASE_TIMES,
     SOURCE_DETAILS,
     STORED_ROLES,
     SUSPECTS,
@@ -308,6 +309,8 @@ class TopicState:
     def _is_readable_by_all(self, record: StateRecord) -> bool:
         if isinstance(record, ConsumersCounted | SeeksCounted):
             return self._level() >= TOPIC_SUBSCRIPTIONS
+        if isinstance(record, MessagesReleased):
+            return self._level() >= RELEASE_TIMES
         if isinstance(record, InputsAborted):
             return self._level() >= ABORTED_INPUTS
         return not isinstance(record, Suspected) or self._level() >= SUSPECTS

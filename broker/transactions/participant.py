@@ -18,6 +18,7 @@ from broker.state.group_store import committed
 from broker.state.state_records import StateRecord
 from broker.state.transaction_records import (
     AcknowledgementsPending,
+    MessagesReleased,
     OffsetsPending,
     ParticipantRecord,
     TransactionEnded,
@@ -224,14 +225,26 @@ class Participant:
                 host.write_state(ranges, lambda _error: None)
             for subscription, records in self._by_subscription(transaction).items():
                 acknowledgements.protect(subscription, records)
+        if (released := self._release(transaction)) is not None:
+            host.write_state(released, lambda _error: None)
         transaction.ending = TransactionEnded(transaction.info.transaction_id, transaction.status)
         await done(partial(host.write_state, transaction.ending))
         self._state.apply(transaction.ending)
+        self._release(transaction)  # the write may have been slow
         self._pending_entries -= _entries_of(transaction.acknowledgements)
         for subscription, records in self._by_subscription(transaction).items():
             acknowledgements.release(subscription, records)
         host.touch()
         host.messages_stored()
+
+    def _release(self, transaction: OpenTransaction) -> MessagesReleased | None:
+        """Note that the transaction has hidden its messages and all later ones until now."""
+        if not transaction.ranges:
+            return None
+        first, log = transaction.ranges.first, self._host.log
+        now_ms = max(self._context.clock.wall_ms(), log.append_time_ms)
+        self._state.apply(released := MessagesReleased(first, log.end_ordinal, now_ms))
+        return released
 
     async def _apply(self, transaction: OpenTransaction) -> None:
         """Write a committed transaction's acknowledgements and offsets. A repeat is harmless."""

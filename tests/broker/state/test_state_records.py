@@ -95,6 +95,7 @@ RECORDS: dict[str, StateRecord] = {
     ),
     "offsets_pending": transactions.OffsetsPending(5, "g", (Commit("t", 1, 2, "é", 3),)),
     "transaction_ended": transactions.TransactionEnded(5, Status.ABORTED),
+    "messages_released": transactions.MessagesReleased(5, 2**50, 2**41),
     "transaction_begun": transactions.TransactionBegun(INFO),
     "participants_added": transactions.ParticipantsAdded(5, ("a", "b")),
     "priorities_marked": PrioritiesMarked(9, 2**40, 3, b"\x01\x80"),

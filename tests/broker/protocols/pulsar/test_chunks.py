@@ -22,10 +22,10 @@ WAIT_MS = 30_000
 A, B = (Random(seed).randbytes(300) * 3 for seed in (1, 2))
 
 
-async def send_chunks(node, order: str) -> None:
+async def send_chunks(node, order: str, topic: str = TOPIC) -> None:
     """Send compressed chunks of A and B, as in "a0 b0 a1", and for "x" a message in one piece."""
     async with connected(node.pulsar_address) as client:
-        await client.open_producer(TOPIC)
+        await client.open_producer(topic)
         for name in order.split():
             metadata, payload = single(b"x")
             if name != "x":
@@ -285,3 +285,23 @@ async def test_readers_reach_the_end_of_a_topic_that_ends_among_chunks(served):
 
     assert not await reader.has_message_available()
     assert dict(await sdk.create_table_view(TOPIC)) == {"a": A}
+
+
+@pytest.mark.parametrize("kind", [ConsumerType.Exclusive, ConsumerType.KeyShared])
+async def test_an_unfinished_message_holds_nothing_back_after_a_resize(served, kind):
+    node, sdk = served
+    await sdk.admin.topics.create(TOPIC, 1)
+    consumer = await sdk.subscribe(TOPIC, "s", consumer_type=kind)
+    await send_chunks(node, "a0 b0 b1 a1 b2", f"{TOPIC}-partition-0")
+    before = await consumer.receive(WAIT_MS)
+    await sdk.admin.topics.resize(TOPIC, 2)
+    await send_chunks(node, "x", f"{TOPIC}-partition-1")
+
+    async def waits_for_the_whole_message():
+        return "has unacknowledged ones" in str(await sdk.admin.subscriptions.stats(TOPIC, "s"))
+
+    await eventually(waits_for_the_whole_message)
+    await consumer.acknowledge(before)
+    assert (before.data, (await consumer.receive(WAIT_MS)).data) == (B, b"x")
+    await send_chunks(node, "a2", f"{TOPIC}-partition-0")
+    assert (await consumer.receive(WAIT_MS)).data == A
