@@ -307,3 +307,15 @@ def test_messages_in_yaml_are_one_document_each(shell: Shell) -> None:
 
     assert [one["data"] for one in documents] == ["one\n---\ntwo", "no"]
     assert documents == shell.json("read", "t")
+
+
+@pytest.mark.parametrize("command", [["consume", "-s", "s"], ["pull", "-s", "s"], ["read"]])
+def test_raw_output_is_exactly_the_payloads(shell: Shell, url: str, command: list[str]):
+    topic = f"raw-{command[0]}"
+    payloads = bytes(range(256)), b"", b"end"
+    publish(url, topic, *payloads)
+    arguments = [*command, topic, "-n", "3", "--raw"]
+
+    assert shell.run(*arguments, "--json").exit_code == 2
+    piped = subprocess.check_output([sys.executable, "-m", "magnetar", *arguments, "--url", url])
+    assert piped == b"".join(payloads)

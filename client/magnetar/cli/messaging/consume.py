@@ -10,7 +10,7 @@ import typer
 from magnetar.cli import completion
 from magnetar.cli.connected import connected, now_ms, warn_of_new_topics
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
-from magnetar.cli.messaging.received import Details, Printer, messages_wanted
+from magnetar.cli.messaging.received import Details, Printer, Raw, messages_wanted
 from magnetar.cli.messaging.subscribing import (
     DeadLetterTopic,
     HoldFailedKeys,
@@ -65,6 +65,7 @@ def consume(
     tags: Tags = "*",
     output: OutputFormat = Format.TABLE,
     details: Details = None,
+    raw: Raw = False,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Print and acknowledge a subscription's messages.
@@ -74,7 +75,7 @@ def consume(
     """
     from magnetar import InitialPosition
 
-    began_ms = now_ms()
+    printer, began_ms = Printer(output, details, raw=raw), now_ms()
     with (
         connected(url) as client,
         client.subscribe(
@@ -91,7 +92,7 @@ def consume(
         ) as consumer,
     ):
         warn_of_new_topics(client, topics or (), began_ms, may_be_patterns=True)
-        _print(consumer, count, wait_ms, Printer(output, details))
+        _print(consumer, count, wait_ms, printer)
 
 
 def _print(consumer: Consumer, count: int, wait_ms: int, printer: Printer) -> None:

@@ -34,12 +34,13 @@ MAX_WRITE_S: Final = 1.0
 
 
 class Output:
-    """The standard output of one command."""
+    """The standard output of one command. If `raw`, lines get no newline and no escapes."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, raw: bool = False) -> None:
         sys.stdout.flush()
         self._pipe = _small_pipe()
-        self._is_terminal = sys.stdout.isatty()
+        self._ending = b"" if raw else b"\n"
+        self._escapes = sys.stdout.isatty() and not raw
         self.lines = 0
         """The number of lines written. If stdout is a pipe, a line counts only once it has been
         read.
@@ -58,14 +59,14 @@ class Output:
         )
 
     def write(self, lines: Sequence[bytes]) -> None:
-        """Write each line followed by a newline, and count the lines in `self.lines`.
+        """Write the lines, and count the lines in `self.lines`.
 
         If stdout is a pipe, some lines may remain unwritten. Writing stops after MAX_WRITE_S, or
         when the pipe's reader exits.
         """
         if self._pipe is None:
-            text = b"".join([line + b"\n" for line in lines])
-            if self._is_terminal:
+            text = b"".join([line + self._ending for line in lines])
+            if self._escapes:
                 text = escaped_text(text.decode(errors="backslashreplace")).encode()
             write_exactly(text)
             self.lines += len(lines)
@@ -80,9 +81,9 @@ class Output:
                 return
 
     def _next_lines(self, lines: Sequence[bytes], start: int) -> Sequence[bytes]:
-        stop, size = start + 1, len(lines[start]) + 1
+        stop, size = start + 1, len(lines[start]) + len(self._ending)
         while self.lines >= SINGLY_WRITTEN_LINES and stop < len(lines):
-            size += len(lines[stop]) + 1
+            size += len(lines[stop]) + len(self._ending)
             if size > PAGE_BYTES:
                 break
             stop += 1
@@ -93,7 +94,7 @@ class Output:
 
         The result is less than `len(lines)` if the pipe's reader has exited.
         """
-        text = b"".join([line + b"\n" for line in lines])
+        text = b"".join([line + self._ending for line in lines])
         written = 0
         try:
             while written < len(text):
@@ -105,7 +106,9 @@ class Output:
         if read == len(text):
             return len(lines)
         # Count by length, since a message may contain newlines.
-        return sum(end <= read for end in accumulate(len(line) + 1 for line in lines))
+        return sum(
+            end <= read for end in accumulate(len(line) + len(self._ending) for line in lines)
+        )
 
 
 def _small_pipe() -> select.poll | None:

@@ -8,7 +8,7 @@ import typer
 
 from magnetar.cli.connected import connected, now_ms, warn_of_new_topics
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
-from magnetar.cli.messaging.received import Details, Printer, messages_wanted
+from magnetar.cli.messaging.received import Details, Printer, Raw, messages_wanted
 from magnetar.cli.messaging.subscribing import (
     DeadLetterTopic,
     HoldFailedKeys,
@@ -53,6 +53,7 @@ def pull(
     tags: Tags = "*",
     output: OutputFormat = Format.TABLE,
     details: Details = None,
+    raw: Raw = False,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Print and acknowledge the available messages, then exit.
@@ -63,6 +64,7 @@ def pull(
     from magnetar import InitialPosition
 
     began_ms = now_ms()
+    printer = Printer(output, details, raw=raw)
     with (
         connected(url) as client,
         client.create_puller(
@@ -77,7 +79,7 @@ def pull(
             tags=tags,
         ) as puller,
     ):
-        if not _print(puller, count, wait_ms, Printer(output, details)):
+        if not _print(puller, count, wait_ms, printer):
             typer.echo("no messages", err=True)
             warn_of_new_topics(client, [topic], began_ms)
 

@@ -10,7 +10,7 @@ import typer
 
 from magnetar.cli.connected import connected
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
-from magnetar.cli.messaging.received import Details, Printer, messages_wanted
+from magnetar.cli.messaging.received import Details, Printer, Raw, messages_wanted
 from magnetar.cli.options import DEFAULT_URL, TIMEOUT_S, Count, Filter, ServiceUrl, Tags, Topic
 from magnetar.cli.parsing.places import WHERE, where
 from magnetar.cli.parsing.units import in_unit
@@ -51,6 +51,7 @@ def read(
     tags: Tags = "*",
     output: OutputFormat = Format.TABLE,
     details: Details = None,
+    raw: Raw = False,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Print a topic's messages without consuming them.
@@ -63,7 +64,7 @@ def read(
     magnetar read orders --at 30m --follow --json
     magnetar read orders-partition-3 --at 17:0:3:0 -n 10
     """
-    place = where(at)
+    place, printer = where(at), Printer(output, details, raw=raw)
     if (filter or tags.strip() != "*") and not follow and not wait_ms:
         raise InvalidArgument(
             "--filter and --tags need --wait-ms or --follow: a filtered read cannot detect the end"
@@ -72,7 +73,7 @@ def read(
     with connected(url) as client:
         ends = _ends(client, topic, place)  # first, because a reader would create the topic
         with _reader(client, topic, place, filter, tags) as reader:
-            _print(reader, None if follow else ends, count, wait_ms, Printer(output, details))
+            _print(reader, None if follow else ends, count, wait_ms, printer)
 
 
 def _reader(client: Client, topic: str, place: Where, filter: str, tags: str) -> Reader:

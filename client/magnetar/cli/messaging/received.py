@@ -34,6 +34,10 @@ Details = Annotated[
         help="Print the key, tag and properties before the payload. Default: on a terminal only."
     ),
 ]
+Raw = Annotated[
+    bool,
+    typer.Option("--raw", help="Write only the exact bytes of each payload, without a newline."),
+]
 Settle = Callable[[Sequence[Printable]], object]
 
 
@@ -45,11 +49,15 @@ class Printer:
         output: Format,
         details: bool | None = None,
         place: Callable[[Any], str] = lambda _message: "",
+        *,
+        raw: bool = False,
     ) -> None:
         """`place` returns the text that says where a message is. It precedes the other details."""
-        self._output = Output()
+        if raw and (details or output is not Format.TABLE):
+            raise typer.BadParameter("--raw conflicts with --details and --output; give only one")
+        self._output = Output(raw=raw)
         if details is None:
-            details = sys.stdout.isatty()
+            details = sys.stdout.isatty() and not raw
         lines: dict[Format, Callable[[Message | StoredMessage], bytes]] = {
             Format.TABLE: partial(_detailed_line, place) if details else _content,
             Format.JSON: _json_line,

@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
-from magnetar.cli.messaging.received import Details, Printer
+from magnetar.cli.messaging.received import Details, Printer, Raw
 from magnetar.cli.options import DEFAULT_URL, TIMEOUT_S, Properties, ServiceUrl, Topic, pairs
 from magnetar.cli.parsing.units import in_unit
 
@@ -28,6 +28,7 @@ def request(
     key: Annotated[str, typer.Option(help="Partition key of the request.")] = "",
     output: OutputFormat = Format.TABLE,
     details: Details = None,
+    raw: Raw = False,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Send a request and print the reply.
@@ -36,6 +37,7 @@ def request(
     """
     from magnetar.sync import Client
 
+    printer = Printer(output, details, raw=raw)
     with Client(url, operation_timeout_seconds=TIMEOUT_S) as client:
         reply = client.request(
             topic,
@@ -44,4 +46,4 @@ def request(
             properties=pairs(property),
             partition_key=key or None,
         )
-        Printer(output, details).print([reply])
+        printer.print([reply])
