@@ -282,6 +282,8 @@ class Producer(KeptLink, Closable, Generic[Content]):
             )
             if priority:
                 self._require_extended("a priority")
+            if options.attributes:
+                self._require_extended("a binary key")
         if payload is TOMBSTONE:
             options = self._tombstone_options(options)
         if self._waker is not None:
@@ -297,7 +299,7 @@ class Producer(KeptLink, Closable, Generic[Content]):
         if options is None or options.partition_key is None:
             raise InvalidArgument("a tombstone needs a partition_key, which is the key to delete")
         self._require_extended("a tombstone")
-        return options._replace(attributes=Attribute.NULL_VALUE)
+        return options._replace(attributes=(options.attributes or 0) | Attribute.NULL_VALUE)
 
     def _require_extended(self, what: str) -> None:
         if not self._entry_formats & Formats.EXTENDED:

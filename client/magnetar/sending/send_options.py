@@ -8,13 +8,19 @@ from datetime import timedelta
 from math import ceil
 
 from magnetar.abridge import quoted
-from magnetar.entry.layout import MAX_PROPERTIES
+from magnetar.entry.layout import MAX_PROPERTIES, Attribute
 from magnetar.errors import InvalidArgument
 from magnetar.runtime.clock import Clock
 from magnetar.sending.batch import Options
 
 MAX_TIME_MS = 2**63 - 1
 MAX_PRIORITY = 255
+
+
+class BinaryKey(str):
+    """The base64 text of a key that is not UTF-8. The message gets the decoded bytes as its key."""
+
+    __slots__ = ()
 
 
 def options_of(
@@ -71,6 +77,11 @@ def options_of(
         _delivery_time_ms(clock, deliver_at, deliver_after),
         tag,
         None if time_to_live is None else _time_to_live_ms(time_to_live),
+        attributes=(
+            Attribute.BINARY_PARTITION_KEY * isinstance(partition_key, BinaryKey)
+            | Attribute.BINARY_ORDERING_KEY * isinstance(ordering_key, BinaryKey)
+        )
+        or None,
         priority=priority or None,
         size_bytes=size_bytes,
     )

@@ -15,6 +15,7 @@ from magnetar.handlers.listener import Handler, Listener
 from magnetar.handlers.listeners import is_asynchronous
 from magnetar.many_topics.topic_choice import Topics
 from magnetar.message import Message
+from magnetar.sending.payloads import TOMBSTONE
 from magnetar.sync.handlers import HandlerThreads, in_loop, in_thread
 from magnetar.worker.exactly_once import ExactlyOnceListener
 from magnetar.worker.options import HandlerOptions
@@ -71,6 +72,8 @@ def _handler(binding: Binding, publisher: Publisher, threads: HandlerThreads) ->
     uses_loop = is_asynchronous(function) or inspect.isasyncgenfunction(function)
 
     def call(message: Message) -> object:
+        if outputs is not None and binding.signature.misses_tombstone(message):
+            return TOMBSTONE
         return function(*binding.signature.arguments(message))
 
     async def call_in_loop(message: Message) -> object:

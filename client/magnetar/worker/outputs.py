@@ -12,6 +12,7 @@ from itertools import count
 from typing import Any, Final, Generic, NamedTuple
 
 from magnetar.client import Client
+from magnetar.entry.layout import Attribute
 from magnetar.errors import (
     InvalidArgument,
     MagnetarError,
@@ -25,8 +26,9 @@ from magnetar.runtime.clock import SystemClock
 from magnetar.schema import AlreadyEncoded, Schema, Value, encoded, schema_for_instances
 from magnetar.sending.batch import Options
 from magnetar.sending.partitioned_producer import AnyProducer
+from magnetar.sending.payloads import TOMBSTONE
 from magnetar.sending.producer_cache import ProducerCache
-from magnetar.sending.send_options import options_of
+from magnetar.sending.send_options import BinaryKey, options_of
 from magnetar.sending.ticket import Ticket
 from magnetar.topic import TopicName
 from magnetar.transactions.transaction import Transaction
@@ -43,7 +45,7 @@ class Output(Generic[Value]):
     """A result of a function, with its own topic or options; see `App.function`.
 
     Args:
-        value: The result.
+        value: The result, or `magnetar.TOMBSTONE` to delete the key from a compacted topic.
         topic: The topic to publish it to. The default is the function's `output`.
         partition_key: Replaces the input's partition key and ordering key.
         properties: The output's properties. Those of the input are not copied.
@@ -115,7 +117,8 @@ class Outputs:
         topic = self.topic if output.topic is None else TopicName.parse(output.topic).full
         if output.topic is not None and self.transaction_timeout_s is not None:
             check_persistent(TopicName.parse(topic))
-        payload = encoded(self.schema or schema_for_instances(kind), output.value)
+        if (payload := output.value) is not TOMBSTONE:
+            payload = encoded(self.schema or schema_for_instances(kind), payload)
         options = options_of(_CLOCK, output.properties, output.partition_key, tag=output.tag)
         found.append(Encoded(topic, payload, options))
 
@@ -128,10 +131,25 @@ def check_persistent(topic: TopicName) -> None:
 
 
 def with_keys(source: Message, outputs: list[Encoded]) -> list[Encoded]:
-    """Give the input's keys to the outputs that have no key of their own."""
+    """Give the input's keys to the outputs that have no key of their own.
+
+    Raises InvalidArgument if a tombstone is left without a key.
+    """
     key, ordering_key = source.partition_key, source.ordering_key
+    if key is None and any(
+        x.payload is TOMBSTONE and x.options.partition_key is None for x in outputs
+    ):
+        raise InvalidArgument(
+            "the function has returned a tombstone for a message without a key; return"
+            " Output(TOMBSTONE, partition_key=...)"
+        )
     if key is None and ordering_key is None:
         return outputs
+    attributes = source.entry.view.attributes(source.index)
+    if attributes & Attribute.BINARY_PARTITION_KEY and key is not None:
+        key = BinaryKey(key)
+    if attributes & Attribute.BINARY_ORDERING_KEY and ordering_key is not None:
+        ordering_key = BinaryKey(ordering_key)
     return [
         Encoded(topic, payload, options._replace(partition_key=key, ordering_key=ordering_key))
         if options.partition_key is None

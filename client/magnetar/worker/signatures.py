@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from types import UnionType
 from typing import Annotated, Any, Union, get_args, get_origin
 
-from magnetar.errors import InvalidArgument
+from magnetar.errors import InvalidArgument, InvalidPayload
 from magnetar.message import Message
 from magnetar.schema import Schema, check_schema, schema_for
 
@@ -28,6 +28,16 @@ class Signature:
         """Return the handler's arguments. Raises InvalidPayload."""
         value = (message.value,) if self.takes_value else ()
         return (*value, message) if self.takes_message else value
+
+    def misses_tombstone(self, message: Message) -> bool:
+        """Return whether the message deletes a key, and the handler could not be told so."""
+        if not (self.takes_value and message.is_tombstone) or message.partition_key is None:
+            return False
+        try:
+            self.arguments(message)
+        except InvalidPayload:
+            return True
+        return not self.takes_message
 
 
 def name_of(handler: Callable[..., object]) -> str:
