@@ -405,7 +405,9 @@ class TopicPolicies:
         " partitioned, regardless of `auto_create_partitions`.",
     )
     deduplication: bool = _setting(
-        True, "Whether a batch that is sent again is recognised and stored only once."
+        True,
+        "Whether a batch that is sent again is recognised and stored only once. Only if this is"
+        " set do Pulsar's producers also have new messages dropped that repeat a sequence id.",
     )
     schema_compatibility: SchemaCompatibility = _setting(  # noqa: RUF009
         SchemaCompatibility.FULL,
@@ -504,6 +506,8 @@ class TopicPolicies:
         " Kafka's tools, which also set the matching policies.",
     )
 
+    deduplication_is_set: bool = False
+    """Whether `deduplication` is set at some level, and is not just the default."""
     kept_by_size: bool = False
     """Whether retention is limited by size only: `retention_bytes` is set, and `retention_minutes`
     is not.
@@ -619,7 +623,12 @@ class TopicPolicies:
         """
         policies = dataclasses.replace(self, **changes)  # type: ignore[arg-type]
         by_size = policies.retention_bytes > 0 and "retention_minutes" not in changes
-        return dataclasses.replace(policies, kept_by_size=by_size, set_for_topic=set_for_topic)
+        return dataclasses.replace(
+            policies,
+            kept_by_size=by_size,
+            deduplication_is_set="deduplication" in changes,
+            set_for_topic=set_for_topic,
+        )
 
 
 def _settings() -> Iterable[Setting]:

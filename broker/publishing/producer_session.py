@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import NamedTuple, Protocol
 
 from broker.api import CredentialsEnded, OnEnded, OnReceipts, Pace, Receipt
+from broker.publishing.unordered_ids import Content
 from broker.state.deduplication import Source
 from broker.state.producer_access import ProducerGrant
 from broker.transaction_api import ProducerEpoch
@@ -45,6 +46,15 @@ class PublishHost(Protocol):
     def source_of(self, session: ProducerSession, *, delayed: bool) -> Source: ...
 
     def sources_of(self, session: ProducerSession) -> tuple[Source, ...]: ...
+
+    async def restart_unless_resent(
+        self,
+        session: ProducerSession,
+        sequence_id: int,
+        is_resent: Callable[[Content], bool],
+        *,
+        delayed: bool,
+    ) -> bool: ...
 
     def quota_refusal(self) -> MagnetarError | None: ...
 
@@ -220,6 +230,12 @@ class ProducerSession:
     def sources(self) -> tuple[Source, ...]:
         """This producer's state in the log, and in the schedule if it has delayed a batch."""
         return self._host.sources_of(self)
+
+    async def restart_unless_resent(
+        self, sequence_id: int, is_resent: Callable[[Content], bool], *, delayed: bool
+    ) -> bool:
+        """See `Renumbering.restart_unless_resent`."""
+        return await self._host.restart_unless_resent(self, sequence_id, is_resent, delayed=delayed)
 
     def quota_refusal(self) -> MagnetarError | None:
         """Return the error with which the backlog quota would reject a batch now, or None."""

@@ -31,9 +31,11 @@ from broker.publishing.delayed_intake import Intake, Verdict
 from broker.publishing.producer_admission import ProducerAdmission
 from broker.publishing.producer_session import Arrived, ProducerSession
 from broker.publishing.publish_gate import PublishGate
+from broker.publishing.renumbering import Renumbering
 from broker.publishing.resends import settle_if_known
 from broker.publishing.storage_watch import StorageWatch
 from broker.publishing.throttle import PublishThrottle
+from broker.publishing.unordered_ids import Content
 from broker.schedule.schedule import Schedule, ScheduleCounters
 from broker.settings import BrokerLimits
 from broker.state.deduplication import BatchInFlight, Deduplication, Source
@@ -158,6 +160,7 @@ class Publishing:
         self.opening = 0
         """The number of producers that are opening or waiting for exclusive access."""
         self.delayed = Intake(schedule, state.schedule, clock, self._count_and_release)
+        self._renumbering = Renumbering(log, schedule, state)
         self.traffic = TrafficCounter(clock.monotonic_s())
         self._generated_names = 0
         self._held_bytes = 0
@@ -319,6 +322,18 @@ class Publishing:
         """Return a producer's deduplication state in the schedule or in the log."""
         in_log = session.source
         return self._state.schedule.sources.counterpart(in_log) if delayed else in_log
+
+    async def restart_unless_resent(
+        self,
+        session: ProducerSession,
+        sequence_id: int,
+        is_resent: Callable[[Content], bool],
+        *,
+        delayed: bool,
+    ) -> bool:
+        return await self._renumbering.restart_unless_resent(
+            session, sequence_id, is_resent, delayed=delayed
+        )
 
     def sources_of(self, session: ProducerSession) -> tuple[Source, ...]:
         in_schedule = self._state.schedule.sources.get(session.producer_name)

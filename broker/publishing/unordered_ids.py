@@ -8,7 +8,16 @@ be part of the same transaction, or both of none, because it may have been abort
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from broker.state.deduplication import Source
+
+
+class Content(NamedTuple):
+    """What a batch that is sent again shares with its original."""
+
+    publish_time_ms: int
+    payload: bytes
 
 
 class UnorderedIds:
@@ -20,6 +29,11 @@ class UnorderedIds:
         self._highest = last_sequence_id
         self._first_new = last_sequence_id + 1
 
+    @property
+    def may_resend(self) -> bool:
+        """Whether a batch may be one that an earlier session stored. Those come before new ones."""
+        return 0 <= self._highest < self._first_new
+
     def range_of(
         self,
         source: Source,
@@ -29,17 +43,20 @@ class UnorderedIds:
         *,
         is_complete: bool = True,
         transaction_id: int = 0,
+        only_resends: bool = False,
     ) -> tuple[int, int] | None:
         """Return the ids by which to deduplicate a batch, or None to store it in any case.
 
         `first` and `last` are ids of two of its `count` messages. `is_complete` is false for a
-        chunk other than the last.
+        chunk other than the last. With `only_resends`, an id that the application repeats within a
+        session is no duplicate.
         """
         if source.automatic:
             return None
         if last <= self._highest:
-            is_repeating = self._highest < self._first_new
-            is_stored = source.has(last, transaction_id, if_forgotten=is_repeating)
+            if only_resends and not self.may_resend:
+                return None
+            is_stored = source.has(last, transaction_id, if_forgotten=self.may_resend)
             return (last, last) if is_stored else None
         if not is_complete:
             return None

@@ -182,7 +182,7 @@ class Schedule:
     def _replay(self, position: Position, record: ScheduleRecord, waits: bool) -> None:
         """Apply one schedule record during recovery.
 
-        The record always updates the deduplication and replication state. If `waits` is true, the
+        The record updates the deduplication and replication state. If `waits` is true, the
         record was not flushed to a sorted run yet, so it is also loaded into the memtable.
         """
         times_ms: Sequence[int] = ()
@@ -190,6 +190,7 @@ class Schedule:
             isinstance(record, BatchScheduled)
             and record.header.copied is None
             and (header := parse_header(record.batch)).deduplicated
+            and not self._positions.has_checkpointed(header.producer_name, position)
         ):
             self._positions.sources.replay(
                 header.producer_name,

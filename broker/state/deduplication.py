@@ -355,6 +355,15 @@ class Deduplication:
             if source.automatic and not source.idle_since_ms:
                 self.closed(source, now_ms)
 
+    def restart(self, name: str) -> None:
+        """Forget the sequence ids of a producer name, but not its epoch."""
+        if (source := self._sources.get(name)) is not None:
+            source.last_pushed = source.last_stored = -1
+            source.confirmed.clear()
+            source.changed.clear()
+            source.history_truncated = False
+            self._dirty[name] = source
+
     def forget(self, names: Iterable[str]) -> None:
         for name in names:
             self._sources.pop(name, None)

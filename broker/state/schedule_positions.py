@@ -51,6 +51,13 @@ class SchedulePositions:
                 self.next_sequence = record.next_sequence
                 self.restored_mark = ScheduleMark(record.fired_due_ms, record.fired_sequence)
 
+    def has_checkpointed(self, producer_name: str, position: Position) -> bool:
+        """Return whether the restored state of a producer already reflects this record.
+
+        Replaying it would bring back the sequence ids from before the producer numbered anew.
+        """
+        return position <= self.durable_position and self.sources.get(producer_name) is not None
+
     def changes(self, fired: ScheduleMark) -> list[StateRecord]:
         """Return the state records to write before the next checkpoint.
 

@@ -1183,6 +1183,12 @@ CATALOG: tuple[Mutant, ...] = (
         workload="pulsar",
     ),
     _mutant(
+        "pulsar_renumbered_batch_dropped",
+        "P1: a new producer's batch is dropped because its name has stored that sequence id",
+        ("broker/publishing/renumbering.py", " and is_resent(found):", ":"),
+        workload="pulsar",
+    ),
+    _mutant(
         "pulsar_first_chunk_takes_the_id",
         "P1: later chunks count as duplicates of the first",
         ("broker/publishing/unordered_ids.py", "if not is_complete:", "if False:"),

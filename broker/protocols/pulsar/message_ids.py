@@ -3,6 +3,9 @@
 Both have the same ledger, entry and batch index, with one exception. Most clients never acknowledge
 a batch of which they got only a part. A shared subscription therefore sends such a part as single
 messages, with the batch index in the upper bits of the entry id.
+
+The receipt of a delayed message names a place in the schedule, which is no position in the log. A
+bit of its entry id says so.
 """
 
 from __future__ import annotations
@@ -10,16 +13,24 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-from broker.api import WHOLE_ENTRY, MessagePosition
+from broker.api import WHOLE_ENTRY, MessagePosition, Receipt
 from broker.protocols.pulsar.commands_pb2 import MessageId
+from magnetar.errors import InvalidArgument
 
 UNSIGNED: Final = (1 << 64) - 1
 LATEST: Final = (1 << 63) - 1
 _INDEX_SHIFT: Final = 40
+_DELAYED: Final = 1 << 62
 
 
 def id_fields(ledger_id: int, entry_id: int, **more: int) -> dict[str, Any]:
     return {"ledger_id": ledger_id & UNSIGNED, "entry_id": entry_id & UNSIGNED, **more}
+
+
+def receipt_id(receipt: Receipt) -> dict[str, Any]:
+    if receipt.entry_id < 0:
+        return id_fields(-1, receipt.entry_id)
+    return id_fields(receipt.ledger_id, receipt.entry_id | _DELAYED * receipt.scheduled)
 
 
 def single_entry_id(entry_id: int, index: int) -> int:
@@ -40,12 +51,20 @@ def acknowledged_position(message_id: MessageId) -> MessagePosition | None:
 
 
 def start_position(message_id: MessageId) -> MessagePosition:
-    """Return where a reader or a seek begins. The client itself drops what it does not want."""
+    """Return where a reader or a seek begins. The client itself drops what it does not want.
+
+    Raises InvalidArgument for the receipt of a delayed message.
+    """
     if message_id.ledger_id > LATEST:
         return MessagePosition(-1, -1, or_next=True)
     entry_id, index = message_id.entry_id, WHOLE_ENTRY
     if entry_id > LATEST:
         entry_id = -1
+    elif entry_id >> _INDEX_SHIFT == _DELAYED >> _INDEX_SHIFT:
+        raise InvalidArgument(
+            "the id from a delayed message's receipt is no position in the topic; use the id of the"
+            " received message, or seek to a time"
+        )
     elif entry_id < LATEST:
         entry_id, index = _split(entry_id)
     if pending := _bits(message_id.pending):

@@ -21,11 +21,12 @@ from broker.protocols.pulsar.frames import text
 from broker.protocols.pulsar.inbound import check_batch
 from broker.protocols.pulsar.link import NO_REQUEST, Link
 from broker.protocols.pulsar.login import ConnectionLogin
-from broker.protocols.pulsar.message_ids import id_fields
+from broker.protocols.pulsar.message_ids import receipt_id
 from broker.protocols.pulsar.schemas import schema_of, version_bytes
 from broker.protocols.pulsar.transactions import transaction_id_of
 from broker.publishing.producer_session import ProducerSession
-from broker.publishing.unordered_ids import UnorderedIds
+from broker.publishing.renumbering import content_of
+from broker.publishing.unordered_ids import Content, UnorderedIds
 from magnetar.entry import with_transaction
 from magnetar.entry.pulsar import MAX_NUMBER
 from magnetar.enums import InitialPosition
@@ -231,7 +232,7 @@ class Producer:
             or session.barred
         ):
             return
-        if self._task is None and not session.congested:
+        if self._task is None and not (session.congested or self._must_compare(session)):
             self._publish(session, request, batch)
             return
         self._waiting.append((request, memoryview(bytes(batch))))
@@ -243,11 +244,42 @@ class Producer:
         with suppress(AlreadyClosed):
             while self._waiting:
                 await session.ready()
+                if self._must_compare(session):
+                    await self._compare(session, *self._waiting[0])
                 request, batch = self._waiting.popleft()
                 self._producers.count_waiting(-len(batch) - SEND_OVERHEAD_BYTES)
                 self._publish(session, request, batch)
         self._task = None
         self._finish_if_done()
+
+    def _must_compare(self, session: ProducerSession) -> bool:
+        """Return whether a stored sequence id leaves open if the next batch is a duplicate."""
+        policies = session.policies
+        return self._ids.may_resend and policies.deduplication and not policies.deduplication_is_set
+
+    async def _compare(self, session: ProducerSession, request: pb.Send, batch: memoryview) -> None:
+        """Restart the deduplication if this batch has a stored id but is another batch (P1)."""
+        try:
+            checked = check_batch(batch, self._link.broker.clock.wall_ms())
+            sent = content_of(checked.encode(session.producer_name, None))
+        except (InvalidArgument, NotSupported):
+            return  # `_publish` refuses it
+        last, delayed = checked.sequence_ids[1], bool(checked.deliver_at_ms)
+        transaction_id = transaction_id_of(request) or transaction_id_of(checked.metadata)
+        source = session.source_for(delayed=delayed)
+        if session.barred or not source.has(last, transaction_id, if_forgotten=True):
+            return
+
+        def is_resent(stored: Content) -> bool:
+            # A chunked message's id belongs to its last chunk.
+            same_payload = stored.payload == sent.payload or not checked.is_complete
+            return stored.publish_time_ms == sent.publish_time_ms and same_payload
+
+        try:
+            if await session.restart_unless_resent(last, is_resent, delayed=delayed):
+                self._ids = UnorderedIds(-1)
+        except MagnetarError:  # the topic is closing, and the client sends the batch again
+            session.barred = True
 
     def _publish(self, session: ProducerSession, request: pb.Send, batch: memoryview) -> None:
         if session.barred:
@@ -267,6 +299,7 @@ class Producer:
                     checked.messages,
                     is_complete=checked.is_complete,
                     transaction_id=transaction_id,
+                    only_resends=not session.policies.deduplication_is_set,
                 )
             stored = checked.encode(session.producer_name, ids)
             session.publish(with_transaction(stored, transaction_id) if transaction_id else stored)
@@ -290,9 +323,7 @@ class Producer:
                 producer_id=self.id,
                 sequence_id=request.sequence_id,
                 highest_sequence_id=request.highest_sequence_id,
-                message_id=id_fields(
-                    receipt.ledger_id if receipt.entry_id >= 0 else -1, receipt.entry_id
-                ),
+                message_id=receipt_id(receipt),
             )
         self._finish_if_done()
 

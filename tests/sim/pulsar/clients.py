@@ -54,10 +54,12 @@ class Producer(Client):
     def __init__(self, world, name: str) -> None:
         super().__init__(world, name)
         self.pending: deque[Send] = deque()
-        self._next_id = 0
+        self._next_id = self._numbering = 0
 
     async def work(self, owner: Address, stream: Stream) -> None:
         session, in_flight = Session(stream), 0
+        if not self.pending and self.random.random() < 0.5:  # a new program with the same name
+            self._next_id, self._numbering = 0, self._numbering + 1
         await session.connect(owner)
         session.send("open_producer", topic=TOPIC, producer_id=1, producer_name=self.name)
         await session.expect("producer_opened")
@@ -74,12 +76,13 @@ class Producer(Client):
                 in_flight -= 1
 
     def _message(self, sequence_id: int) -> bytes:
-        return f"{self.name}/{sequence_id}".encode()
+        return f"{self.name}/{self._numbering}/{sequence_id}".encode()
 
     def _chunks(self) -> list[Send]:
         sequence_id, self._next_id = self._next_id, self._next_id + 1
         message = self._message(sequence_id)
         fields = {"sequence_id": sequence_id, "chunks": CHUNKS, "chunked_message_id": message}
+        fields["publish_time_ms"] = 1 + self._numbering
         return [
             Send(
                 framed(*single(b"part", chunk_index=index, **fields)),

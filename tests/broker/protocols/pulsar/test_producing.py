@@ -92,7 +92,31 @@ def test_batches_by_key_and_chunks_are_not_taken_for_duplicates(client, topic, n
     assert consumer.receive(WAIT_MS).data() == large
 
 
-def test_a_named_producer_is_deduplicated_and_its_name_is_exclusive(client, topic):
+def test_a_named_producer_may_number_its_messages_anew(client, topic):
+    consumer = client.subscribe(topic, "s")
+    for first in (0, 4):
+        producer = client.create_producer(topic, "p")
+        for number, sequence_id in enumerate((1, 2, 3, 2), first):
+            producer.send(b"%d" % number, sequence_id=sequence_id)
+        producer.close()
+
+    assert data(received(consumer, 8)) == numbers(0, 8)
+
+
+def test_the_receipt_of_a_delayed_message_is_no_position(client, topic):
+    consumer, producer = client.subscribe(topic, "s"), client.create_producer(topic)
+    producer.send(b"first")
+    receipt = producer.send(b"delayed", deliver_at=1 << 42)
+
+    with pytest.raises(pulsar.NotAllowedError):
+        consumer.seek(receipt)
+    with pytest.raises(pulsar.NotAllowedError):
+        client.create_reader(topic, receipt)
+    assert data(received(consumer, 1)) == [b"first"]
+
+
+def test_a_named_producer_is_deduplicated_and_its_name_is_exclusive(client, sdk, topic):
+    sdk.admin.policies.set({"deduplication": True}, topic=topic)
     consumer, producer = client.subscribe(topic, "s"), client.create_producer(topic, "p")
     for number in (1, 2, 5, 2, 3):
         producer.send(b"%d" % number, sequence_id=number)
