@@ -248,7 +248,7 @@ class _Kind(IntEnum):
     RUNS_LOST = 56
     CHECKED_PEER_CURSOR = 57
     SHARED_WITH_SCOPE = 58
-    VALUES_COMPARED = 59
+    VALUES_COMPARED = 60
 
 
 def write_replication(record: ReplicationRecord) -> Writer:
