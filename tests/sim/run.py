@@ -25,6 +25,7 @@ WORKLOADS = (
     "log",
     "cluster",
     "sites",
+    "values",
     "resize",
     "compaction",
     "pulsar",

@@ -13,6 +13,7 @@ from tests.sim.pulsar.world import PulsarWorld
 from tests.sim.queues.world import QueueWorld
 from tests.sim.resize.world import ResizeWorld
 from tests.sim.restores.world import RestoreWorld
+from tests.sim.sites.values import ValuesWorld
 from tests.sim.sites.world import SitesWorld
 from tests.sim.transactions.world import TransactionWorld
 from tests.sim.world import World
@@ -24,6 +25,8 @@ def build(
     """Return the world of a seed. Without a workload, the seed chooses one."""
     if workload == "sites" or (workload is None and seed % 15 == 10):
         return SitesWorld(seed, keep_trace)
+    if workload == "values" or (workload is None and seed % 60 == 37):
+        return ValuesWorld(seed, keep_trace)
     if workload == "resize" or (workload is None and seed % 15 == 11):
         return ResizeWorld(seed, keep_trace)
     if workload == "compaction" or (workload is None and seed % 30 == 28):

@@ -64,6 +64,9 @@ class SiteBroker(BrokerProcess):
         await super().main()
         assert self.broker is not None
         await self._wide.listen(Address(self._port.name, BROKER_PORT), self._accept_peer)
+        await self.run_clients()
+
+    async def run_clients(self) -> None:
         await Application(self.world, self.broker, self._random).run()
 
     async def create_topic(self, peer: str, shape: TopicShape) -> None:

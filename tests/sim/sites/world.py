@@ -30,6 +30,8 @@ FAULT_PHASE_S = 5.5
 
 
 class Site(ClusterWorld):
+    broker_class = SiteBroker
+
     def __init__(self, sites: SitesWorld, name: str, seed: int) -> None:
         record = sites.record
         config = replace(
@@ -47,7 +49,7 @@ class Site(ClusterWorld):
             replication_clusters=",".join(record.names),
             replication_topology="ring" if record.ring else "mesh",
         )
-        self.broker_processes = [SiteBroker(self, f"b{n}") for n in range(2)]
+        self.broker_processes = [self.broker_class(self, f"b{n}") for n in range(2)]
         self.brokers, self.clients = [*self.broker_processes], []
 
     async def prepare(self) -> None:
@@ -102,6 +104,10 @@ class Site(ClusterWorld):
 
 
 class SitesWorld:
+    workload = "sites"
+    record_class = Record
+    site_class = Site
+
     def __init__(self, seed: int, keep_trace: bool = False) -> None:
         self._seed = seed
         self._chance = random.Random(f"{seed}/sites")
@@ -113,8 +119,10 @@ class SitesWorld:
             self.trace,
             LinkTimes(delay_max_s=self._chance.choice((0.002, 0.05))),
         )
-        self.record = Record(seed)
-        self._sites = [Site(self, name, seed * 3 + n) for n, name in enumerate(self.record.names)]
+        self.record = self.record_class(seed)
+        self._sites = [
+            self.site_class(self, name, seed * 3 + n) for n, name in enumerate(self.record.names)
+        ]
         self._faults: Counter[str] = Counter()
         self.publishing = False
 
@@ -136,7 +144,7 @@ class SitesWorld:
             rare += site.rare.collect()
         return Outcome(
             self._seed,
-            "sites",
+            self.workload,
             violations,
             self.record.acknowledged,
             self._faults,
@@ -196,7 +204,7 @@ class SitesWorld:
         for _ in range(2):  # the second round waits for the consumers' acknowledgements
             await asyncio.sleep(0.5)
             await self._until(
-                "replication comes to rest", lambda: all(map(Site.is_at_rest, self._sites))
+                "replication comes to rest", lambda: all(one.is_at_rest() for one in self._sites)
             )
 
     async def _publish_some(self) -> None:
