@@ -10,6 +10,7 @@ from broker.replication.value_table import Kind, Value
 
 class Choice(Enum):
     SAME = auto()
+    """The clusters agree, or retention has deleted the value here."""
     KEEP = auto()
     """This cluster's value is newer."""
     TAKE = auto()
@@ -30,6 +31,8 @@ class History(NamedTuple):
     """Whether this cluster certainly had the key, and compaction has kept all keys since."""
     was_compared: bool = False
     """Whether an earlier comparison would have brought the value, had it been missing."""
+    may_expire: bool = False
+    """Whether retention deletes compacted values here."""
 
 
 def choose(offered: Value, own: Value | None, history: History, *, is_resized: bool) -> Choice:
@@ -44,6 +47,8 @@ def choose(offered: Value, own: Value | None, history: History, *, is_resized: b
         return Choice.TAKE if is_resized and not is_known else Choice.SAME
     if history.was_kept:
         return Choice.DELETED
+    if history.may_expire and (history.had_offered or history.was_compared):
+        return Choice.SAME
     return Choice.REFUSE if history.was_compared else Choice.TAKE
 
 

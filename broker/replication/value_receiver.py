@@ -104,8 +104,10 @@ class ValueReceiver:
 
     async def _answer(self, request: pb.ReplicateRequest) -> pb.ValuesReply:
         step = request.values
-        if await self._replica.values_start() != self._start:
-            raise ConnectionFailed("messages were deleted during the comparison")
+        if (start := await self._replica.values_start()) != self._start:
+            if not self._replica.topic.compactor.follows_retention:
+                raise ConnectionFailed("messages were deleted during the comparison")
+            self._start = start
         if step.is_last:
             return await self._finish()
         if step.keys_end:
@@ -192,6 +194,7 @@ class ValueReceiver:
             ),
             was_compared=was_offered
             or (earlier is not None and had and not offered.kind & Kind.RELAYED),
+            may_expire=self._replica.topic.compactor.follows_retention,
         )
 
     def _has_missed_messages(self) -> bool:

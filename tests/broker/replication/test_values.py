@@ -272,6 +272,32 @@ async def test_a_truncated_site_stays_empty_and_the_failover_says_so(tmp_path):
         assert (await table(east), await table(west)) == (TEN, {})
 
 
+async def test_values_that_have_expired_at_one_site_are_neither_sent_nor_missed(
+    tmp_path, monkeypatch
+):
+    policies = {**SHORT, "retention_minutes": 1, "retention_deletes_compacted": True}
+    async with two_sites(tmp_path, **policies) as (east, west):
+        await put(east, **TEN)
+        await consume_all(east)
+        await compact(east)
+        await settle(east, west)
+        await compact(west)
+        await (await west.topic()).log.managed.roll()
+        clock = west.node.broker.clock
+        with monkeypatch.context() as ahead:
+            ahead.setattr(clock, "wall_ms", lambda now=clock.wall_ms: now() + 600_000)
+
+            async def has_expired() -> bool:
+                topic = await west.topic()
+                await topic.maintain()
+                return not (topic.log.compacted_run or topic.log.managed.entries)
+
+            await eventually(has_expired)
+
+        assert not (await west.fail_over()).gaps
+        assert (await table(east), await table(west)) == (TEN, {})
+
+
 async def test_a_site_that_starts_at_the_latest_message_gets_no_values(tmp_path):
     async with two_sites(tmp_path, **SHORT, replication_start="latest") as (east, west):
         await put(east, **TEN)

@@ -113,7 +113,7 @@ class ValuesBroker(SiteBroker):
                 picked = indexes_of(int.from_bytes(one.picked, "little"))
                 for at, index in enumerate(picked or range(view.count)):
                     done.append(MessagePosition(one.ledger_id, one.entry_id, index))
-                    if not (view.is_null(at) or skipped >> index & 1):
+                    if view.payload(at) and not skipped >> index & 1:
                         writes.deliver(
                             site.name,
                             int(view.payload(at)),
