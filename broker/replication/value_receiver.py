@@ -96,18 +96,24 @@ class ValueReceiver:
             await replica.clock.sleep(replica.limits.heartbeat_s / 8)
 
     async def _keep_values(self) -> None:
-        if not self._replica.is_compacted:
+        """Make this a compacted topic, which is possible once it has a message."""
+        if not self._replica.is_compacted and self._replica.log.managed.entries:
             await self._replica.topic.compactor.request()
 
     def _is_behind(self, cluster: str) -> bool:
         return self._replica.state.complete_until_ms.get(cluster, 0) < self._begin.last_append_ms
 
-    async def _answer(self, request: pb.ReplicateRequest) -> pb.ValuesReply:
-        step = request.values
+    async def _check_start(self) -> None:
         if (start := await self._replica.values_start()) != self._start:
             if not self._replica.topic.compactor.follows_retention:
                 raise ConnectionFailed("messages were deleted during the comparison")
             self._start = start
+
+    async def _answer(self, request: pb.ReplicateRequest) -> pb.ValuesReply:
+        step = request.values
+        if self._earlier is None:
+            await self._keep_values()
+        await self._check_start()
         if step.is_last:
             return await self._finish()
         if step.keys_end:
@@ -184,6 +190,8 @@ class ValueReceiver:
         )
         was_offered = earlier is not None and offered.ordinal < earlier.below
         is_continued = earlier is not None and earlier.start == self._start
+        is_before_start = (stored.first < self._start) if stored else state.log.first <= self._start
+        was_trimmed = is_continued and is_before_start  # by retention, before compaction began
         return History(
             had,
             own is not None and self._peer_holdings.reaches(self._ledger_of(own), own.number + 1),
@@ -193,7 +201,9 @@ class ValueReceiver:
                 or (was_offered and is_continued)
             ),
             was_compared=was_offered
-            or (earlier is not None and had and not offered.kind & Kind.RELAYED),
+            or (
+                earlier is not None and had and not was_trimmed and not offered.kind & Kind.RELAYED
+            ),
             may_expire=self._replica.topic.compactor.follows_retention,
         )
 
@@ -216,6 +226,8 @@ class ValueReceiver:
             self._on_change()
             await asyncio.gather(*appends)
             self._replica.topic.refuse_if_closing()
+            if self._earlier is None:
+                await self._keep_values()
             for subscription in list(self._replica.ledger.subscriptions.values()):
                 await subscription.flushed()
 
@@ -259,8 +271,12 @@ class ValueReceiver:
 
     async def _finish(self) -> pb.ValuesReply:
         replica, begin, earlier = self._replica, self._begin, self._earlier
-        if earlier is None or not self._result.missing:
-            await self._keep_values()  # the topic may have been empty or truncated before
+        if not self._result.missing:
+            await self._keep_values()  # after a truncation
+        # A request alone comes to nothing if retention was just deleting the log.
+        while replica.log.compacted_run is None and replica.topic.compactor.is_running:
+            await replica.clock.sleep(replica.limits.heartbeat_s / 8)
+        await self._check_start()
         self._result.is_compacted = replica.is_compacted
         if begin.before_resize or (earlier is None and not replica.is_compacted):
             return self._result
@@ -271,5 +287,6 @@ class ValueReceiver:
             else ValuesCompared(begin.origin, begin.start, earlier.start, max(below, earlier.below))
         )
         if earlier is None:
+            self._result.repeat_at_ms = replica.clock.wall_ms() if self._start else 0
             self._on_change()  # the peer's log may have brought values that it has deleted since
         return self._result

@@ -47,7 +47,7 @@ class ValueReplicator:
         self._compared: tuple[int, int] = (-1, 0)
         """The end of the log in the last comparison, and its number of dropped messages."""
         self._peer_keeps_values = True
-        self._failures = 0
+        self._failures = self._repeat_at_ms = 0
         self._sent_below: int | None = 0
         self.missing = 0
 
@@ -85,10 +85,17 @@ class ValueReplicator:
     def confirmed(self) -> None:
         """Note that the peer has confirmed a frame, as it does at least with each heartbeat."""
         self._is_confirmed = True
+        if self._repeat_at_ms and self._has_all_until(self._repeat_at_ms):
+            self._is_due, self._repeat_at_ms = True, 0
         if self._replica.is_compacted:
             self._work.set()
         else:
             self._is_due, self.missing = True, 0
+
+    def _has_all_until(self, time_ms: int) -> bool:
+        replica = self._replica
+        others = {*replica.topic.policies.clusters} - {replica.site.peers.own_name}
+        return all(replica.state.complete_until_ms.get(one, 0) >= time_ms for one in others)
 
     def connected(self, *, peer_compares: bool) -> None:
         self._peer_compares, self._is_confirmed, self._is_due = peer_compares, False, True
@@ -159,6 +166,7 @@ class ValueReplicator:
         self._compared, self._sent_below = (end, dropped), None
         self._peer_keeps_values = result.is_compacted or bool(result.missing)
         self._is_due |= bool(result.postponed)
+        self._repeat_at_ms = max(self._repeat_at_ms, result.repeat_at_ms)
         self.missing = result.missing
 
     async def _offer(

@@ -866,6 +866,38 @@ CATALOG: tuple[Mutant, ...] = (
         workload="sites",
     ),
     _mutant(
+        "values_are_not_compared",
+        "G11: a link replicates only the log",
+        ("broker/replication/value_sender.py", "await self._settle(table)", "pass"),
+        workload="values",
+    ),
+    _mutant(
+        "values_are_delivered_again",
+        "G11: a subscription gets a value that it has consumed",
+        (
+            "broker/replication/value_receiver.py",
+            "delivered |= wanted[0] << index",
+            "pass",
+        ),
+        workload="values",
+    ),
+    _mutant(
+        "values_replace_newer_ones",
+        "G11: the older of two values from one origin wins",
+        (
+            "broker/replication/value_choice.py",
+            "Choice.TAKE if _is_newer(offered, own, history) else Choice.KEEP",
+            "Choice.KEEP if _is_newer(offered, own, history) else Choice.TAKE",
+        ),
+        workload="values",
+    ),
+    _mutant(
+        "values_return_after_deletion",
+        "G12: a restored cluster brings back a key whose tombstone is gone",
+        ("broker/replication/value_choice.py", "return Choice.DELETED", "return Choice.TAKE"),
+        workload="values",
+    ),
+    _mutant(
         "copy_confirmed_before_durable",
         "G3: a frame is confirmed when it arrives",
         ("broker/replication/receiver.py", "await self._until_stored(entries, records)", "pass"),

@@ -2532,6 +2532,7 @@ class ValuesReply(_message.Message):
     MISSING_FIELD_NUMBER: _builtins.int
     POSTPONED_FIELD_NUMBER: _builtins.int
     IS_COMPACTED_FIELD_NUMBER: _builtins.int
+    REPEAT_AT_MS_FIELD_NUMBER: _builtins.int
     keys_end: _builtins.int
     """The end of the range, which the receiver may have lowered."""
     missing: _builtins.int
@@ -2541,6 +2542,10 @@ class ValuesReply(_message.Message):
     postponed: _builtins.int
     """Values that must be offered again."""
     is_compacted: _builtins.bool
+    repeat_at_ms: _builtins.int
+    """If set, the receiver may have deleted values until this time. The sender compares again when it
+    has the messages of all clusters up to then.
+    """
     @_builtins.property
     def layout_versions(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
         """In the first reply: those of the newest layout mark."""
@@ -2561,10 +2566,11 @@ class ValuesReply(_message.Message):
         missing: _builtins.int = ...,
         postponed: _builtins.int = ...,
         is_compacted: _builtins.bool = ...,
+        repeat_at_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["deleted", b"deleted", "is_compacted", b"is_compacted", "keys_end", b"keys_end", "layout_versions", b"layout_versions", "missing", b"missing", "postponed", b"postponed", "wanted", b"wanted"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deleted", b"deleted", "is_compacted", b"is_compacted", "keys_end", b"keys_end", "layout_versions", b"layout_versions", "missing", b"missing", "postponed", b"postponed", "repeat_at_ms", b"repeat_at_ms", "wanted", b"wanted"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

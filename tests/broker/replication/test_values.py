@@ -8,12 +8,15 @@ from dataclasses import replace
 import pytest
 
 from broker.replication.value_sender import ValueSender
+from ledger.position import BEFORE_FIRST
 from magnetar import TOMBSTONE, InitialPosition
+from magnetar.entry import parse_header
 from magnetar.errors import ConnectionFailed
 from metadata.levels import REPLICATED_VALUES
 from tests.broker.peers.sites import eventually
 from tests.broker.replication.backups import NAMESPACE, Restorable, introduce, settle, two_sites
 from tests.broker.replication.clusters import LIMITS, TOPIC, WAIT_MS
+from tests.client.entry.pulsar_batches import batch, foreign, single
 
 SHORT = {"retention_minutes": 0, "max_ledger_entries": 1, "tombstone_retention_ms": 0}
 PRICES = "persistent://public/default/prices"
@@ -167,6 +170,34 @@ async def test_a_subscription_that_has_not_read_the_values_gets_them_at_the_new_
         async with await west.client.subscribe(TOPIC, "cache", **options) as consumer:
             keys = [(await consumer.receive(WAIT_MS)).partition_key for _ in range(6)]
         assert keys == [*TEN][4:]
+
+
+async def test_chunked_keyless_and_delayed_messages_reach_a_rebuilt_site(tmp_path):
+    def chunk(number: int, time_ms: int) -> bytes:
+        fields = {"chunks": 2, "chunk_index": number, "chunked_message_id": b"%d" % time_ms}
+        data = b"%d-%d" % (time_ms, number)
+        return foreign(*single(data, partition_key=b"big", publish_time_ms=time_ms, **fields))
+
+    pair = [(b"1", {"partition_key": b"a"}), (b"1", {"partition_key": b"b"})]
+    async with two_sites(tmp_path, **SHORT) as (east, west):
+        await put(east, big="small")
+        topic = await east.topic()
+        for stored in (chunk(0, 1), chunk(1, 1), chunk(0, 2), chunk(1, 2), foreign(*batch(pair))):
+            topic.log.append(stored, parse_header(stored).count, lambda _: topic.messages_stored())
+        await east.publish("keyless", "keyless")
+        await put(east, a="2")
+        await put(east, options={"deliver_after": 0.01}, delayed="1")
+        await eventually(lambda: topic.log.end_ordinal, 11)
+        await compact_and_trim(east, west)
+
+        await west.restore()
+        await settle(east, west)
+
+        entries = await (await west.topic()).log.read(BEFORE_FIRST, 100, 1 << 20)
+        payloads = [data for entry in entries for data in entry.view().payloads()]
+        assert payloads == [b"2-0", b"2-1", b"1", b"keyless", b"keyless", b"2", b"1"]
+        assert not (await west.fail_over()).gaps
+        assert (await west.topic()).log.end_ordinal == 7
 
 
 async def test_a_restored_site_deletes_a_key_whose_tombstone_is_gone(tmp_path):

@@ -1,0 +1,66 @@
+"""A compacted topic at a site of this tree and a real one of release 0.3.0."""
+
+from __future__ import annotations
+
+import subprocess
+from contextlib import ExitStack
+
+import pytest
+
+from demo.cluster import READY, ROOT, magnetar, tree_environment
+from demo.ports import LOOPBACK, free_port
+from demo.processes import start, stop
+from magnetar import Client
+from tests.broker.peers.sites import eventually
+
+pytestmark = pytest.mark.slow
+NAMESPACE = "public/default"
+
+
+@pytest.fixture
+def urls(tmp_path):
+    archive = subprocess.check_output(["git", "-C", ROOT, "archive", "946a2738"])
+    subprocess.run(["tar", "-x", "-C", tmp_path], input=archive, check=True)
+    older = {"PYTHONPATH": f"{tmp_path}:{tmp_path / 'client'}", "PYTHONSAFEPATH": "1"}
+    found = {}
+    with ExitStack() as stack:
+        for name, more in (("old", older), ("new", {})):
+            port = free_port()
+            command = magnetar("standalone", f"--data={tmp_path / name}", f"--port={port}")
+            command.append(f"--http-port={free_port()}")
+            child = start(name, command, tmp_path / f"{name}.log", {**tree_environment(), **more})
+            stack.callback(stop, [child])
+            child.wait_until_ready(READY)
+            found[name] = f"magnetar://{LOOPBACK}:{port}"
+        yield found
+
+
+@pytest.mark.parametrize(
+    ("source", "target", "asked"),
+    [("new", "old", "old"), ("new", "old", "new"), ("old", "new", "new")],
+)
+async def test_a_failover_says_that_values_may_be_missing(urls, source, target, asked):
+    async with Client(urls[source]) as active, Client(urls[target]) as standby:
+        clients = {source: active, target: standby}
+        for name in clients:
+            await clients[name].admin.clusters.rename(name)
+        for name, other in ((source, target), (target, source)):
+            await clients[name].admin.clusters.create(other, urls[other])
+        policies = {"replication_clusters": "old,new", "active_cluster": source}
+        await active.admin.policies.set(policies, namespace=NAMESPACE)
+        async with await active.create_producer("prices") as producer:
+            await producer.send(b"1", partition_key="apple")
+        await active.admin.topics.compact("prices")
+        await eventually(lambda: standby.admin.policies.get(namespace=NAMESPACE))
+        found = []
+
+        async def is_done() -> bool:
+            found.append(await clients[asked].admin.clusters.failover(NAMESPACE, target))
+            return not found[-1].waiting
+
+        await eventually(is_done)
+
+        [gap] = found[-1].gaps
+        assert f"{target} may lack compacted values" in gap
+        async with await standby.create_table_view("prices") as prices:
+            assert dict(prices) == {"apple": b"1"}
