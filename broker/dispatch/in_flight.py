@@ -28,11 +28,13 @@ The heap is rebuilt when its size exceeds twice the number of entries in flight 
 class Part:
     """The messages of one entry that are in flight to one consumer."""
 
-    __slots__ = ("consumer", "mask", "reason", "redelivered")
+    __slots__ = ("abort_epoch", "consumer", "mask", "reason", "redelivered")
 
     def __init__(
-        self, consumer: ConsumerSession, mask: int, redelivered: int, reason: str = ""
+        self, consumer: ConsumerSession, mask: int, redelivered: int, reason: str, abort_epoch: int
     ) -> None:
+        self.abort_epoch = abort_epoch
+        """The subscription's abort epoch when these messages were sent."""
         self.consumer = consumer
         self.mask = mask
         self.redelivered = redelivered
@@ -73,6 +75,7 @@ class InFlightEntries:
         self._late: list[Key] = []
         """A heap of the entries that were sent out of log order."""
         self.messages = 0
+        self.abort_epoch = 0
         self.sent_end = 0
         """The ordinal after the highest one that a client may have. `clear` keeps it."""
 
@@ -113,7 +116,7 @@ class InFlightEntries:
             self.sent_end = end
         key = (entry.ledger_id, entry.entry_id)
         consumer.held[key] = None
-        part = Part(consumer, mask, redelivered, reason)
+        part = Part(consumer, mask, redelivered, reason, self.abort_epoch)
         sent = self.entries.get(key)
         if sent is not None:
             sent.parts.append(part)
@@ -177,7 +180,7 @@ class InFlightEntries:
             if part.consumer is not source or not hit:
                 continue
             part.mask ^= hit
-            sent.parts.append(Part(target, hit, part.redelivered, part.reason))
+            sent.parts.append(Part(target, hit, part.redelivered, part.reason, part.abort_epoch))
             source.unacknowledged -= hit.bit_count()
             target.unacknowledged += hit.bit_count()
             target.held[key] = None

@@ -105,8 +105,6 @@ class OutcomeHandler:
         The bitmaps survive `Dispatcher.restart`, which does not stop the dead-lettering.
         """
         self._closed = False
-        self.returned_end = 0
-        """The ordinal after the highest one that may be delivered more than once."""
 
     # --- redelivery
 
@@ -252,7 +250,6 @@ class OutcomeHandler:
         was_in_flight: bool,
     ) -> None:
         reason = first_bytes(failure.reason, MAX_REASON_BYTES) or reason
-        self.returned_end = max(self.returned_end, first + mask.bit_length())
         holds = failure.holds and (failure.counted or failure.delay_s > 0)
         if failure.is_final:
             redelivered = max(redelivered, self._host.max_deliveries - 1)
@@ -496,7 +493,6 @@ class OutcomeHandler:
 
     def clear(self) -> None:
         """Forget all in-flight and waiting messages."""
-        self.returned_end = self._in_flight.sent_end
         self._in_flight.clear()
         self._waiting.clear()
         self._exhausted.clear()

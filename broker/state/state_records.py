@@ -187,6 +187,7 @@ class InputsAborted:
 
     name: str
     ranges: tuple[tuple[int, int], ...]
+    abort_epoch: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -485,7 +486,8 @@ def _write_other(
     | ReplicationRecord,
 ) -> Writer:
     if isinstance(record, InputsAborted):
-        return Writer(_Kind.INPUTS_ABORTED).values(record.name).ranges(record.ranges)
+        out = Writer(_Kind.INPUTS_ABORTED).values(record.name)
+        return out.ranges(record.ranges).values(record.abort_epoch)
     if isinstance(record, MqttChanged):
         return mqtt_records.write_mqtt_record(record)
     if isinstance(record, QueueRecord):
@@ -732,7 +734,7 @@ _READERS: dict[int, Callable[[Reader], StateRecord]] = {
     _Kind.REDELIVERED: _read_redelivered,
     _Kind.FAILED: _read_failed,
     _Kind.SUSPECTED: _read_suspected,
-    _Kind.INPUTS_ABORTED: lambda data: InputsAborted(data.text(), data.ranges()),
+    _Kind.INPUTS_ABORTED: lambda data: InputsAborted(data.text(), data.ranges(), data.number()),
     _Kind.SEEKS_COUNTED: lambda data: SeeksCounted(data.text(), data.number()),
     _Kind.EPOCH_PASSED: lambda data: EpochPassed(data.text(), data.number()),
     _Kind.CONSUMERS_COUNTED: lambda data: ConsumersCounted(

@@ -56,18 +56,29 @@ class _Abort:
 class Aborts:
     """The aborts of one subscription whose inputs are not acknowledged yet."""
 
-    __slots__ = ("_aborts", "_first_epoch", "_host", "_limit", "epoch")
+    __slots__ = ("_aborts", "_host", "_limit", "_next_owners_epoch")
 
     def __init__(self, host: AbortsHost, owner_epoch: int) -> None:
         self._host = host
         self._aborts: list[_Abort] = []
         self._limit = SPARE_ABORTS
-        self.epoch = self._first_epoch = owner_epoch << 32 | 1
+        host.dispatcher.in_flight.abort_epoch = owner_epoch << 32 | 1
+        self._next_owners_epoch = owner_epoch + 1 << 32
+
+    @property
+    def epoch(self) -> int:
+        return self._host.dispatcher.in_flight.abort_epoch
 
     # --- aborting
 
     def protect(self, entries: Iterable[PendingEntry], floor: int = 0) -> None:
-        """Keep cumulative acknowledgements from these messages and from all below `floor`."""
+        """Keep cumulative acknowledgements from these messages and from all below `floor`.
+
+        They are still pending, so no epoch of this owner shows that they were received again.
+        """
+        self._add(entries, floor, self._next_owners_epoch)
+
+    def _add(self, entries: Iterable[PendingEntry], floor: int, epoch: int) -> None:
         host, inputs = self._host, Ranges()
         if host.dispatcher.consumers and not host.dispatcher.mode.cumulative:
             return  # without consumers, the mode is not known yet
@@ -75,9 +86,8 @@ class Aborts:
             inputs.add(host.cursor.floor, floor)
         for one in sorted(entries, key=lambda one: one.first_ordinal):
             inputs.add_mask(one.first_ordinal, one.mask)
-        self.epoch += 1
-        self._aborts.append(_Abort(inputs, self.epoch, host.dispatcher.in_flight.sent_end))
-        self._write(self._records(inputs))
+        self._aborts.append(abort := _Abort(inputs, epoch, host.dispatcher.in_flight.sent_end))
+        self._write(self._records(abort))
         if len(self._aborts) > self._limit:
             self._forget_finished()
 
@@ -86,7 +96,8 @@ class Aborts:
 
         Call this after the inputs are queued, and before the next dispatch turn.
         """
-        self.protect(entries, floor)
+        self._host.dispatcher.in_flight.abort_epoch += 1
+        self._add(entries, floor, self.epoch)
         mode = self._host.dispatcher.mode
         if mode.cumulative:
             self._redeliver_prefetched()
@@ -122,8 +133,7 @@ class Aborts:
 
     def start_again(self) -> None:
         """Note that no client has a message that was delivered so far."""
-        dispatcher = self._host.dispatcher
-        dispatcher.in_flight.sent_end = dispatcher.outcomes.returned_end = 0
+        self._host.dispatcher.in_flight.sent_end = 0
         if self._aborts:
             self._aborts.clear()
             self._write([InputsAborted(self._host.name, ())])
@@ -140,7 +150,7 @@ class Aborts:
         if not self._aborts:
             return found
         self._forget_finished()
-        if not self._first_epoch <= epoch <= self.epoch:
+        if epoch > self.epoch:  # it is from before a restore
             epoch = 0
         if not is_exact and self._begins_pulsar_batch(last + 1):
             last += 1
@@ -157,10 +167,15 @@ class Aborts:
             one.first_ordinal == ordinal and one.count > 1 for one in dispatcher.in_flight.values()
         )
 
-    def is_first_delivery(self, ordinal: int) -> bool:
-        """Return whether this message is known to have been delivered only once."""
-        dispatcher = self._host.dispatcher
-        return ordinal >= dispatcher.outcomes.returned_end and not dispatcher.has_untracked
+    def was_sent_before(self, last: PendingEntry, inputs: Ranges) -> bool:
+        """Return whether an entry's last message was last sent before these inputs' aborts."""
+        dispatcher, bit = self._host.dispatcher, 1 << last.mask.bit_length() - 1
+        sent = dispatcher.in_flight.get((last.ledger_id, last.entry_id))
+        part = next((one for one in sent.parts if one.mask & bit), None) if sent else None
+        if part is None or dispatcher.has_untracked:
+            return False
+        epochs = (one.epoch for one in self._aborts if one.inputs.first in inputs)
+        return part.abort_epoch < min(epochs)
 
     def _forget_finished(self) -> None:
         """Keep only the inputs that are unacknowledged, each in its latest abort."""
@@ -182,26 +197,25 @@ class Aborts:
         if not record.ranges:
             self._aborts.clear()
             return
-        self._aborts.append(_Abort(inputs := Ranges(), self.epoch, 0))
+        self._aborts.append(_Abort(inputs := Ranges(), record.abort_epoch, 0))
         for first, end in record.ranges:
             inputs.add(first, end)
 
     def loaded(self, end_ordinal: int) -> None:
         """Assume that an earlier owner has delivered all messages."""
-        dispatcher = self._host.dispatcher
-        dispatcher.in_flight.sent_end = dispatcher.outcomes.returned_end = end_ordinal
+        self._host.dispatcher.in_flight.sent_end = end_ordinal
         self._forget_finished()
         for one in self._aborts:
             one.sent_end = end_ordinal
 
     def snapshot(self) -> list[StateRecord]:
         self._forget_finished()
-        return [record for one in self._aborts for record in self._records(one.inputs)]
+        return [record for one in self._aborts for record in self._records(one)]
 
-    def _records(self, inputs: Ranges) -> Iterator[InputsAborted]:
-        remaining = inputs.between()
+    def _records(self, abort: _Abort) -> Iterator[InputsAborted]:
+        remaining = abort.inputs.between()
         while some := tuple(islice(remaining, RANGES_PER_RECORD)):
-            yield InputsAborted(self._host.name, some)
+            yield InputsAborted(self._host.name, some, abort.epoch)
 
     def _write(self, records: Iterable[InputsAborted]) -> None:
         for record in records if self._host.durable else ():

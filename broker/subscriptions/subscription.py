@@ -729,6 +729,27 @@ class Subscription:
             found.add(self.cursor.floor, self.counts.pending_below)
         return found
 
+    def rewind_older_sdk(self) -> bool:
+        """Redeliver everything to an SDK that does not follow aborts, and return if it was done.
+
+        Only a new epoch makes it drop its queue. That would cancel pending acknowledgements and
+        dead-lettering, as a seek does, so it is not done while there are any.
+        """
+        is_busy = self.counts.pending or self.is_forwarding or self.expiry.dead_lettering_messages
+        is_older = any(x.held and x.reports_begun and not x.follows_aborts for x in self.consumers)
+        if is_busy or not is_older or self.absences or self.dispatcher.has_untracked:
+            return False
+        self.epoch += 1
+        if self.durable:
+            self.write_state(SeeksCounted(self.name, self.epoch), lambda _error: None)
+        for consumer in self.consumers:
+            self.dispatcher.outcomes.take_back_unused(consumer, {})
+            consumer.end_notified = False
+            consumer.notify(Repositioned(self.epoch))
+        self.aborts.start_again()
+        self.dispatcher.offer_all()
+        return True
+
     def start_again(self, session: ConsumerSession) -> None:
         if self.dispatcher.mode.cumulative and self.dispatcher.is_active(session):
             self.aborts.start_again()

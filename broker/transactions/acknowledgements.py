@@ -102,7 +102,9 @@ def _overtaken_by(subscription: Subscription, last: PendingEntry, abort_epoch: i
     """
     ordinal = last.first_ordinal + last.mask.bit_length() - 1
     found = subscription.aborts.overtaken_by(ordinal, abort_epoch)
-    if found and not subscription.aborts.is_first_delivery(ordinal):
+    if found and (
+        subscription.rewind_older_sdk() or not subscription.aborts.was_sent_before(last, found)
+    ):
         why = "it may have overtaken the messages of an aborted transaction"
         raise _conflict(subscription, last[:2], why)
     return found

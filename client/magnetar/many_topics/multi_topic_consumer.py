@@ -29,7 +29,7 @@ from magnetar.receiving.consuming import Consumer
 from magnetar.receiving.intercepted_consumer import topic_consumer
 from magnetar.receiving.offer import Offer
 from magnetar.receiving.poison_guard import PoisonGuard
-from magnetar.receiving.transactional_acknowledgements import topic_is_gone
+from magnetar.receiving.transactional_acknowledgements import acknowledge_each, topic_is_gone
 from magnetar.redelivery_backoff import Delay
 from magnetar.topic import TopicName
 from magnetar.transactions.transaction import Transaction, check_open
@@ -235,7 +235,7 @@ class MultiTopicConsumer(Consumer):
         self, messages: Iterable[Message | MessageId], *, transaction: Transaction | None = None
     ) -> Acknowledgements:
         if transaction is not None:
-            return Acknowledgements(self.acknowledge(x, transaction=transaction) for x in messages)
+            return acknowledge_each(self.acknowledge, messages, transaction)
         return Acknowledgements(
             chain.from_iterable(
                 owner.acknowledge_many(own).groups

@@ -282,7 +282,8 @@ class Acknowledger:
             for position, bits in self._bitmaps.items():
                 self._queue.acknowledged(position, bits)
             if (last := group.cumulative) is not None:
-                self._queue.acknowledged_up_to((last.ledger_id, last.entry_id), last.batch_index)
+                position = last.ledger_id, last.entry_id
+                self._queue.acknowledged_up_to(position, last.batch_index, group._abort_epoch)
         group.finish(error)
         return True
 

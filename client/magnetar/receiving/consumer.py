@@ -19,6 +19,7 @@ from magnetar.errors import (
     OperationTimeout,
     SiteChanged,
     SubscriptionNotFound,
+    TransactionAborted,
 )
 from magnetar.links.connection import Connections
 from magnetar.links.owner_calls import OwnerCalls
@@ -42,7 +43,12 @@ from magnetar.receiving.poison_guard import PoisonGuard
 from magnetar.receiving.receive_queue import Position, ReceiveQueue
 from magnetar.receiving.returns import Returns
 from magnetar.receiving.seeking import message_id_of, put_seek, seek_request
-from magnetar.receiving.transactional_acknowledgements import Group, acknowledge_in
+from magnetar.receiving.transactional_acknowledgements import (
+    Group,
+    acknowledge_each,
+    acknowledge_in,
+    group_of,
+)
 from magnetar.redelivery_backoff import Delay, delay_ms_of
 from magnetar.topic import TopicName
 from magnetar.transactions.transaction import Transaction
@@ -254,7 +260,7 @@ class TopicConsumer(ConsumerLink, Consumer):
         if self._end is not None:
             raise self._end
         if transaction is not None:
-            group = acknowledge_in(transaction, self, message, cumulative=False)
+            group = self._acknowledge_in(transaction, message, cumulative=False)
         elif self._cluster and self._is_foreign(message):
             return dropped()
         else:
@@ -269,7 +275,7 @@ class TopicConsumer(ConsumerLink, Consumer):
         self, messages: Iterable[Message | MessageId], *, transaction: Transaction | None = None
     ) -> Acknowledgements:
         if self._timeouts is not None or self._cluster or transaction is not None:
-            return Acknowledgements(self.acknowledge(x, transaction=transaction) for x in messages)
+            return acknowledge_each(self.acknowledge, messages, transaction)
         if self._end is not None:
             raise self._end
         try:
@@ -299,9 +305,7 @@ class TopicConsumer(ConsumerLink, Consumer):
         position = message_id.ledger_id, message_id.entry_id
         epoch = self._queue.abort_epoch_of(position, message_id.batch_index)
         if transaction is not None:
-            group = acknowledge_in(
-                transaction, self, message_id, cumulative=True, abort_epoch=epoch
-            )
+            group = self._acknowledge_in(transaction, message_id, cumulative=True, epoch=epoch)
         elif self._is_foreign(message):
             return dropped()
         else:
@@ -346,6 +350,30 @@ class TopicConsumer(ConsumerLink, Consumer):
     def _calls(self) -> OwnerCalls:
         return OwnerCalls(self._connections, self.topic)
 
+    def _acknowledge_in(
+        self,
+        transaction: Transaction,
+        one: Message | MessageId,
+        *,
+        cumulative: bool,
+        epoch: int = 0,
+    ) -> Acknowledgement:
+        try:
+            return acknowledge_in(transaction, self, one, cumulative=cumulative, abort_epoch=epoch)
+        except TransactionAborted:  # it would otherwise depend on timing whether these come again
+            check_topic(one, self.topic)
+            self._offer.withdraw()
+            places = self._places_of(group_of(one, cumulative=cumulative)).items()
+            if held := {at: x for at, bits in places if (x := bits & self._queue.held_at(at))}:
+                self._return_aborted(held)
+                if self._keeps_order:
+                    self._give_back_queued()
+            raise
+
+    @property
+    def _keeps_order(self) -> bool:
+        return self._options.holds_keys or not self._options.is_shared
+
     def _prepare(self, group: Group, request: pb.AcknowledgeInTransactionRequest) -> None:
         request.subscription, request.consumer_name = self.subscription_name, self.consumer_name
         queue = self._queue
@@ -368,14 +396,16 @@ class TopicConsumer(ConsumerLink, Consumer):
     async def _redeliver(self, group: Group) -> None:
         if self._end is None:
             self._offer.withdraw()
-            # A function acknowledges only the messages that it has handled without a failure.
-            terms = UNPROCESSED if self.poison_guard.for_handlers else Terms(0, ABORTED_REASON)
-            for position, bits in self._places_of(group).items():
-                self._returns.add(position, None if bits < 0 else bits, terms)
+            self._return_aborted(self._places_of(group))
+
+    def _return_aborted(self, places: dict[Position, int]) -> None:
+        # A function acknowledges only the messages that it has handled without a failure.
+        terms = UNPROCESSED if self.poison_guard.for_handlers else Terms(0, ABORTED_REASON)
+        for position, bits in places.items():
+            self._returns.add(position, None if bits < 0 else bits, terms)
 
     async def _follow_abort(self) -> None:
-        keeps_order = self._options.holds_keys or not self._options.is_shared
-        if keeps_order and self._stream is not None and self._queue.abort_epoch:
+        if self._keeps_order and self._stream is not None and self._queue.abort_epoch:
             with suppress(MagnetarError, TimeoutError):
                 async with asyncio.timeout(self._connections.settings.attempt_timeout_s):
                     await self.begin(())  # its response follows the broker's notice of the abort

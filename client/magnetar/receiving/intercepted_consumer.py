@@ -12,6 +12,7 @@ from magnetar.message_id import MessageId
 from magnetar.receiving.acknowledgements import Acknowledgement, Acknowledgements
 from magnetar.receiving.consumer import TopicConsumer
 from magnetar.receiving.consumer_options import ConsumerOptions
+from magnetar.receiving.transactional_acknowledgements import acknowledge_each
 from magnetar.redelivery_backoff import Delay
 from magnetar.topic import TopicName
 from magnetar.transactions.transaction import Transaction
@@ -68,7 +69,7 @@ class InterceptedConsumer(TopicConsumer):
     def acknowledge_many(
         self, messages: Iterable[Message | MessageId], *, transaction: Transaction | None = None
     ) -> Acknowledgements:
-        return Acknowledgements(self.acknowledge(one, transaction=transaction) for one in messages)
+        return acknowledge_each(self.acknowledge, messages, transaction)
 
     def acknowledge_cumulative(
         self, message: Message | MessageId, *, transaction: Transaction | None = None

@@ -14,14 +14,20 @@ from typing import Generic
 from magnetar.concurrency.closable import Closable, in_own_loop
 from magnetar.concurrency.together import all_done
 from magnetar.dead_letter import short_reason
-from magnetar.errors import AlreadyClosed, EndOfTopic, InvalidArgument, PartitionNotFound
+from magnetar.errors import (
+    AlreadyClosed,
+    EndOfTopic,
+    InvalidArgument,
+    PartitionNotFound,
+    TransactionAborted,
+)
 from magnetar.links.connection import Connections
 from magnetar.message import Message, check_topic, id_of
 from magnetar.message_id import MessageId
 from magnetar.receiving.acknowledgements import Acknowledgements
 from magnetar.receiving.consumer_options import ConsumerOptions
 from magnetar.receiving.pull_log import PullLog, Settlement, Subscribed
-from magnetar.receiving.transactional_acknowledgements import acknowledge_in
+from magnetar.receiving.transactional_acknowledgements import Group, acknowledge_in
 from magnetar.redelivery_backoff import Delay, delay_ms_of
 from magnetar.schema import Value
 from magnetar.topic import TopicName
@@ -411,12 +417,19 @@ class PullConsumer(Closable, Generic[Value]):
     ) -> None:
         self._check_open()
         given = [messages] if isinstance(messages, Message | MessageId) else messages
-        with working(transaction, self._connections):
-            logs = [await self._log_of(one) for one in given]
-            results = Acknowledgements(
-                acknowledge_in(transaction, log, one, cumulative=cumulative)
-                for log, one in zip(logs, given, strict=True)
-            )
+        try:
+            with working(transaction, self._connections):
+                logs = [await self._log_of(one) for one in given]
+                results = Acknowledgements(
+                    acknowledge_in(transaction, log, one, cumulative=cumulative)
+                    for log, one in zip(logs, given, strict=True)
+                )
+        except TransactionAborted:  # it would otherwise depend on timing whether these come again
+            groups: dict[PullLog, Group] = {}
+            for one in given:
+                groups.setdefault(await self._log_of(one), Group()).individual.append(id_of(one))
+            await all_done(log._redeliver(group) for log, group in groups.items())
+            raise
         await results
 
     async def _settle(self, messages: Messages, add: AddMessage) -> None:

@@ -70,7 +70,8 @@ class Held:
     given_back: int = 0
     acknowledged: int = 0
     ahead: int = 0
-    """The messages that the application got before the current abort epoch."""
+    """The messages that the application got in `ahead_epoch`, or between it and the current one."""
+    ahead_epoch: int = 0
 
 
 def bits_of(indexes: Indexes) -> int:
@@ -444,11 +445,18 @@ class ReceiveQueue:
             del self._held[position]
             self._out.pop(position, None)
 
-    def acknowledged_up_to(self, position: Position, index: int) -> None:
-        """Record a durable cumulative acknowledgement. An `index` of -1 means the whole entry."""
+    def acknowledged_up_to(self, position: Position, index: int, abort_epoch: int = 0) -> None:
+        """Record a durable cumulative acknowledgement. An `index` of -1 means the whole entry.
+
+        One from an earlier abort epoch may have left out what was delivered since.
+        """
         for held_position in [known for known in self._held if known <= position]:
             whole = held_position < position or index < 0
-            self.acknowledged(held_position, None if whole else (2 << index) - 1)
+            held, bits = self._held[held_position], None if whole else (2 << index) - 1
+            if 0 < abort_epoch != self.abort_epoch:
+                is_earlier = held.ahead_epoch <= abort_epoch
+                bits = held.ahead & (-1 if bits is None else bits) if is_earlier else 0
+            self.acknowledged(held_position, bits)
 
     def held_up_to(self, position: Position, index: int) -> dict[Position, int]:
         """Return the application's messages that a cumulative acknowledgement would cover."""
@@ -499,20 +507,27 @@ class ReceiveQueue:
 
     def begin_abort_epoch(self, epoch: int) -> None:
         """Prepare for the broker to deliver all unacknowledged messages again, after an abort."""
-        self.abort_epoch = epoch
         self._drop_prefetched()
+        self.abort_epoch = epoch
         if self._fixed_window is None:
             self._max_window = FIRST_WINDOW
             self._window = min(self._window, FIRST_WINDOW)
 
     def abort_epoch_of(self, position: Position, index: int) -> int:
-        """Return the abort epoch if the application has received this message in it, or else 0."""
-        if self._entries:
-            self._mark_handed_out(self._entries[0])
+        """Return the abort epoch in which the application got this message, or 0 if it has none."""
         if (held := self._held.get(position)) is None:
             return 0
         bit = 1 << (held.indexes.bit_length() - 1 if index < 0 else index)
-        return self.abort_epoch if bit & held.handed_out & ~(held.given_back | held.ahead) else 0
+        if not bit & self.held_at(position):
+            return 0
+        return held.ahead_epoch if bit & held.ahead else self.abort_epoch
+
+    def held_at(self, position: Position) -> int:
+        """Return the messages of one entry that the application has, like `unacknowledged`."""
+        if self._entries:
+            self._mark_handed_out(self._entries[0])
+        held = self._held.get(position)
+        return held.handed_out & ~(held.given_back | held.acknowledged) if held else 0
 
     def _drop_prefetched(self) -> None:
         for entry in self._entries:
@@ -526,6 +541,8 @@ class ReceiveQueue:
         self._drop(lambda _: True)
         for held in self._held.values():
             held.handed_out &= ~held.given_back
+            if not held.ahead & held.handed_out & ~held.acknowledged:
+                held.ahead_epoch = self.abort_epoch
             held.given_back, held.ahead = 0, held.handed_out
 
     @property
@@ -561,6 +578,7 @@ class ReceiveQueue:
         held.given_back &= ~bits
         held.handed_out &= ~bits | unacknowledged
         held.ahead &= held.handed_out
+        held.acknowledged &= ~bits | unacknowledged  # a cumulative one has left them out
         held.indexes |= bits
         if bits & unacknowledged:
             return [index for index in indexes if not unacknowledged >> index & 1]

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Protocol
@@ -19,6 +20,7 @@ from magnetar.message_id import MessageId
 from magnetar.receiving.acknowledgements import (
     MAX_POSITIONS_PER_REQUEST,
     Acknowledgement,
+    Acknowledgements,
     cumulative_position,
     positions_of,
 )
@@ -74,6 +76,30 @@ def acknowledge_in(
     if not isinstance(member, _Acknowledgements):
         member = transaction._members[source] = _Acknowledgements(transaction, source)
     return member.add(message_id, cumulative, abort_epoch)
+
+
+def group_of(message: Message | MessageId, *, cumulative: bool) -> Group:
+    one = id_of(message)
+    if cumulative:
+        return Group(cumulative=one, cluster=cluster_of(one))
+    return Group([one], cluster=cluster_of(one))
+
+
+def acknowledge_each(
+    acknowledge: Callable[..., Acknowledgement],
+    messages: Iterable[Message | MessageId],
+    transaction: Transaction | None,
+) -> Acknowledgements:
+    """Call a consumer's `acknowledge`. An aborted transaction must redeliver all the messages."""
+    results, aborted = [], None
+    for message in messages:
+        try:
+            results.append(acknowledge(message, transaction=transaction))
+        except TransactionAborted as error:
+            aborted = error
+    if aborted is not None:
+        raise aborted
+    return Acknowledgements(results)
 
 
 def topic_is_gone(transaction: Transaction) -> Acknowledgement:

@@ -726,8 +726,8 @@ class Position(_message.Message):
     stream the check costs a read, so omit it for an entry that the same stream has delivered.
     """
     abort_epoch: _builtins.int
-    """Only in cumulative acknowledgements: the latest ConsumeReply.abort_epoch, if the application has
-    received this message since then. It shows that the aborted messages were received again.
+    """Only in cumulative acknowledgements: the ConsumeReply.abort_epoch at the time when the
+    application received this message. It shows which aborted messages were received again.
     """
     def __init__(
         self,

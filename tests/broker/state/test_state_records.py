@@ -143,7 +143,7 @@ RECORDS: dict[str, StateRecord] = {
         ),
     ),
     "consumers_counted": ConsumersCounted("größe", SubscriptionKind.KEY_SHARED, 300),
-    "inputs_aborted": InputsAborted("größe", ((3, 5), (2**40, 2**41))),
+    "inputs_aborted": InputsAborted("größe", ((3, 5), (2**40, 2**41)), 2**33),
     "seeks_counted": SeeksCounted("größe", 300),
     "suspected": Suspected("größe", ((9, 0b101), (1 << 40, 1 << 300))),
     "sources_advanced": SourcesAdvanced(

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from random import Random
 
 import pytest
 
-from broker.api import InitialPosition, Joining
+from broker.api import InitialPosition, Joining, Repositioned
 from broker.state.transaction_state import Ranges
 from magnetar.dead_letter import ABORTED_REASON
 from magnetar.errors import TransactionConflict
@@ -75,6 +76,23 @@ async def test_a_pulsar_client_may_name_the_aborted_entry_for_a_part_of_the_next
         assert await backlog(node) == left
 
 
+async def test_an_older_sdk_is_refused_and_gets_everything_again_in_a_new_epoch(node):
+    subscriber = await Subscriber.open(node, reports_begun=True)
+    await publish(node, *INPUTS)
+    await subscriber.receive(4)
+    _, b, _, d = (replace(one, epoch=0) for one in positions_of(subscriber.deliveries))
+    await abort_through(node, b)
+    await subscriber.receive(6)
+
+    for why in ("overtaken", "before a seek"):
+        with pytest.raises(TransactionConflict, match=why):
+            await commit_through(node, d)
+
+    assert ((await subscriber.receive(10))[6:], subscriber.events) == ([*INPUTS], [Repositioned(1)])
+    await commit_through(node, replace(d, epoch=1))
+    assert await backlog(node) == 0
+
+
 async def test_a_second_abort_does_not_unprotect_the_first(node):
     subscriber, (_, b, _, d) = await in_entries(node, *INPUTS)
     await abort_through(node, b)
@@ -113,6 +131,20 @@ async def test_the_next_owner_protects_them(node, how, moves_first):
     assert await backlog(node) == 2
     await commit_through(node, b)
     assert await backlog(node) == 0
+
+
+async def test_an_abort_at_the_next_owner_causes_no_conflicts_for_prefetched_messages(node):
+    _, (_, b, c, d) = await in_entries(node, *INPUTS)
+    await reload(node, "unload")
+    again = await Subscriber.open(node, joining=Joining.RECONNECTING)
+    await node.stop_expecting_consumers()
+    await again.receive(4)
+    await abort_through(node, b)
+
+    for last in (c, d):
+        await commit_through(node, last)
+
+    assert await backlog(node) == 2
 
 
 async def test_the_next_owner_protects_what_a_client_returns_after_a_move(node):

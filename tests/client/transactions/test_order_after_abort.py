@@ -73,7 +73,10 @@ async def test_without_a_transaction_such_a_message_leaves_them_out(cluster):
     await consumer.acknowledge_cumulative(c)
 
     assert await backlog(client) == [b"a", b"d", b"e", b"f"]
-    assert data_of(await received(consumer, 4)) == [b"a", b"d", b"e", b"f"]
+    again = await consumer.receive(WAIT_MS)
+    await consumer.acknowledge_cumulative(again, transaction=(transaction := client.transaction()))
+    await transaction.abort()
+    assert data_of([again, *await received(consumer, 4)]) == [b"a", b"a", b"d", b"e", b"f"]
 
 
 @pytest.mark.parametrize("how", ["unsent", "sent", "timeout"])
@@ -101,6 +104,43 @@ async def test_a_key_stays_in_order_in_a_partitioned_topic(cluster, kind, how):
         message = await consumer.receive(WAIT_MS)
         assert message.data == wanted
         await consumer.acknowledge(message)
+
+
+async def test_a_message_that_followed_the_redelivery_still_covers_it_after_a_move(cluster):
+    client = cluster.client
+    await fill(client, *PAYLOADS)
+    consumer, transaction = await client.subscribe("in", "s"), client.transaction()
+    await consumer.acknowledge(await consumer.receive(WAIT_MS), transaction=transaction)
+    await transaction.abort()
+    again = await received(consumer, 5)
+    await client.admin.topics.unload("in")
+    await consumer.last_message_id()
+
+    async with client.transaction() as transaction:
+        consumer.acknowledge_cumulative(again[-1], transaction=transaction)
+
+    assert await backlog(client) == [b"f"]
+
+
+@pytest.mark.parametrize("how", ["cumulative", "many", "pull"])
+async def test_an_acknowledgement_that_comes_after_the_timeout_redelivers_too(cluster, how):
+    client, transaction = cluster.client, cluster.client.transaction()
+    await fill(client, *PAYLOADS)
+    subscribe = client.create_puller if how == "pull" else client.subscribe
+    consumer = await subscribe("in", "s", consumer_type=ConsumerType.Exclusive)
+
+    def receive(count):
+        return consumer.pull(count, WAIT_MS) if how == "pull" else received(consumer, count)
+
+    batch = await receive(2)
+    transaction._time_out()
+    with pytest.raises(TransactionAborted):
+        if how == "many":
+            consumer.acknowledge_many(batch, transaction=transaction)
+        else:
+            await consumer.acknowledge_cumulative(batch[-1], transaction=transaction)
+
+    assert data_of(await receive(3)) == PAYLOADS[:3]
 
 
 async def test_a_puller_gets_all_that_an_unsent_cumulative_acknowledgement_covers(cluster):
