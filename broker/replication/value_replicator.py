@@ -120,7 +120,7 @@ class ValueReplicator:
             try:
                 await self._compare()
                 self._failures = 0
-            except MagnetarError as error:
+            except Exception as error:  # the link must go on
                 self._failed(error)
             finally:
                 self._is_running = False
@@ -128,7 +128,7 @@ class ValueReplicator:
                 backoff.reset()
             await replica.clock.sleep(backoff.next_s())
 
-    def _failed(self, error: MagnetarError) -> None:
+    def _failed(self, error: Exception) -> None:
         self._is_due, self._failures = True, self._failures + 1
         if isinstance(error, CorruptRecord):  # lost values must not hold up later messages
             self._sent_below = None
@@ -138,6 +138,7 @@ class ValueReplicator:
                 self._replica.topic.name,
                 self._route.peer,
                 error,
+                exc_info=not isinstance(error, MagnetarError),
             )
 
     async def _until(self, condition: Callable[[], bool]) -> None:
