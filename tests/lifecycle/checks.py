@@ -62,6 +62,7 @@ async def missing_at(world: World, subscription: Subscription, site: Site) -> se
     except (TopicNotFound, SubscriptionNotFound) as error:
         raise Violation(LOST, f"{subscription} is gone at {site}: {error}") from None
     _check_messages(world, subscription, backlog)
+    world.note_ids(site, backlog)
     # In this order, because a dead letter is stored before it leaves the backlog.
     await check_dead_letters(world, subscription)
     return shown.passing(subscription.owed) - set(map(number_of, backlog))

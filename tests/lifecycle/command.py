@@ -15,8 +15,8 @@ import os
 import secrets
 import time
 from collections import Counter
-from collections.abc import Sequence
-from concurrent.futures import ProcessPoolExecutor, as_completed
+from collections.abc import Iterator, Sequence
+from concurrent.futures import FIRST_COMPLETED, ProcessPoolExecutor, wait
 from dataclasses import dataclass
 from random import Random
 
@@ -47,6 +47,19 @@ def _run(options: argparse.Namespace, seed: int) -> Result:
 
     outcome = asyncio.run(run_seed(seed, options.steps, options.without, trace))
     return Result(outcome, time.monotonic() - started_s, time.process_time() - started_cpu_s)
+
+
+def _results(options: argparse.Namespace, seeds: Sequence[int]) -> Iterator[Result]:
+    """Start each seed only when a process is free, because a queued one cannot be cancelled."""
+    left, running = iter(seeds), set()
+    with ProcessPoolExecutor(options.jobs, multiprocessing.get_context("spawn")) as pool:
+        while True:
+            for seed in itertools.islice(left, options.jobs - len(running)):
+                running.add(pool.submit(_run, options, seed))
+            if not running:
+                return
+            done, running = wait(running, return_when=FIRST_COMPLETED)
+            yield from (one.result() for one in done)
 
 
 def _options() -> argparse.Namespace:
@@ -104,22 +117,20 @@ def main() -> int:
     ]
     print(f"seeds {seeds[0]} to {seeds[-1]}, {options.steps} steps each", flush=True)
     results: list[Result] = []
-    with ProcessPoolExecutor(options.jobs, multiprocessing.get_context("spawn")) as pool:
-        for done in as_completed([pool.submit(_run, options, seed) for seed in seeds]):
-            results.append(result := done.result())
-            outcome = result.outcome
-            print(
-                outcome.report()
-                if outcome.failure
-                else (
-                    f"seed {outcome.seed} passed in {result.seconds:.1f} s ({result.cpu_s:.1f} s of"
-                    f" CPU), {outcome.shape}"
-                ),
-                flush=True,
-            )
-            if outcome.failure and options.stop_at_first:
-                pool.shutdown(cancel_futures=True)
-                break
+    for result in _results(options, seeds):
+        results.append(result)
+        outcome = result.outcome
+        print(
+            outcome.report()
+            if outcome.failure
+            else (
+                f"seed {outcome.seed} passed in {result.seconds:.1f} s ({result.cpu_s:.1f} s of"
+                f" CPU), {outcome.shape}"
+            ),
+            flush=True,
+        )
+        if outcome.failure and options.stop_at_first:
+            break
     return _summarize(results, options.without)
 
 

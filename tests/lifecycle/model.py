@@ -6,16 +6,19 @@ but never less. Messages are known by their number, which is also their content.
 
 from __future__ import annotations
 
+import itertools
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from enum import Enum
 
 from magnetar import ConsumerType
+from tests.lifecycle.log_model import Log
 
 BY_PATTERN = "archive"
 """The subscription of the workers that consume by a pattern."""
 COLOURS = ("red", "blue")
+_LAYOUTS = itertools.count()
 
 
 def colour_of(number: int) -> str:
@@ -77,6 +80,10 @@ class Topic:
     subscriptions: dict[str, Subscription] = field(default_factory=dict)
     terminated: bool = False
     is_resized: bool = False
+    layout: int = field(default_factory=_LAYOUTS.__next__)
+    """A number that differs between topics of one name, and changes with the partitions."""
+    compacted_keys: set[str] = field(default_factory=set)
+    """The keys that were compacted. Each has a value until the topic is truncated."""
     sent: set[int] = field(default_factory=set)
     """The messages that may be stored, whether confirmed or not."""
     retained: set[int] = field(default_factory=set)
@@ -93,6 +100,9 @@ class Topic:
     def __str__(self) -> str:
         return self.name
 
+    def set_partitions(self, partitions: int) -> None:
+        self.partitions, self.layout = partitions, next(_LAYOUTS)
+
     @property
     def stored(self) -> set[int]:
         """The messages that the topic certainly still has."""
@@ -106,6 +116,8 @@ class QueueContent:
     owed: set[int] = field(default_factory=set)
     unread: set[int] = field(default_factory=set)
     """The messages that were never delivered. Only they have a certain order."""
+    had_worker: bool = False
+    """Whether a worker may have prefetched messages and given them back."""
 
     def add(self, number: int, priority: int) -> None:
         self.sent[number] = priority
@@ -120,6 +132,8 @@ class Topology:
     queues: dict[str, QueueContent]
     bindings: set[tuple[str, str]] = field(default_factory=set)
     """Each is a queue and a routing key."""
+    inbox: QueueContent | None = None
+    """The messages of a plain topic, which a queue with its name gets while it is declared."""
 
 
 @dataclass
@@ -129,8 +143,12 @@ class Fleet:
     owed: dict[str, list[bytes]] = field(default_factory=dict)
     """The unacknowledged messages of each device that has a session."""
     retained: dict[str, bytes] = field(default_factory=dict)
+    displayed: set[bytes] | None = None
+    """The messages that the display is owed, or None if it has no session."""
 
     def published(self, device: str, payload: bytes, retain: bool) -> None:
+        if self.displayed is not None:
+            self.displayed.add(payload)
         if device in self.owed:
             self.owed[device].append(payload)
         if retain:
@@ -144,6 +162,7 @@ class Model:
     pattern_has_begun: bool = False
     """Whether a worker has subscribed by the pattern at the active site."""
     topics: dict[str, Topic] = field(default_factory=dict)
+    logs: dict[str, Log] = field(default_factory=dict)
     failures: Counter[tuple[str, int]] = field(default_factory=Counter)
     """Deliveries that really failed, by subscription name and message."""
     min_deliveries: dict[str, int] = field(default_factory=dict)

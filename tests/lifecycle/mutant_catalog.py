@@ -16,6 +16,16 @@ class Mutant(mutant_catalog.Mutant):
     """A regular expression for the violation, so that no other failure counts as finding it."""
 
 
+IDS_START_AGAIN = (
+    Change("broker/node.py", "ids_follow_clock=True", "ids_follow_clock=False"),
+    Change(
+        "metadata/restorations.py",
+        "return await self.note(next_id, next_id, now_ms)",
+        "return known",
+    ),
+)
+"""A standalone does not notice its restore, and counts its ledger ids on from the backup's."""
+
 CATALOG = (
     Mutant(
         "refusal_deletes_some_partitions",
@@ -83,6 +93,7 @@ CATALOG = (
                 " offsets[-1].offset if offsets else 0)",
                 "return 0",
             ),
+            *IDS_START_AGAIN,
         ),
         sites=2,
         symptom="lacks|does not catch up",
@@ -123,5 +134,83 @@ CATALOG = (
         ),
         sites=1,
         symptom="a healthy message was counted as failed",
+    ),
+    Mutant(
+        "size_limit_leaves_less",
+        "retention deletes the ledger that crosses the size limit",
+        (
+            Change(
+                "broker/topic/retention.py",
+                "UNLIMITED < policies.retention_bytes <= later_bytes",
+                "UNLIMITED < policies.retention_bytes < later_bytes + log.bytes_of(info)",
+            ),
+        ),
+        sites=1,
+        symptom=r"retention_bytes=\d.* (lacks|has the compacted value)",
+    ),
+    Mutant(
+        "abort_keeps_prefetched_messages",
+        "the next cumulative acknowledgement covers the inputs of an abort",
+        (
+            Change(
+                "broker/subscriptions/aborts.py",
+                "if host.dispatcher.consumers and not host.dispatcher.mode.cumulative:",
+                "if True:",
+            ),
+            Change("broker/subscriptions/aborts.py", "self._redeliver_prefetched()", "pass"),
+        ),
+        sites=1,
+        symptom=r"is lost: orders-\w/\w+ at east lacks",
+    ),
+    Mutant(
+        "standby_lacks_compacted_values",
+        "only the log is replicated, and a failover does not notice",
+        (
+            Change(
+                "broker/replication/replica.py",
+                "return self.topic.compactor.needed_from is not None",
+                "return False",
+            ),
+            Change(
+                "broker/administration/failover.py",
+                "is_older = _is_compacted(topic) and not link.values_status",
+                "is_older = False",
+            ),
+        ),
+        sites=2,
+        symptom="compacted (value|reader)",
+    ),
+    Mutant(
+        "restore_repeats_ids",
+        "a connected reader resumes after an id that a new message has",
+        IDS_START_AGAIN,
+        sites=1,
+        symptom="has skipped .* without an error|names two messages",
+    ),
+    Mutant(
+        "queue_starts_at_the_end",
+        "declaring a queue deletes a topic's unread messages",
+        (
+            Change(
+                "broker/topic/queue_roles.py",
+                "unread = topic.holds.of_kind(holds.FIRST_SUBSCRIPTION)\n            floor",
+                "unread = []\n            floor",
+            ),
+        ),
+        sites=1,
+        symptom="inbox at east lacks",
+    ),
+    Mutant(
+        "deleted_value_stays_readable",
+        "the log still shows what compaction has removed after the maximum lag",
+        (
+            Change(
+                "broker/log/compacted_blocks.py",
+                "if not entries or entries[0].first_ordinal >= erased_below:",
+                "if True:",
+            ),
+        ),
+        sites=1,
+        symptom="replaced before the maximum lag",
     ),
 )

@@ -61,10 +61,8 @@ def try_mutant(options: argparse.Namespace, mutant: Mutant) -> tuple[bool, str]:
     with tempfile.TemporaryDirectory(prefix=f"mutant-{mutant.name}-") as folder:
         scratch = Path(folder)
         copy_tree(scratch)
-        for name in ("tests/lifecycle", "tests/bookie"):
-            shutil.copytree(
-                ROOT / name, scratch / name, ignore=shutil.ignore_patterns("__pycache__")
-            )
+        for name in ("tests/lifecycle", "tests/bookie", "tests/broker", "tests/client"):
+            shutil.copytree(ROOT / name, scratch / name, dirs_exist_ok=True)
         if problem := plant(mutant, scratch):
             return False, f"CANNOT BE PLANTED: {problem}"
         return _search(options, mutant, scratch)

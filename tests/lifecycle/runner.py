@@ -10,20 +10,24 @@ from dataclasses import dataclass, field
 from random import Random
 
 from tests.lifecycle.checks import check_all, check_standby
+from tests.lifecycle.reading import check_readable
 from tests.lifecycle.steps import STEPS, Step
 from tests.lifecycle.steps.backlogs import create_subscription
-from tests.lifecycle.steps.consuming import work
-from tests.lifecycle.steps.mqtt import connect_all_devices
-from tests.lifecycle.steps.operating import back_up
+from tests.lifecycle.steps.consuming import subscribe, work
+from tests.lifecycle.steps.mqtt import check_displays, connect_all_devices
 from tests.lifecycle.steps.publishing import release_delayed
-from tests.lifecycle.steps.queues import consume_all_queues
+from tests.lifecycle.steps.queues import check_queues, consume_all_queues
 from tests.lifecycle.steps.replication import turn_replication_on
+from tests.lifecycle.steps.restoring import back_up
+from tests.lifecycle.steps.retaining import create_log
 from tests.lifecycle.steps.topics import create_topic
 from tests.lifecycle.verdict import TIMEOUT_S, Violation
-from tests.lifecycle.world import SUBSCRIPTIONS, TOPICS, Shape, World
+from tests.lifecycle.world import LOGS, SUBSCRIPTIONS, TOPICS, Shape, World
 
 EMPHASES = (0.2, 1, 1, 3)
 """Each seed multiplies each weight by one of these, so that rare steps meet in some seeds."""
+CHECK_CHANCE = 0.12
+"""How often a step is followed by a check. That loads the topics, which can hide a fault."""
 STEP_TIMEOUT_FACTOR = 5
 """A step counts as hung after this many times `TIMEOUT_S`."""
 
@@ -83,6 +87,8 @@ async def run_seed(
             step, target = _choose(world, weights)
             outcome.counts[step.name] += 1
             await perform(f"{index:3} {step.name} {_shown(target)}", step.run(world, target))
+            if Random(f"{seed} {index} check").random() < CHECK_CHANCE:
+                await perform("    check", _check(world))
         world.random = Random(f"{seed} end")
         await perform("    end", _finish(world))
     except Violation as violation:
@@ -114,10 +120,20 @@ async def _start(world: World) -> None:
         await turn_replication_on(world, world.standby)
     topic = await create_topic(world, TOPICS[0])
     await create_subscription(world, (topic, SUBSCRIPTIONS[0]))
-    if world.replicating and world.chance(0.6):
+    if world.chance(0.8):
+        await create_log(world, LOGS[0])
+    if world.current_sites == world.sites and world.chance(0.6):
         world.note("backed up")
         await world.publish(topic, 3)
+        if not world.standby and world.chance(0.6):
+            await subscribe(world, (topic, SUBSCRIPTIONS[0]))
         await back_up(world, world.active)
+
+
+async def _check(world: World) -> None:
+    await check_readable(world)
+    await check_queues(world)
+    await check_displays(world)
 
 
 async def _finish(world: World) -> None:
@@ -129,6 +145,7 @@ async def _finish(world: World) -> None:
     await check_all(world)
     if world.replicating:
         await check_standby(world)
+    await _check(world)
     for subscription in world.model.subscriptions:
         await work(world, subscription, lambda subscription=subscription: not subscription.owed)
     await world.leave(world.workers)

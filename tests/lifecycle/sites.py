@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import copy
 import os
 import socket
@@ -18,6 +19,7 @@ from broker.settings import (
     BrokerSettings,
     ForwarderLimits,
     GatewayLimits,
+    GroupLimits,
     ReplicationLimits,
     RocketMqLimits,
 )
@@ -25,12 +27,13 @@ from magnetar import AuthenticationToken, Client
 from magnetar.admin.admin import Admin
 from magnetar.enums import AccessControlMode
 from magnetar.ids import BookieId, BrokerId
-from magnetar.runtime.clock import SystemClock
+from magnetar.runtime.clock import Clock, SystemClock
 from magnetar.runtime.network import Address
 from magnetar.runtime.tcp import TcpNetwork
 from magnetar.tokens import Key
 from metadata.cluster import initialize_cluster
 from metadata.embedded.store import Batch, EmbeddedSession, EmbeddedStore, StoredState
+from metadata.restorations import Restorations
 from metadata.tree import Node
 from tenants.policies import TopicPolicies
 from tests.bookie.harness import LIMITS as BOOKIE_LIMITS
@@ -58,8 +61,22 @@ LIMITS = BrokerLimits(
 """Limits with short intervals for periodic work, and without short timeouts."""
 
 
-def client_options(token: object = ROOT_TOKEN) -> dict[str, object]:
+PROTOCOLS = ("grpc", "kafka", "amqp", "mqtt")
+"""The protocols whose clients stay connected, and so need the same port after a restart."""
+
+
+class MovableClock(SystemClock):
+    """The clock of all servers and clients of a seed. Steps move its wall time forward."""
+
+    ahead_ms = 0
+
+    def wall_ms(self) -> int:
+        return super().wall_ms() + self.ahead_ms
+
+
+def client_options(token: object = ROOT_TOKEN, clock: Clock | None = None) -> dict[str, object]:
     return {
+        "clock": clock,
         "authentication": AuthenticationToken(token),
         "max_backoff_interval_ms": 200,
         "operation_timeout_seconds": max(30, TIMEOUT_S.get()),
@@ -114,12 +131,20 @@ def _reserved_port() -> socket.socket:
 class Site:
     """Metadata, one bookie, and brokers that keep their addresses. Access control is enforced."""
 
-    def __init__(self, name: str, brokers: int, random: Random, pulsar: bool = False) -> None:
+    def __init__(
+        self,
+        name: str,
+        brokers: int,
+        random: Random,
+        pulsar: bool = False,
+        clock: Clock | None = None,
+    ) -> None:
         self.name = name
         self.has_pulsar_port = pulsar
         self.data = Data()
         self._random = random
-        self._ports = [_reserved_port() for _ in range(brokers)]
+        self._clock = clock or SystemClock()
+        self._ports = [{name: _reserved_port() for name in PROTOCOLS} for _ in range(brokers)]
         self._brokers: dict[int, tuple[BrokerNode, EmbeddedSession]] = {}
         self._store: EmbeddedStore | None = None
         self._bookie: BookieNode | None = None
@@ -134,7 +159,7 @@ class Site:
 
     @property
     def addresses(self) -> str:
-        return ",".join(str(Address(*port.getsockname())) for port in self._ports)
+        return ",".join(str(Address(*ports["grpc"].getsockname())) for ports in self._ports)
 
     @property
     def kafka_addresses(self) -> list[Address]:
@@ -164,30 +189,32 @@ class Site:
     def operator(self) -> Client:
         """A superuser's client, which is replaced after every restart as a command's would be."""
         if self._operator is None:
-            self._operator = Client(self.url, **client_options())
+            self._operator = Client(self.url, **client_options(clock=self._clock))
         return self._operator
 
     @property
     def admin(self) -> Admin:
         return self.operator.admin
 
-    async def start(self) -> None:
+    async def start(self, *, restored: bool = False) -> None:
         os.environ[SECRET_VARIABLE] = KEY.material.decode()
         is_new = not self.data.metadata.nodes
-        store = self._store = EmbeddedStore(self.data.metadata, SystemClock())
+        store = self._store = EmbeddedStore(self.data.metadata, self._clock)
         store._load(self.data.metadata.load())
         session = store.open_session()
         if is_new:
             await initialize_cluster(
-                session, random_bytes=self._random.randbytes, clock=SystemClock()
+                session, random_bytes=self._random.randbytes, clock=self._clock
             )
+        if restored:  # as a standalone does when its folder is a copy
+            await Restorations(session).note_whole(self._clock.wall_ms())
         self._bookie = BookieNode(
             BookieSettings(BookieId("k1"), limits=BOOKIE_LIMITS, only_copy=True, runs_repair=False),
             session,
             TcpNetwork(),
             self.data.disk,
             self.data.index,
-            SystemClock(),
+            self._clock,
             self._new_random(),
             on_fatal=lambda _error: None,
         )
@@ -207,22 +234,24 @@ class Site:
     async def start_broker(self, number: int) -> None:
         assert self._store is not None
         session = self._store.open_session()
+        ports = {name: Address(*one.getsockname()) for name, one in self._ports[number].items()}
         settings = BrokerSettings(
             BrokerId(f"b{number}"),
-            listen=Address(*self._ports[number].getsockname()),
+            listen=ports["grpc"],
             limits=LIMITS,
             forwarding=ForwarderLimits(idle_timeout_s=1),
             gateway=GatewayLimits(producer_idle_s=0.1, timeout_s=max(30, TIMEOUT_S.get())),
             access=ACCESS,
-            kafka_port=0,
-            amqp_port=0,
-            mqtt_port=0,
+            kafka_port=ports["kafka"].port,
+            groups=GroupLimits(initial_rebalance_delay_s=0, consumer_heartbeat_interval_s=0.3),
+            amqp_port=ports["amqp"].port,
+            mqtt_port=ports["mqtt"].port,
             rocketmq_port=0,
             rocketmq=RocketMqLimits(check_after_s=0, check_interval_s=0.05),
             pulsar_port=0 if self.has_pulsar_port else None,
         )
         node = BrokerNode(
-            settings, session, TcpNetwork(), SystemClock(), self._new_random(), defaults=ONE_COPY
+            settings, session, TcpNetwork(), self._clock, self._new_random(), defaults=ONE_COPY
         )
         self._brokers[number] = node, session
         await node.start()
@@ -234,6 +263,18 @@ class Site:
         node, session = self._brokers.pop(number)
         await (node.abort() if crash else node.stop())
         await session.close()
+
+    async def maintain(self, prefix: str = "") -> None:
+        """Run the periodic maintenance of the loaded topics with this prefix now."""
+        for broker in [node.broker for node, _ in self._brokers.values()]:
+            maintenance = broker.parts.maintenance
+            if rounds := [*maintenance._maintaining.values()]:
+                await asyncio.wait(rounds)
+            for loaded in broker.registry.all():
+                if loaded.name.startswith(prefix):
+                    maintenance._maintain_soon(loaded)
+            if rounds := [*maintenance._maintaining.values()]:
+                await asyncio.wait(rounds)
 
     async def remove_drained(self, topic: str) -> None:
         """Do what the next scan of the topics would do."""
@@ -249,8 +290,9 @@ class Site:
         try:
             await self.stop()
         finally:
-            for port in self._ports:
-                port.close()
+            for ports in self._ports:
+                for port in ports.values():
+                    port.close()
 
     def _new_random(self) -> Random:
         """Return a new generator, so that no restart or restore repeats earlier random numbers."""

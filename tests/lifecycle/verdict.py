@@ -7,6 +7,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextvars import ContextVar
 
 LOST = "a confirmed message is lost"
+GONE = "a message is readable that must be gone"
+TWICE = "an id or an offset names two messages"
 REFUSAL = "a refused call changed something"
 SEND = "a failed send was hidden"
 FALSE_FAILURE = "a healthy message was counted as failed"
@@ -68,5 +70,5 @@ async def until(holds: Callable[[], object], what: str) -> None:
     await eventually(check)
 
 
-def listed(numbers: Iterable[int]) -> str:
+def listed(numbers: Iterable[int] | Iterable[str]) -> str:
     return " ".join(map(str, sorted(numbers)))

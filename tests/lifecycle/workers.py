@@ -12,6 +12,7 @@ from contextlib import suppress
 from magnetar import Client, Consumer, DeadLetterPolicy, InitialPosition, Message
 from magnetar.errors import EndOfTopic, MagnetarError, OperationTimeout
 from tests.lifecycle.model import Options
+from tests.lifecycle.sites import Site
 
 HOUR_MS = 3_600_000
 
@@ -44,6 +45,8 @@ class Worker:
         self.subscription = subscription
         self.options = options
         self._queue_size = queue_size
+        self.site: Site | None = None
+        """The site that it consumes from, or None if it follows a failover."""
         self.unacknowledged: list[Message] = []
         """The messages that the application has received and not yet settled."""
 

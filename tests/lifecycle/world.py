@@ -13,6 +13,7 @@ from magnetar.admin.admin import Admin
 from magnetar.errors import ConsumerBusy, MagnetarError
 from magnetar.sending.partitioned_producer import AnyProducer
 from magnetar.sending.ticket import Ticket
+from tests.lifecycle.followers import Follower, Sighting, number_of
 from tests.lifecycle.model import (
     BY_PATTERN,
     Filter,
@@ -24,12 +25,16 @@ from tests.lifecycle.model import (
     Topology,
     colour_of,
 )
-from tests.lifecycle.sites import KEY, ROOT_TOKEN, Data, Site, client_options
+from tests.lifecycle.protocol_workers import Display, QueueWorker
+from tests.lifecycle.sites import KEY, ROOT_TOKEN, Data, MovableClock, Site, client_options
 from tests.lifecycle.verdict import MANUAL, Violation, attempts, listed, require, until
 from tests.lifecycle.workers import Handler, Puller, Stream, Worker, WorkerClient, close_ended
 
 NAMESPACE = "public/shop"
 TOPICS = ("orders-a", "orders-b")
+LOGS = ("prices", "audit")
+INDEXER = "indexer"
+"""The subscription of a log."""
 PATTERN = f"persistent://{NAMESPACE}/orders-[a-z]"
 SUBSCRIPTIONS = ("billing", "mail")
 PRODUCER = "shop"
@@ -38,17 +43,13 @@ ROLES = {PRODUCER: "produce", **dict.fromkeys((*SUBSCRIPTIONS, BY_PATTERN), "con
 SHARING_TYPES = (ConsumerType.Shared, ConsumerType.KeyShared, ConsumerType.Failover)
 
 
-def full(topic: Topic | str) -> str:
+def full(topic: object) -> str:
     return f"persistent://{NAMESPACE}/{topic}"
 
 
 def path(subscription: Subscription) -> tuple[str, str]:
     """Return the topic and subscription arguments of an admin call."""
     return full(subscription.topic), subscription.name
-
-
-def number_of(message: Message) -> int:
-    return int(message.data)
 
 
 def topic_of(message: Message) -> str:
@@ -82,9 +83,11 @@ class World:
         self.random = random
         """The random generator, which the runner replaces for each step."""
         seeds = {name: random.getrandbits(64) for name in ("east", "west")[: shape.sites]}
-        pulsar = seeds["east"] % 2 == 0  # without the port, a restored site uses ledger ids again
+        pulsar = seeds["east"] % 2 == 0
+        self.clock = MovableClock()
         self.sites = [
-            Site(name, shape.brokers, Random(seed), pulsar) for name, seed in seeds.items()
+            Site(name, shape.brokers, Random(seed), pulsar, self.clock)
+            for name, seed in seeds.items()
         ]
         self.active = self.sites[0]
         self.replicating = False
@@ -94,8 +97,14 @@ class World:
         self.topologies: dict[Site, Topology] = {}
         self.fleets: dict[Site, Fleet] = {}
         self.workers: list[Worker] = []
+        self.followers: list[Follower] = []
+        self.queue_workers: dict[tuple[Site, str], QueueWorker] = {}
+        self.displays: dict[Site, Display] = {}
+        self.names: dict[Site, dict[str, int]] = {site: {} for site in self.sites}
+        """The message that each id and offset was first seen with. A restore does not reset it."""
+        self.reused_names: list[str] = []
         self.outlived: set[tuple[Worker, str]] = set()
-        """Pattern workers that may still have messages of a deleted topic."""
+        """Workers that may still have messages of a deleted topic, or that a restore has lost."""
         self.backups: dict[Site, Backup] = {}
         self.uncommitted: set[int] = set()
         """The messages of open and aborted transactions."""
@@ -114,6 +123,11 @@ class World:
     def standby(self) -> Site | None:
         return next((site for site in self.sites if site is not self.active), None)
 
+    @property
+    def current_sites(self) -> list[Site]:
+        """The sites that get the new messages."""
+        return self.sites if self.replicating else [self.active]
+
     def note(self, text: str) -> None:
         """Add a detail to the current step's line in the report."""
         self.notes.append(text)
@@ -124,6 +138,17 @@ class World:
     def require_committed(self, messages: Iterable[Message], who: object) -> None:
         found = self.uncommitted.intersection(map(number_of, messages))
         require(not found, MANUAL, f"{who} shows {listed(found)}, which are not committed")
+
+    def note_ids(self, site: Site, messages: Iterable[Message]) -> None:
+        self.note_names(site, map(Sighting.of, messages))
+
+    def note_names(self, site: Site, sightings: Iterable[Sighting]) -> None:
+        for number, name in sightings:
+            if (first := self.names[site].setdefault(name, number)) != number:
+                self.reused_names.append(f"{name} at {site} is {first} and {number}")
+
+    def new_name(self, kind: str) -> str:
+        return f"{kind}-{next(self._worker_numbers)}"
 
     async def start(self) -> None:
         for site in self.sites:
@@ -147,11 +172,13 @@ class World:
                 stack.push_async_callback(site.close)
             for one in (*self.workers, *(client for client, _ in self._producers.values())):
                 stack.push_async_callback(close_ended, one)
+            for one in (*self.followers, *self.queue_workers.values(), *self.displays.values()):
+                stack.push_async_callback(one.close)
 
     # Producing.
 
     def client(self, role: str) -> Client:
-        return Client(self._url, **client_options(KEY.sign({"sub": role})))
+        return Client(self._url, **client_options(KEY.sign({"sub": role}), self.clock))
 
     @property
     def _url(self) -> str:
@@ -223,23 +250,31 @@ class World:
         can_pull = subscription_name != BY_PATTERN and options.type is ConsumerType.Shared
         return self.random.choice((Stream, Handler, Puller) if can_pull else (Stream, Handler))
 
+    def _consumer_options(self, token: object) -> dict[str, object]:
+        # Not from the step's numbers, because the number of attempts depends on timing.
+        pause_ms = self._traits.choice((20, 100, 400))  # so that any client may be back first
+        return {
+            **client_options(token, self.clock),
+            "initial_backoff_interval_ms": pause_ms,
+            "max_backoff_interval_ms": pause_ms,
+        }
+
+    def reader_client(self) -> Client:
+        return Client(self.active.url, **self._consumer_options(ROOT_TOKEN))
+
+    async def stop_followers(self, followers: Iterable[Follower]) -> None:
+        for follower in [*followers]:
+            self.followers.remove(follower)
+            await follower.close()
+
     def new_worker(
         self, kind: type[Worker], topic: Topic, name: str, options: Options, token: object = None
     ) -> Worker:
-        # Not from the step's numbers, because the number of attempts depends on timing.
-        pause_ms = self._traits.choice((20, 100, 400))  # so that any worker may be back first
-        client = WorkerClient(
-            self._url,
-            **{
-                **client_options(token or KEY.sign({"sub": name})),
-                "initial_backoff_interval_ms": pause_ms,
-                "max_backoff_interval_ms": pause_ms,
-            },
-        )
+        client = WorkerClient(self._url, **self._consumer_options(token or KEY.sign({"sub": name})))
         if self._traits.random() < 0.3:  # a call per stream, as in released clients
             client._connections._may_multiplex = lambda _owner: False
         return kind(
-            f"{kind.__name__.lower()}-{next(self._worker_numbers)}",
+            self.new_name(kind.__name__.lower()),
             client,
             None if name == BY_PATTERN else topic.name,
             name,
@@ -273,6 +308,7 @@ class World:
             worker = self.new_worker(kind, topic, name, options, token)
             if problem := await self._open(worker, topic, start):
                 continue
+            worker.site = None if self.clients_follow else self.active
             self.workers.append(worker)
             joined = [self.model.subscribe(one, name, earliest=earliest) for one in topics]
             self.model.pattern_has_begun |= name == BY_PATTERN
@@ -389,6 +425,8 @@ class World:
 
     def take(self, worker: Worker, messages: list[Message]) -> None:
         self.require_committed(messages, worker)
+        if worker.site is not None:
+            self.note_ids(worker.site, messages)
         taken = set(map(id, messages))
         worker.unacknowledged = [one for one in worker.unacknowledged if id(one) not in taken]
         for number in map(number_of, messages):

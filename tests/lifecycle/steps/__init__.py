@@ -1,10 +1,12 @@
 """The operations of applications and operators. Each acts through the SDK and updates the model."""
 
 from tests.lifecycle.steps import (  # noqa: F401
+    aborting,
     backlogs,
     compacting,
     consuming,
     credentials,
+    following,
     gateway,
     inspecting,
     kafka,
@@ -15,6 +17,8 @@ from tests.lifecycle.steps import (  # noqa: F401
     queues,
     refusals,
     replication,
+    restoring,
+    retaining,
     rocketmq,
     schemas,
     topics,

@@ -124,6 +124,7 @@ async def truncate(world: World, topic: Topic) -> None:
         world, [*topic.subscriptions.values()], lambda: world.admin.topics.truncate(full(topic))
     )
     topic.retained.clear()
+    topic.compacted_keys.clear()
 
 
 async def _remove(

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from magnetar.admin.topic_values import TopicStats
 from tests.lifecycle.checks import check_topic
+from tests.lifecycle.log_model import Log
 from tests.lifecycle.model import Topic
+from tests.lifecycle.reading import read_all
 from tests.lifecycle.steps.publishing import until_due
 from tests.lifecycle.steps.registry import step, topics
 from tests.lifecycle.verdict import LOST, MANUAL, require, until
@@ -12,15 +15,19 @@ from tests.lifecycle.world import World, full, number_of
 
 async def _latest(world: World, topic: Topic, *, read_compacted: bool) -> dict[tuple, int]:
     """Return the last message of each key in each partition."""
-    found = {}
-    operator = world.active.operator
-    async with operator.create_reader(full(topic), read_compacted=read_compacted) as reader:
-        while await reader.has_message_available():
-            messages = await reader.read_many()
-            world.require_committed(messages, f"a reader of {topic}")
-            for one in messages:
-                found[one.topic_name, one.partition_key] = number_of(one)
-    return found
+    found = await read_all(world, world.active, topic, compacted=read_compacted)
+    return {(one.topic_name, one.partition_key): number_of(one) for one in found}
+
+
+async def compact_and_wait(world: World, topic: Topic | Log) -> TopicStats:
+    await world.admin.topics.compact(full(topic))
+
+    async def has_ended() -> bool:
+        state = (await world.admin.topics.stats(full(topic))).compaction
+        return state is None or state.status in ("SUCCESS", "NOT_RUN")
+
+    await until(has_ended, f"{topic} is compacted")
+    return await world.admin.topics.stats(full(topic))
 
 
 @step(2, topics)
@@ -29,17 +36,12 @@ async def compact(world: World, topic: Topic) -> None:
     await until_due(world, topic)
     await check_topic(world, topic)
     before = await _latest(world, topic, read_compacted=True)
-    await world.admin.topics.compact(full(topic))
-
-    async def has_ended() -> bool:
-        state = (await world.admin.topics.stats(full(topic))).compaction
-        return state is None or state.status == "SUCCESS"
-
-    await until(has_ended, f"{topic} is compacted")
+    await compact_and_wait(world, topic)
     after = await _latest(world, topic, read_compacted=True)
     # Retention may delete acknowledged messages until the topic is first compacted.
     lost = [key for key, number in before.items() if key not in after and number in topic.stored]
     require(not lost, LOST, f"the compaction of {topic} lost the keys {lost}")
+    topic.compacted_keys |= {key for (_, key), n in after.items() if key and n in topic.stored}
     in_log = await _latest(world, topic, read_compacted=False)
     if after == await _latest(world, topic, read_compacted=True):  # or a peer has sent more
         stale = [key for key, number in in_log.items() if after.get(key) != number]

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import time
 
 from broker.access.reauthorization import CHECK_INTERVAL_S
 from magnetar.errors import Unauthorized
 from tests.lifecycle.checks import check_topic
 from tests.lifecycle.model import Subscription
-from tests.lifecycle.sites import KEY
+from tests.lifecycle.sites import KEY, MovableClock
 from tests.lifecycle.steps.registry import open_subscriptions, step
 from tests.lifecycle.workers import Handler, Stream
 from tests.lifecycle.world import NAMESPACE, World
@@ -21,13 +20,18 @@ LIVES_S = (1, 4, 16, 64)
 class ExpiringToken:
     """A token supplier that returns a short-lived token, and a permanent one after `renew`."""
 
-    def __init__(self, role: str, life_s: int) -> None:
+    def __init__(self, role: str, life_s: int, clock: MovableClock) -> None:
         self._role = role
-        self.expires_s = int(time.time() + 0.5) + life_s
-        self._token = KEY.sign({"sub": role, "exp": self.expires_s})
+        self._clock = clock
+        self._expires_s = round(clock.wall_ms() / 1000) + life_s
+        self._token = KEY.sign({"sub": role, "exp": self._expires_s})
+
+    @property
+    def left_s(self) -> float:
+        return self._expires_s - self._clock.wall_ms() / 1000
 
     def __call__(self) -> str:
-        if time.time() >= self.expires_s:  # a client that is still connecting waits for this
+        if self.left_s <= 0:  # a client that is still connecting waits for this
             self.renew()
         return self._token
 
@@ -42,18 +46,18 @@ async def renew_token(world: World, subscription: Subscription) -> None:
     kind, waits = world.random.choice((Stream, Handler)), world.chance(0.6)
     await world.leave(world.workers_of(subscription))
     for life_s in LIVES_S:
-        token = ExpiringToken(subscription.name, life_s)
+        token = ExpiringToken(subscription.name, life_s, world.clock)
         try:
             await world.join(subscription.topic, subscription.name, options, kind, token)
             break
         except Unauthorized:
-            if time.time() < token.expires_s or life_s == LIVES_S[-1]:
+            if token.left_s > 0 or life_s == LIVES_S[-1]:
                 raise
     token.renew()
     await world.publish(subscription.topic, 6)
     if waits:  # otherwise it expires during the next steps
         # A successful renewal is invisible, so there is no condition to wait for.
-        await asyncio.sleep(token.expires_s + CHECK_INTERVAL_S + 0.1 - time.time())
+        await asyncio.sleep(token.left_s + CHECK_INTERVAL_S + 0.1)
         await check_topic(world, subscription.topic)
 
 

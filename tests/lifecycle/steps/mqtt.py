@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from functools import partial
 
 from broker.mqtt.reasons import Reason
 from magnetar.mqtt_filters import filter_grant_topic
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Closed, Raw, Will, connected
 from tests.lifecycle.model import Fleet
+from tests.lifecycle.protocol_workers import Display
 from tests.lifecycle.sites import KEY, Site
 from tests.lifecycle.steps.operating import restart_broker
 from tests.lifecycle.steps.registry import step
@@ -69,6 +71,8 @@ async def _start_fleet(world: World, site: Site) -> None:
     await _grant(site)
     for name in DEVICES:
         await connect_device(world, (site, name))
+    if world.chance(0.4):
+        await start_display(world, site)
     await publish_to_devices(world, site)
 
 
@@ -153,12 +157,41 @@ async def revoke_device(world: World, target: tuple[Site, str]) -> None:
 @step(1, _with_devices)
 async def recreate_device_topic(world: World, site: Site) -> None:
     """The new topic has neither the sessions nor the retained messages of the old one."""
+    await stop_display(world, site)
     await site.admin.topics.delete(TOPIC, force=True)
     if world.chance(0.5):
         world.note("and its namespace")
         await site.admin.namespaces.delete(NAMESPACE)
         await site.admin.namespaces.create(NAMESPACE)
     await _start_fleet(world, site)
+
+
+@step(2, lambda world: [site for site in _with_devices(world) if site not in world.displays])
+async def start_display(world: World, site: Site) -> None:
+    """Start a client that stays connected. It resumes the session of an earlier one."""
+    version, fleet = world.random.choice((4, 5)), world.fleets[site]
+    world.note(f"a display with MQTT {version}")
+    display = world.displays[site] = Display(version, NAMESPACE)
+    await display.open(world.random.choice(site.mqtt_addresses))
+    fleet.displayed = fleet.displayed or set()
+
+
+@step(0.5, lambda world: [site for site in world.sites if site in world.displays])
+async def stop_display(world: World, site: Site) -> None:
+    if (display := world.displays.pop(site, None)) is not None:
+        await display.close()
+        if site in world.fleets and world.fleets[site].displayed:
+            world.fleets[site].displayed -= display.got
+
+
+async def check_displays(world: World) -> None:
+    async def check(site: Site) -> None:
+        owed = world.fleets[site].displayed
+        owed -= world.displays[site].got.copy()
+        require(not owed, LOST, f"the display at {site} lacks {sorted(owed)}")
+
+    for site in world.displays:
+        await eventually(partial(check, site))
 
 
 async def connect_all_devices(world: World) -> None:

@@ -2,21 +2,37 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 
 from broker.protocols.amqp.methods import Method
 from broker.routing.names import TOPOLOGY_TOPIC
-from tests.broker.protocols.amqp.raw import Raw, connected
+from broker.routing.values import SUBSCRIPTION
+from tests.broker.protocols.amqp.raw import Closed, Raw, connected
+from tests.lifecycle.checks import ALL
 from tests.lifecycle.model import QueueContent, Topology
-from tests.lifecycle.sites import ROOT_TOKEN, Site
+from tests.lifecycle.protocol_workers import QueueWorker
+from tests.lifecycle.sites import KEY, Site
 from tests.lifecycle.steps.registry import step
-from tests.lifecycle.verdict import LOST, MANUAL, eventually, listed, require
-from tests.lifecycle.world import World
+from tests.lifecycle.verdict import (
+    LOST,
+    MANUAL,
+    REFUSAL,
+    Violation,
+    eventually,
+    listed,
+    require,
+    until,
+)
+from tests.lifecycle.world import PRODUCER, World, number_of
 
 NAMESPACE = "public/jobs"
 EXCHANGE, KEYS = "jobs", ("small", "large")
 WORK, RANKED, DEAD = "work", "ranked", "dead"
+INBOX = "inbox"
+"""A topic that the SDK creates, and that is a queue only at times."""
 MAX_PRIORITY = 3
 ARGUMENTS = {
     DEAD: {},
@@ -26,11 +42,15 @@ ARGUMENTS = {
 
 
 @asynccontextmanager
-async def _client(world: World, site: Site) -> AsyncIterator[Raw]:
+async def _client(world: World, site: Site, role: str = "root") -> AsyncIterator[Raw]:
     address = world.random.choice(site.amqp_addresses)
-    async with connected(address, "root", f"token:{ROOT_TOKEN}", NAMESPACE) as client:
+    async with connected(address, role, f"token:{KEY.sign({'sub': role})}", NAMESPACE) as client:
         yield client
         await client.close()
+
+
+def _full(name: str) -> str:
+    return f"persistent://{NAMESPACE}/{name}"
 
 
 def _with_queues(world: World) -> list[Site]:
@@ -38,12 +58,13 @@ def _with_queues(world: World) -> list[Site]:
 
 
 def _queues(world: World) -> list[tuple[Site, str]]:
-    return [(site, name) for site in _with_queues(world) for name in ARGUMENTS]
+    return [(site, name) for site in _with_queues(world) for name in world.topologies[site].queues]
 
 
 @step(8, lambda world: [site for site in world.sites if site not in world.topologies])
 async def declare_queues(world: World, site: Site) -> None:
     await site.admin.namespaces.create(NAMESPACE)
+    await site.admin.permissions.grant(PRODUCER, ["produce"], namespace=NAMESPACE)
     topology = world.topologies[site] = Topology({name: QueueContent() for name in ARGUMENTS})
     async with _client(world, site) as client:
         await client.exchange(EXCHANGE, "direct")
@@ -54,6 +75,10 @@ async def declare_queues(world: World, site: Site) -> None:
             await client.bind(name, EXCHANGE, key)
             topology.bindings.add((name, key))
     await publish_to_exchange(world, site)
+    if world.chance(0.6):
+        await publish_to_inbox(world, site)
+    if world.chance(0.4):
+        await start_queue_worker(world, (site, world.random.choice((WORK, RANKED))))
 
 
 @step(5, _with_queues)
@@ -87,6 +112,8 @@ async def change_binding(world: World, site: Site) -> None:
 @step(4, _queues)
 async def consume_queue(world: World, target: tuple[Site, str]) -> None:
     """Get all messages of a queue. Acknowledge or reject them, or give them all back."""
+    if target in world.queue_workers:
+        return await _work(world, target)
     site, name = target
     queues = world.topologies[site].queues
     content, keeps = queues[name], world.chance(0.3)
@@ -104,8 +131,10 @@ async def consume_queue(world: World, target: tuple[Site, str]) -> None:
     async with _client(world, site) as client:
         await eventually(get_all)
         order = [(-content.sent[one], one) for one in tags.values() if one in content.unread]
-        require(name == DEAD or order == sorted(order), MANUAL, f"{name} has the order {order}")
+        is_ordered = name == DEAD or content.had_worker or order == sorted(order)
+        require(is_ordered, MANUAL, f"{name} has the order {order}")
         content.unread.clear()
+        content.had_worker = False
         for tag, number in {} if keeps else tags.items():
             if name == WORK and number % 3 == 0 and number in content.owed:
                 client.send(Method.BASIC_REJECT, tag, False)
@@ -115,13 +144,13 @@ async def consume_queue(world: World, target: tuple[Site, str]) -> None:
             content.owed.discard(number)
 
 
-@step(1.5, lambda world: [one for one in _queues(world) if one[1] != DEAD])
+@step(1.5, lambda world: [one for one in _queues(world) if one[1] in (WORK, RANKED)])
 async def recreate_queue(world: World, target: tuple[Site, str]) -> None:
     """The new queue has neither the messages nor the bindings of the old one."""
     site, name = target
     topology = world.topologies[site]
     async with _client(world, site) as client:
-        await client.delete(name)
+        await _delete(world, client, target)
         await client.declare(name, **ARGUMENTS[name])
         topology.queues[name] = QueueContent()
         topology.bindings -= {(name, key) for key in KEYS}
@@ -142,19 +171,128 @@ async def recreate_exchange(world: World, site: Site) -> None:
 @step(2, _with_queues)
 async def unload_queue(world: World, site: Site) -> None:
     world.note(name := world.random.choice((*ARGUMENTS, TOPOLOGY_TOPIC)))
-    await site.admin.topics.unload(f"persistent://{NAMESPACE}/{name}")
+    await site.admin.topics.unload(_full(name))
 
 
 @step(1, _with_queues)
 async def delete_queue_namespace(world: World, site: Site) -> None:
     async with _client(world, site) as client:
-        for name in ARGUMENTS:
-            await client.delete(name)
-    await site.admin.topics.delete(f"persistent://{NAMESPACE}/{TOPOLOGY_TOPIC}", force=True)
+        for name in world.topologies[site].queues:
+            await _delete(world, client, (site, name))
+    if world.topologies[site].inbox is not None:
+        await site.admin.topics.delete(_full(INBOX), force=True)
     await site.admin.namespaces.delete(NAMESPACE)
     del world.topologies[site]
     if world.chance(0.5):
         await declare_queues(world, site)
+
+
+async def _delete(world: World, client: Raw, target: tuple[Site, str]) -> None:
+    """Delete a queue, and wait until its worker is told."""
+    await client.delete(target[1])
+    if (worker := world.queue_workers.get(target)) is not None:
+        await until(lambda: not worker.is_consuming, f"the worker of {target[1]} is cancelled")
+        await stop_queue_worker(world, target)
+
+
+@step(2, _with_queues)
+async def publish_to_inbox(world: World, site: Site) -> None:
+    topology = world.topologies[site]
+    topology.inbox = topology.inbox or QueueContent()
+    numbers = [world.new_number() for _ in range(world.random.randint(2, 6))]
+    world.note(f"{listed(numbers)} to the inbox")
+    async with await site.operator.create_producer(_full(INBOX), send_timeout_millis=0) as producer:
+        await world.send_and_wait(producer, numbers)
+    for number in numbers:
+        topology.inbox.add(number, 0)
+
+
+def _with_inbox(world: World, *, is_queue: bool) -> list[Site]:
+    return [
+        site
+        for site in _with_queues(world)
+        if world.topologies[site].inbox and (INBOX in world.topologies[site].queues) == is_queue
+    ]
+
+
+@step(6, partial(_with_inbox, is_queue=False))
+async def declare_inbox(world: World, site: Site) -> None:
+    """The queue gets the topic's unread messages. Declaring it takes the permission to consume."""
+    if world.chance(0.3):
+        world.note("first without permission")
+        try:
+            async with _client(world, site, PRODUCER) as client:
+                await client.declare(INBOX)
+        except Closed as error:
+            require("403" in str(error), MANUAL, f"the declaration failed with {error}")
+        else:
+            raise Violation(MANUAL, "a producer has declared a queue over an existing topic")
+        names = await site.admin.subscriptions.list(_full(INBOX))
+        require(not names, REFUSAL, f"{INBOX} has the subscriptions {names}")
+    async with _client(world, site) as client:
+        await client.declare(INBOX)
+    world.topologies[site].queues[INBOX] = world.topologies[site].inbox
+
+
+@step(2, partial(_with_inbox, is_queue=True))
+async def delete_inbox(world: World, site: Site) -> None:
+    """The topic stays, with the messages that the queue has not acknowledged."""
+    async with _client(world, site) as client:
+        await _delete(world, client, (site, INBOX))
+    del world.topologies[site].queues[INBOX]
+
+
+@step(2, lambda world: [one for one in _queues(world) if one not in world.queue_workers])
+async def start_queue_worker(world: World, target: tuple[Site, str]) -> None:
+    site, name = target
+    address, prefetch = world.random.choice(site.amqp_addresses), world.random.choice((0, 1, 4))
+    world.note(f"a worker of {name} with prefetch {prefetch}")
+    worker = world.queue_workers[target] = QueueWorker(address, NAMESPACE, name, prefetch)
+    await worker.connect()
+
+
+@step(1, lambda world: [*world.queue_workers])
+async def stop_queue_worker(world: World, target: tuple[Site, str]) -> None:
+    """The messages that the worker holds return to the queue."""
+    site, name = target
+    await world.queue_workers.pop(target).close()
+    if site in world.topologies and name in world.topologies[site].queues:
+        world.topologies[site].queues[name].had_worker = True
+
+
+async def _work(world: World, target: tuple[Site, str]) -> None:
+    site, name = target
+    content = world.topologies[site].queues[name]
+
+    async def process() -> None:
+        for _ in range(1_000):
+            if not (numbers := set(await world.queue_workers[target].process())):
+                break
+            content.owed -= numbers
+            await asyncio.sleep(0.005)
+        require(
+            not content.owed, LOST, f"the worker of {name} at {site} lacks {listed(content.owed)}"
+        )
+
+    await eventually(process)
+
+
+async def check_queues(world: World) -> None:
+    """Check that each queue has its owed messages, and the inbox too while it is a plain topic."""
+
+    async def check(site: Site, name: str, content: QueueContent) -> None:
+        if name in world.topologies[site].queues:
+            found = await site.admin.subscriptions.peek(_full(name), SUBSCRIPTION, ALL)
+        else:
+            pages = site.admin.messages.search(_full(name))
+            found = [one async for page in pages for one in page.messages]
+        missing = content.owed - set(map(number_of, found))
+        require(not missing, LOST, f"queue {name} at {site} lacks {listed(missing)}")
+
+    for site, topology in world.topologies.items():
+        for name, content in {**topology.queues, INBOX: topology.inbox}.items():
+            if content is not None and content.owed:
+                await eventually(partial(check, site, name, content))
 
 
 async def consume_all_queues(world: World) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from tests.lifecycle.log_model import Log
 from tests.lifecycle.model import Subscription, Topic
 from tests.lifecycle.world import World
 
@@ -42,6 +43,10 @@ def topics(world: World) -> list[Topic]:
 
 def open_topics(world: World) -> list[Topic]:
     return [topic for topic in topics(world) if not topic.terminated]
+
+
+def logs(world: World) -> list[Log]:
+    return [*world.model.logs.values()]
 
 
 def subscriptions(world: World) -> list[Subscription]:

@@ -6,10 +6,12 @@ from magnetar.admin.topic_values import FailoverStatus
 from magnetar.errors import ResourceNotFound
 from tests.lifecycle.checks import check_all, check_backlog, check_standby
 from tests.lifecycle.model import Subscription
+from tests.lifecycle.reading import check_log, check_log_at, check_readable, check_topic_at
 from tests.lifecycle.sites import Site
 from tests.lifecycle.steps.consuming import work
 from tests.lifecycle.steps.publishing import release_delayed, until_due
-from tests.lifecycle.steps.registry import open_subscriptions, step, topics
+from tests.lifecycle.steps.registry import logs, open_subscriptions, step, topics
+from tests.lifecycle.steps.retaining import until_policies_apply
 from tests.lifecycle.verdict import MANUAL, Violation, attempts, until
 from tests.lifecycle.world import NAMESPACE, World
 
@@ -36,6 +38,15 @@ async def turn_replication_on(world: World, _standby: Site) -> None:
     )
     world.replicating = True
     await until_settings_agree(world)
+    await until_logs_are_refilled(world)
+
+
+async def until_logs_are_refilled(world: World) -> None:
+    for log in logs(world):
+        await until_policies_apply(world, log)
+        log.refilled(world.clock.wall_ms())
+        await check_log(world, log)
+        log.refilled(world.clock.wall_ms())
 
 
 @step(1, replicated_standby)
@@ -50,6 +61,7 @@ async def turn_replication_off(world: World, _standby: Site) -> None:
 @step(2, replicated_standby)
 async def inspect_standby(world: World, _standby: Site) -> None:
     await check_standby(world)
+    await check_readable(world)
 
 
 @step(3, replicated_standby)
@@ -62,6 +74,10 @@ async def fail_over(world: World, target: Site) -> None:
     if not status.gaps:
         for subscription in world.model.subscriptions:
             await check_backlog(world, subscription)
+        for topic in topics(world):
+            await check_topic_at(world, topic, target)
+        for log in logs(world):
+            await check_log_at(world, log, target)
     await until_settings_agree(world)
     await check_all(world)
 
@@ -107,6 +123,7 @@ async def lose_site(world: World, survivor: Site) -> None:
     """Crash the active site, continue at the other, and bring the first back as the standby."""
     await _stop_applications(world)
     await check_standby(world)
+    await check_readable(world)
     lost = world.active
     await lost.stop(crash=True)
     await survivor.admin.clusters.failover(NAMESPACE, survivor.name, force=True)

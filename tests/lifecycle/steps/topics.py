@@ -62,7 +62,7 @@ async def _created(world: World, name: str, partitions: int) -> Topic:
 
 @step(3, lambda world: [one for one in open_topics(world) if 0 < one.partitions < MAX_PARTITIONS])
 async def grow(world: World, topic: Topic) -> None:
-    topic.partitions = min(topic.partitions + world.random.randint(1, 2), MAX_PARTITIONS)
+    topic.set_partitions(min(topic.partitions + world.random.randint(1, 2), MAX_PARTITIONS))
     world.note(f"to {topic.partitions}")
     await world.admin.topics.grow(full(topic), topic.partitions)
     # A running puller checks for new partitions only every ten seconds.
@@ -79,7 +79,8 @@ async def resize(world: World, topic: Topic) -> None:
     world.note(f"to {partitions}")
     resizing = once_unused(lambda: world.admin.topics.resize(full(topic), partitions))
     await asyncio.gather(world.publish(topic, world.random.randint(1, 14)), resizing)
-    topic.partitions, topic.is_resized = partitions, True
+    topic.set_partitions(partitions)
+    topic.is_resized = True
     topic.imported = []  # the import keeps its partitions, so it continues under a new name
     await world.leave(
         one for one in world.workers if isinstance(one, Puller) and one.topic == topic.name
@@ -166,6 +167,7 @@ async def recreate_topic(world: World, old: Topic) -> None:
 async def _delete(world: World, topic: Topic, *, force: bool) -> None:
     await check_topic(world, topic)
     await world.close_producers(topic)
+    await world.stop_followers(one for one in world.followers if one.topic == topic.name)
     await _stop_ending_handlers(world)
     own = [worker for worker in world.workers if worker.topic == topic.name]
     if force:
