@@ -440,6 +440,8 @@ class OpenConsumer:
     """If set, a new consumer is refused unless this schema can read the topic's messages."""
     whole_entries: bool = False
     """If true, an entry is not split to fit permits or limits, and only compaction cuts it."""
+    cuts_erased: bool = False
+    """If true, so does erasure (C6), when all that is left of the entry is sent at once."""
     priority_level: int = 0
     """Consumers of a higher level get messages only if those of lower levels cannot take them."""
     start_ordinal: int | None = None

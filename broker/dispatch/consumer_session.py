@@ -95,6 +95,9 @@ class ConsumerHost(Protocol):
 
     async def last_entry(self) -> StoredEntry | None: ...
 
+    @property
+    def has_erased(self) -> bool: ...
+
     async def acknowledged_through(self) -> Position: ...
 
     def read_epoch(self, layout_epoch: int) -> None: ...
@@ -129,6 +132,7 @@ class ConsumerSession:
         "begun",
         "closed",
         "consumer_id",
+        "cuts_erased",
         "delivered_messages",
         "end_notified",
         "entry_formats",
@@ -168,7 +172,7 @@ class ConsumerSession:
         self.host = ""
         self.whole_topic = False
         self.entry_formats = 0
-        self.whole_entries = False
+        self.whole_entries = self.cuts_erased = False
         self.priority_level = 0
         self.protocol = ""
         self._deliver = deliver
@@ -362,6 +366,11 @@ class ConsumerSession:
     async def last_message(self) -> MessagePosition | None:
         """Return the position of the topic's newest message, or None if it is empty."""
         return await self._subscription.last_message()
+
+    @property
+    def has_erased(self) -> bool:
+        """Whether compaction may have erased messages of the topic's log (C6)."""
+        return self._subscription.has_erased
 
     async def last_entry(self) -> StoredEntry | None:
         """Return the topic's newest entry, or None if it is empty."""

@@ -458,7 +458,7 @@ class Sender:
 
     def _should_cut(self, consumer: ConsumerSession, entry: StoredEntry, mask: int) -> bool:
         """Return whether to send only the messages in `mask` rather than the whole entry."""
-        if entry.is_compacted:
+        if entry.is_compacted or (consumer.cuts_erased and mask == entry.present):
             return True
         return not consumer.whole_entries and (
             self.reader.filter is not None

@@ -503,6 +503,7 @@ class Subscription:
             session.host, session.whole_topic = request.host, request.whole_topic
             session.entry_formats = request.entry_formats
             session.whole_entries = request.whole_entries
+            session.cuts_erased = request.cuts_erased
             session.priority_level = request.priority_level
             session.follows_aborts = request.follows_aborts
             self.absences.admit(session, request, self._log.load_id)
@@ -1142,6 +1143,10 @@ class Subscription:
         if (entry := await self.last_entry()) is None:
             return None
         return MessagePosition(entry.ledger_id, entry.entry_id, entry.present.bit_length() - 1)
+
+    @property
+    def has_erased(self) -> bool:
+        return self._log.managed.record.compaction.erased_below > 0
 
     async def last_entry(self) -> StoredEntry | None:
         """Return the newest entry that ends a message, or None if the topic has none."""

@@ -23,6 +23,7 @@ from broker.api import (
 )
 from broker.dispatch.consumer_session import ConsumerSession
 from broker.protocols.pulsar import commands_pb2 as pb
+from broker.protocols.pulsar.erased_batches import ErasedBatches
 from broker.protocols.pulsar.errors import ConsumerNotFound, error_fields
 from broker.protocols.pulsar.frames import encode, text
 from broker.protocols.pulsar.link import NO_REQUEST, Link, Work
@@ -189,6 +190,14 @@ class Consumer:
 
         Its batch indexes are then not those of the log.
         """
+        self._cuts_erased = (
+            (self._link.is_cpp_client or self._link.is_go_client)
+            and request.durable
+            and not (self._is_shared or request.read_compacted)
+        )
+        self._erased = ErasedBatches()
+        self._skips_by_index = False
+        """Whether the client seeks to an id, and will drop the messages before its batch index."""
         self._chunks = SentChunks()
         self._partition = -1
         self._seek_key = ("", "", "")
@@ -224,7 +233,7 @@ class Consumer:
             self.discard()
             raise
         self._opening = None
-        consumers.seeks.pop(self._seek_key, None)
+        self._erased.sought_ordinal = consumers.seeks.pop(self._seek_key, -1)
         link.send("success", request_id=self._request.request_id)
         for event in self._early:
             self._on_event(event)
@@ -255,6 +264,7 @@ class Consumer:
             replicated=request.replicated,
             entry_formats=Formats.ALL,
             whole_entries=True,
+            cuts_erased=self._cuts_erased,
             read_compacted=request.read_compacted,
             priority_level=request.priority_level,
             schema=schema_of(request.schema),
@@ -267,7 +277,10 @@ class Consumer:
         if session is None or self._close_request is not None:
             return
         for delivery in deliveries:
-            batches = self._batches_of(delivery)
+            is_renumbered = self._is_renumbered or (
+                self._cuts_erased and self._erased.renumbers(delivery, session.held)
+            )
+            batches = self._batches_of(delivery, is_renumbered)
             if delivery.skip or batches[0].messages > 1:
                 # The client returns permits also for messages that it skips or decrypts.
                 count = parse_header(parse_prefix(delivery.entry)[1]).count
@@ -291,9 +304,9 @@ class Consumer:
                 )
                 link.write(batch)
 
-    def _batches_of(self, delivery: Delivery) -> list[Outbound]:
+    def _batches_of(self, delivery: Delivery, is_renumbered: bool) -> list[Outbound]:
         try:
-            if delivery.picked and not self._is_renumbered:
+            if delivery.picked and not is_renumbered:
                 return [with_gaps(delivery, self._link.max_message_bytes)]
             return batches_of(
                 delivery, may_split=self._is_shared, max_bytes=self._link.max_message_bytes
@@ -329,12 +342,18 @@ class Consumer:
 
     def _remember_position(self, session: ConsumerSession) -> None:
         seeks = self._consumers.seeks
-        if not self._request.durable:
+        if self._skips_by_index or not self._request.durable:
             seeks[self._seek_key] = session.first_unacknowledged
             if len(seeks) > MAX_SEEKS:
                 del seeks[next(iter(seeks))]
 
     # --- the client's requests
+
+    def _has_log_indexes(self, session: ConsumerSession, position: MessagePosition) -> bool:
+        """Return whether the client certainly knows this batch by the indexes of the log."""
+        if self._cuts_erased and session.has_erased:
+            return self._erased.has_log_indexes(position, session.held)
+        return not self._is_renumbered
 
     def acknowledge(
         self,
@@ -347,9 +366,11 @@ class Consumer:
             respond(error)
             self._finish_if_done()
 
-        positions = _positions(request.message_ids)
-        if self._is_renumbered:  # the client acknowledges the whole entry with its last message
-            positions = [one for one in positions if not one.batch_mask]
+        positions = [  # the client acknowledges a renumbered entry with its last message
+            one
+            for one in _positions(request.message_ids)
+            if not one.batch_mask or self._has_log_indexes(session, one)
+        ]
         if request.HasField("validation_error"):
             _log.warning(
                 "%s: consumer %r of %r has discarded %s, which it cannot read (Pulsar's error %d)",
@@ -388,6 +409,12 @@ class Consumer:
                 " acknowledge without it"
             )
         positions, is_cumulative = _positions(request.message_ids), request.type == CUMULATIVE
+        if any(one.batch_mask and not self._has_log_indexes(session, one) for one in positions):
+            raise NotSupported(
+                "a transaction cannot acknowledge a part of a batch that compaction may have"
+                " renumbered; turn off batch index acknowledgement"
+            )
+        positions = [*map(self._erased.without_erased, positions)]
         last = positions[-1] if is_cumulative and positions else None
         try:
             await self._link.broker.transactions.acknowledge(
@@ -405,9 +432,10 @@ class Consumer:
 
     def redeliver(self, session: ConsumerSession, request: pb.Redeliver) -> None:
         if request.message_ids:
-            positions = _positions(request.message_ids)
-            if self._is_renumbered:
-                positions = [replace(one, batch_mask=0) for one in positions]
+            positions = [
+                one if self._has_log_indexes(session, one) else replace(one, batch_mask=0)
+                for one in _positions(request.message_ids)
+            ]
             session.redeliver(self._chunks.completed(positions))
             return
         if request.HasField("consumer_epoch"):
@@ -418,6 +446,7 @@ class Consumer:
     async def seek(self, session: ConsumerSession, request: pb.Seek) -> None:
         if request.HasField("message_id"):
             start = start_position(request.message_id)
+            self._skips_by_index = self._cuts_erased and start.entry_id >= 0
             await session.seek(replace(start, batch_index=0) if self._is_renumbered else start)
         elif request.HasField("time_ms"):
             await session.seek(None, InitialPosition.EARLIEST, request.time_ms)
