@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
@@ -40,9 +40,26 @@ class CompactedBlocks:
 
         Raises CorruptRecord if the run is lost, and other errors if it cannot be read now.
         """
+        return await self._in_run(partial(self._search, earlier=earlier))
+
+    async def last_kept(self) -> CompactedEntry | None:
+        """Return the last entry that has a message left, or None."""
+
+        async def search(run: CompactedRun) -> list[CompactedEntry]:
+            for number in reversed(range(run.blocks)):
+                if kept := [one for one in await self.block(run, number) if one.kept]:
+                    return kept[-1:]
+            return []
+
+        return next(iter(await self._in_run(search)), None)
+
+    async def _in_run(
+        self, search: Callable[[CompactedRun], Awaitable[list[CompactedEntry]]]
+    ) -> list[CompactedEntry]:
+        """Search the current run, and again if compaction has replaced it meanwhile."""
         while (run := self._log.record.compaction.run) is not None:
             try:
-                found = await self._search(run, earlier)
+                found = await search(run)
             except MagnetarError:
                 if run == self._log.record.compaction.run:
                     raise

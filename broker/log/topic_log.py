@@ -14,7 +14,7 @@ from broker.log.compacted_blocks import CompactedBlocks
 from broker.log.holes import LOST, Hole, hole_at
 from broker.log.log_index import LogIndex
 from broker.log.memory_log import AnyLog
-from broker.log.stored_entry import AbortedEntry, StoredEntry, parse_stored
+from broker.log.stored_entry import AbortedEntry, ErasedEntry, StoredEntry, parse_stored
 from broker.log.tail_cache import TailCache
 from broker.state.offset_state import OffsetState
 from broker.state.priority_index import PriorityIndex
@@ -329,9 +329,16 @@ class TopicLog:
         """Return the position of the newest message that consumers get, or None."""
         if (entry := await self.last_entry()) is None:
             return None
-        return MessagePosition(entry.ledger_id, entry.entry_id, entry.count - 1)
+        return MessagePosition(entry.ledger_id, entry.entry_id, entry.present.bit_length() - 1)
 
     async def last_entry(self) -> StoredEntry | None:
+        """Return the newest entry of which consumers get a message, or None."""
+        if not isinstance(entry := await self._last_visible(), ErasedEntry) or entry.present:
+            return entry
+        kept = await self.compacted_blocks.last_kept()
+        return kept if kept is not None and self.has_ledger(kept.ledger_id) else None
+
+    async def _last_visible(self) -> StoredEntry | None:
         if (end := self.visible_end) < self.gaps.end_before(self.end_ordinal):
             entry = await self.next_readable(await self.before_ordinal(end - 1))
             return entry if entry is not None and entry.first_ordinal < end else None
