@@ -51,7 +51,7 @@ class CompactorHost(Protocol):
     def acknowledged_below(self) -> int:
         """Return the ordinal below which no client or peer needs a message."""
 
-    def messages_erased(self) -> None: ...
+    async def messages_erased(self) -> None: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +73,7 @@ class Compactor:
         "_context",
         "_error",
         "_host",
+        "_is_dispatch_stale",
         "_is_stopped",
         "_lock",
         "_retry_s",
@@ -85,6 +86,8 @@ class Compactor:
         self._task: asyncio.Task[None] | None = None
         self._lock = asyncio.Lock()
         self._is_stopped = False
+        self._is_dispatch_stale = False
+        """Whether dispatch may still have messages in memory that were erased since."""
         self._error: str | None = None
         """Why the last attempt failed. Empty if it succeeded, and None if there was none."""
         self._retry_s = 0.0
@@ -225,7 +228,14 @@ class Compactor:
             await self._host.log.compacted_blocks.store.change(
                 lambda now: replace(now, erased_below=now.run.horizon) if now.run else now
             )
-            self._host.messages_erased()
+            self._is_dispatch_stale = True
+        if self._is_dispatch_stale:
+            self._is_dispatch_stale = False
+            try:
+                await self._host.messages_erased()
+            except BaseException:
+                self._is_dispatch_stale = True
+                raise
 
     async def expire_below(self, consumed: int) -> None:
         """Start to remove the compacted messages that are past their retention, if that is due.

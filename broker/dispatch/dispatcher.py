@@ -102,7 +102,7 @@ class Dispatcher:
         self.paused = True
         self.restarts = 0
         """Number of calls to `restart`."""
-        self._scheduled = False
+        self._scheduled = self._is_closed = False
         self._timer: asyncio.TimerHandle | None = None
         self.mode = mode
         self._configure(mode)
@@ -139,11 +139,18 @@ class Dispatcher:
         """Switch to or from compacted reads. Call `restart` afterwards."""
         self._log_reader.log = self._cache.log = log
 
-    def read_again(self) -> None:
-        """Drop the cached entries, because compaction may have erased some of their messages."""
-        self._log_reader.read_again()
+    async def skip_erased(self) -> None:
+        """Keep the messages that compaction has erased from being sent out of a cache or queue."""
+        self.reader.source.read_again()
         self._cache.close()
-        self.schedule()
+        self._on_entries_read()  # a cancelled read must start again
+        entries = [piece.entry for piece in (*self.sender.redeliveries, *self.sender.unsent)]
+        unrouted = None if self._ordered is None else self._ordered.unrouted
+        entries += filter(None, (self.reader.filtered, unrouted))
+        for entry in dict.fromkeys(entries):
+            (current,) = await self._log.compacted_blocks.without_erased([entry])
+            if current.removed and not self._is_closed:
+                self.sender.skip_removed(current)
 
     # --- status
 
@@ -285,7 +292,7 @@ class Dispatcher:
             self.sender.picker.offer(consumer)
 
     def close(self) -> None:
-        self.paused = True
+        self.paused = self._is_closed = True
         self.throttle.close()
         self.epoch_gate.close()
         self.reader.close()

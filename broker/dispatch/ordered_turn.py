@@ -57,6 +57,11 @@ class OrderedTurn:
         """Whether all messages read from the log have been routed."""
         return self._unrouted is None
 
+    @property
+    def unrouted(self) -> StoredEntry | None:
+        """The entry that was read from the log, but is not fully routed."""
+        return self._unrouted and self._unrouted.entry
+
     def run(self, now_s: float) -> None:
         """Send messages until the turn's byte budget is spent or nothing more can be sent."""
         sender = self._sender

@@ -73,6 +73,8 @@ class OutcomeHost(Protocol):
     @property
     def dead_letters(self) -> DeadLetters: ...
 
+    def acknowledge_skipped(self, entry: StoredEntry, mask: int) -> None: ...
+
 
 class OutcomeHandler:
     """Tracks what happens to delivered messages: acknowledgement, redelivery or dead-lettering.
@@ -397,9 +399,13 @@ class OutcomeHandler:
             self._exhausted.popleft()
 
     def dead_letter(self, entry: StoredEntry, mask: int, redelivered: int, reason: str) -> None:
-        """Dead-letter these messages, skipping any that are already being dead-lettered."""
+        """Dead-letter these messages, except erased ones and those that are being dead-lettered."""
         key, epoch = (entry.ledger_id, entry.entry_id), self._host.epoch
         mask &= ~self._dead_lettering.get(key, 0)
+        if mask & entry.removed:
+            self._host.acknowledge_skipped(entry, mask & entry.removed)
+            self._wake()  # their keys are no longer blocked
+            mask &= entry.present
         if not mask:
             return
         self._dead_lettering[key] = self._dead_lettering.get(key, 0) | mask

@@ -268,7 +268,8 @@ class Sender:
     def deliverable(self, entry: StoredEntry, mask: int) -> int:
         """Return a bitmap of the messages in `mask` that are neither acknowledged nor expired."""
         if entry.removed:
-            self.host.acknowledge_skipped(entry, entry.removed)
+            self.skip_removed(entry)
+            mask &= entry.present
         mask &= ~self.host.cursor.mask(entry.first_ordinal, entry.count)
         if not mask:
             self.budget -= ENTRY_COST_BYTES
@@ -282,6 +283,17 @@ class Sender:
         if live != mask:
             self.budget -= EXPIRED_COST_BYTES
         return live
+
+    def skip_removed(self, entry: StoredEntry) -> None:
+        """Acknowledge an entry's removed messages, except those that a consumer still has.
+
+        Those keep their keys in order, and a transaction may acknowledge them.
+        """
+        mask = entry.removed
+        if (sent := self.in_flight.get((entry.ledger_id, entry.entry_id))) is not None:
+            for part in sent.parts:
+                mask &= ~part.mask
+        self.host.acknowledge_skipped(entry, mask)
 
     def _is_repeated_chunk(self, entry: StoredEntry) -> bool:
         def is_acknowledged(ordinal: int) -> bool:

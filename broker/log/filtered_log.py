@@ -91,6 +91,11 @@ class FilteredLog:
         """Whether an entry was read, and waits for the filter to finish."""
         return self._entry is not None
 
+    @property
+    def filtered(self) -> StoredEntry | None:
+        """The entry that waits for the filter to finish."""
+        return self._entry
+
     def begin_turn(self) -> None:
         """Start a new round of dispatch, in which the filter may do up to `TURN_STEPS` steps of
         work.

@@ -106,6 +106,13 @@ class PriorityReader:
             known.clear()
         self._plain.close()
 
+    def read_again(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+            self._task = None
+        self._buffer.clear()
+        self._plain.read_again()
+
     def highest(self) -> tuple[int, Key] | None:
         """Return the highest priority above 0 that has an entry to return, and that entry."""
         index, limit = self._index, min(self._plain.limit, self._log.transactions.open_from)

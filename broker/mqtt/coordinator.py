@@ -60,6 +60,11 @@ class MqttCoordinator:
     def wake(self) -> None:
         self._has_messages.set()
 
+    def read_again(self) -> None:
+        """Drop the cached messages, because compaction may have erased some."""
+        self._delivery.clear_cache()
+        self._routing.clear_unread()
+
     def maintain(self) -> None:
         if not self.connections:
             self.intake.close_if_idle()

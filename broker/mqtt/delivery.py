@@ -75,6 +75,10 @@ class Delivery:
         while self._cached_bytes > CACHE_BYTES and len(self._cache) > 1:
             self._cached_bytes -= self._cache.popitem(last=False)[1][1]
 
+    def clear_cache(self) -> None:
+        self._cache.clear()
+        self._cached_bytes = 0
+
     def missing(self, session: Session) -> list[int]:
         """Return the ordinals that an online session needs next, and that are not cached."""
         if (connection := self.online.get(session)) is None:

@@ -184,6 +184,10 @@ class Routing:
         while self._unread_bytes > UNREAD_BYTES:
             self._take_unread(next(iter(self._unread)))
 
+    def clear_unread(self) -> None:
+        self._unread.clear()
+        self._unread_bytes = 0
+
     def _take_unread(self, session_id: int) -> list[Fetched]:
         entries = self._unread.pop(session_id, [])
         self._unread_bytes -= _memory_of(entries)

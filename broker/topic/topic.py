@@ -687,10 +687,12 @@ class Topic:
         """Return the ordinal below which no client or peer needs a message."""
         return self.holds.kept_from(COMPACTION, FIRST_SUBSCRIPTION)
 
-    def messages_erased(self) -> None:
+    async def messages_erased(self) -> None:
         """Make dispatch forget the entries that it read before compaction erased messages."""
-        for subscription in self.subscriptions():
-            subscription.dispatcher.read_again()
+        if self.mqtt is not None:
+            self.mqtt.read_again()
+        for subscription in [*self.subscriptions()]:
+            await subscription.dispatcher.skip_erased()
 
     def acknowledged(self, subscription: Subscription) -> None:
         """Notify the quota and replication that a subscription's acknowledgements are durable."""

@@ -54,7 +54,8 @@ async def set_policies(cluster, **policies) -> None:
     async def are_applied():
         await cluster.topics.stats(TOPIC)
         loaded = [one for node in cluster.nodes for one in node.broker.registry.all()]
-        return all(getattr(one.policies, n) == v for one in loaded for n, v in policies.items())
+        own = [one for one in loaded if one.name.startswith(TOPIC)]
+        return all(getattr(one.policies, n) == v for one in own for n, v in policies.items())
 
     await eventually(are_applied)
 
