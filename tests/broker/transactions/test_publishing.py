@@ -144,7 +144,7 @@ async def test_compaction_keeps_the_committed_value_of_a_key(node):
 
 
 async def test_retention_keeps_an_open_transaction_and_forgets_deleted_aborted_ones(made):
-    node = await made.broker(policies=TopicPolicies(retention_bytes=1, retention_minutes=1))
+    node = await made.broker(policies=TopicPolicies(retention_bytes=0, retention_minutes=1))
     gone, pending = await Transaction.begin(node), await Transaction.begin(node)
     topic = await node.topic()
     for transaction in (gone, pending):

@@ -229,9 +229,7 @@ def test_space_is_explained(shell: Shell, url: str) -> None:
     publish(url, "orders", b"x")
     shell.text("subscriptions create orders s --at earliest")
 
-    assert "subscription 's' has consumed everything before message 0" in shell.text(
-        "topics why-space orders"
-    )
+    assert "subscription 's' needs the messages from 0 on" in shell.text("topics why-space orders")
     assert shell.json("topics why-space orders")["ledgers"][0]["held_by"]
 
 

@@ -193,8 +193,12 @@ async def test_a_producer_of_a_deleted_topic_is_not_taken_for_a_namesake_in_the_
 
         sent = earlier.send(b"no duplicate", partition_key="k")
         may_return.set()
-        with pytest.raises(ProducerFenced):
+        if name is None:  # a generated name is never given again
             await sent
+            assert (await here.admin.topics.stats(TOPIC)).messages == 2
+        else:
+            with pytest.raises(ProducerFenced):
+                await sent
 
 
 # --- acknowledgements

@@ -18,6 +18,7 @@ from broker.api import (
     OpenConsumer,
     SubscriptionKind,
 )
+from broker.internal_topics import stores_state
 from broker.transaction_api import Status, TransactionHandle
 from magnetar.concurrency.together import all_done
 from magnetar.entry import Columns, EntryView, encode_batch, parse_prefix, with_transaction
@@ -31,6 +32,7 @@ from magnetar.errors import (
 )
 from magnetar.receiving.picked_view import PickedView
 from magnetar.runtime.network import Address
+from magnetar.topic import TopicName
 from tests.sim import messages
 from tests.sim.broker_process import BROKER_PORT
 from tests.sim.client_process import OPEN_TIMEOUT_S, Stream
@@ -98,9 +100,16 @@ class Client(Process):
         """Return `await use(address)`."""
         if topic not in self._owners:
             known = self._unreachable.pop(topic, "")
-            found = await call(
-                self.network, self.any_broker(), lambda x: x.broker.lookup(SYSTEM, topic, known)
-            )
+
+            async def look_up(there):
+                if stores_state(name := TopicName.parse(topic)):  # clients may not create it
+                    locator = there.broker.parts.locator
+                    return await locator.lookup(
+                        name, known, create=True, must_exist=False, load=True
+                    )
+                return await there.broker.lookup(SYSTEM, topic, known)
+
+            found = await call(self.network, self.any_broker(), look_up)
             self._owners[topic] = Address.parse(found.owner_address)
         owner = self._owners[topic]
         try:
