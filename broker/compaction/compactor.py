@@ -303,14 +303,16 @@ class Compactor:
     async def truncating(self, last_ledger: int) -> AsyncIterator[None]:
         """Remove the messages up to this ledger from the run, and compact nothing in the block."""
         log, context = self._host.log, self._context
+        rewrite = Rewrite(log, context.limits, context.clock)
         try:
             async with self._lock:
                 await self.interrupt()
                 if log.managed.record.compaction != NOT_COMPACTED:
                     await self._drop_unfinished()  # settles a write that was cancelled
-                    await Rewrite(log, context.limits, context.clock).drop_through(last_ledger)
+                    await rewrite.drop_through(last_ledger)
                 self._error, self._retry_s = None, 0.0
                 yield
+                await rewrite.end_erasure()
         finally:
             self.resume()
 

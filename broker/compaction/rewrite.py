@@ -113,11 +113,20 @@ class Rewrite:
         """Remove the messages of the log's ledgers up to this one from the run."""
         blocks, old = self._log.compacted_blocks, self._log.compacted_run
         if old is None or old.last_entry[0] <= ledger_id:
-            await blocks.store.change(lambda now: Compaction(target=now.target))
+            await blocks.store.change(lambda now: replace(now, run=None, unfinished=None))
+            await self.end_erasure()
             return
 
         first = await blocks.from_first(lambda entry: entry.ledger_id <= ledger_id)
         await self._keep_from(old, first[0].first_ordinal)
+
+    async def end_erasure(self) -> None:
+        """Forget the erasure of a dropped run, once the log has none of its messages (C6)."""
+        state = self._log.managed.record.compaction
+        if state.run is not None or not state.erased_below:
+            return
+        if state.erased_below <= (await self._log.first_stored_ordinal() or 0):
+            await self._log.compacted_blocks.store.change(lambda now: replace(now, erased_below=0))
 
     async def expire(self, expiry: Expiry) -> None:
         """Remove the oldest entries from the run, as far as they are past their retention."""

@@ -5,7 +5,9 @@ from __future__ import annotations
 import pytest
 
 from magnetar import ConsumerType, DeadLetterPolicy
-from tests.broker.compaction.compacted import compact, owned, publish, set_policies, shown
+from magnetar.errors import InvalidArgument
+from metadata.compaction import NOT_COMPACTED
+from tests.broker.compaction.compacted import compact, owned, publish, read_all, set_policies, shown
 from tests.broker.compaction.test_lags import backlog, settle
 from tests.broker.peers.sites import eventually
 from tests.client.resizing.keyed import TOPIC, WAIT_MS, consumed, read
@@ -147,3 +149,19 @@ async def test_a_reader_finds_the_end_before_erased_and_aborted_entries(
         assert not await reader.has_message_available()
     (last,) = await cluster.client.admin.messages.last_ids(TOPIC)
     assert (await cluster.client.admin.messages.get(TOPIC, last)).data == b"1"
+
+
+async def test_a_failed_deletion_of_the_log_brings_no_erased_value_back(cluster, monkeypatch):
+    await publish(cluster, "ann=secret bob=1", "ann=")
+    await erase(cluster)
+
+    async def fail(*_):
+        raise InvalidArgument("interrupted")
+
+    with monkeypatch.context() as patch, pytest.raises(InvalidArgument):
+        patch.setattr(type(owned(cluster).log.managed), "trim", fail)
+        await cluster.topics.truncate(TOPIC)
+
+    assert "secret" not in shown(await read_all(cluster, read_compacted=False))
+    await cluster.topics.truncate(TOPIC)
+    assert owned(cluster).log.managed.record.compaction == NOT_COMPACTED
