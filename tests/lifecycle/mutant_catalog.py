@@ -61,7 +61,13 @@ CATALOG = (
     Mutant(
         "new_partitions_lack_subscriptions",
         "growing changes only the number of partitions",
-        (Change("broker/topic_loader.py", "await self.subscriptions.load(topic)", "pass"),),
+        (
+            Change(
+                "broker/catalog/topic_subscriptions.py",
+                "(may_be_new or name.partition >= record.partitions)",
+                "False",
+            ),
+        ),
         sites=1,
         symptom="has no subscription|lacks",
     ),
