@@ -135,8 +135,13 @@ class QueueRoles:
             self._delete_acknowledged(subscription.durable_floor)
 
     def _delete_acknowledged(self, floor: int) -> None:
-        """Keep a queue that is declared again from getting what this one has acknowledged."""
+        """Keep a queue that is declared again from getting what this one has acknowledged.
+
+        A compacted topic keeps its start, or Kafka's consumers would miss its values.
+        """
         topic = self._topic
+        if topic.compactor.needed_from is not None:
+            return
         is_unread = topic.holds.of_kind(holds.FIRST_SUBSCRIPTION)
         if is_unread and not topic.policies.retention_ms and topic.memory is None:
             moved = StartMoved(min(floor, topic.holds.kept_from(holds.FIRST_SUBSCRIPTION)))

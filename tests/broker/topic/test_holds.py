@@ -16,6 +16,7 @@ from metadata.unloaded_state import decode_unloaded, encode_unloaded
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import get
 from tests.broker.peers.sites import eventually
+from tests.broker.protocols.amqp import raw as amqp
 from tests.broker.protocols.kafka.conftest import KAFKA, quick_mirror
 from tests.broker.protocols.kafka.raw import connected
 from tests.broker.protocols.mqtt import raw as mqtt
@@ -36,7 +37,7 @@ FINDINGS = {
 
 @pytest.fixture
 async def node(made):
-    options = {"mqtt_port": 0, "metrics": MetricLimits(topics=100), **KAFKA}
+    options = {"mqtt_port": 0, "amqp_port": 0, "metrics": MetricLimits(topics=100), **KAFKA}
     async with made.broker("b1", **options) as running:
         yield running
 
@@ -139,3 +140,22 @@ async def test_doctor_blames_the_transaction_that_holds_a_consumer_back(node, sd
         return [one.code for one in found if one.subscription == "s"]
 
     await eventually(codes, ["transaction_open"])
+
+
+async def test_deleting_a_queue_leaves_the_values_of_a_compacted_topic(node, sdk):
+    async def is_compacted() -> bool:
+        return (await sdk.admin.topics.stats(TOPIC)).compaction.status == "SUCCESS"
+
+    async with sdk.create_producer(TOPIC) as producer:
+        await producer.send(b"value", partition_key="key")
+    await sdk.admin.topics.compact(TOPIC)
+    await eventually(is_compacted)
+    topic = node.broker.registry.get(TOPIC)
+
+    async with amqp.connected(node.amqp_address) as rabbit:
+        await rabbit.declare("mqtt")
+        assert await rabbit.drained("mqtt") == [b"value"]
+        await eventually(lambda: topic.subscription_named("queue").durable_floor, 1)
+        await rabbit.delete("mqtt")
+
+    assert await topic.open_fetcher().start_offset() == 0
