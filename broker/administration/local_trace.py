@@ -84,7 +84,12 @@ class LocalTrace:
         if known is not None and known.state is State.CANCELLED:
             return MessageTrace("cancelled")
         if known is not None and (found := await _find_fired(topic, place, known.mark)):
-            return await self._of_stored(topic, *found)
+            entry, index = found
+            if entry.removed >> index & 1:
+                raise MessageNotFound(
+                    f"{topic.name} has no message {scheduled_id}: compaction has removed it"
+                )
+            return await self._of_stored(topic, entry, index)
         raise MessageNotFound(
             f"{topic.name} knows no delayed message {scheduled_id}; if it was delivered, find it"
             " with `magnetar search`, and trace its message id"

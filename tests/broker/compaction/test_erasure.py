@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
+from functools import partial
+
 import pytest
 
 from magnetar import ConsumerType, DeadLetterPolicy
-from magnetar.errors import InvalidArgument
+from magnetar.errors import InvalidArgument, MessageNotFound
 from metadata.compaction import NOT_COMPACTED
 from tests.broker.compaction.compacted import compact, owned, publish, read_all, set_policies, shown
 from tests.broker.compaction.test_lags import backlog, settle
@@ -165,3 +168,19 @@ async def test_a_failed_deletion_of_the_log_brings_no_erased_value_back(cluster,
     assert "secret" not in shown(await read_all(cluster, read_compacted=False))
     await cluster.topics.truncate(TOPIC)
     assert owned(cluster).log.managed.record.compaction == NOT_COMPACTED
+
+
+async def test_the_receipt_of_a_delayed_message_does_not_show_its_erased_value(cluster):
+    async with cluster.client.create_producer(TOPIC) as producer:
+        await producer.send(b"keeps the schedule", deliver_after=timedelta(days=1))
+        delay = timedelta(milliseconds=50)
+        receipt = await producer.send(b"secret", partition_key="ann", deliver_after=delay)
+    await eventually(lambda: owned(cluster).log.end_ordinal, 1)
+    trace = partial(cluster.client.admin.messages.trace, TOPIC, receipt)
+    assert (await trace()).message.data == b"secret"
+
+    await publish(cluster, "ann=")
+    await erase(cluster)
+
+    with pytest.raises(MessageNotFound, match="compaction has removed it"):
+        await trace()
