@@ -220,7 +220,7 @@ class MessagePosition:
     The epoch changes with each seek. The value is None if the client did not send an epoch.
     """
     append_time_ms: int = 0
-    """If not 0, the entry must have this time, because a restored cluster uses ledger ids again."""
+    """If not 0, the entry must have this time, because older releases may use ledger ids again."""
     or_next: bool = False
     """If true, a start or a seek to a message that does not exist goes to the next message."""
     abort_epoch: int = 0

@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 
 from broker.log.compacted_log import ReadableLog
 from broker.log.holes import LOST
 from broker.log.stored_entry import StoredEntry
 from broker.settings import BrokerLimits
 from ledger.position import Position
-from magnetar.errors import MagnetarError
+from magnetar.errors import CorruptRecord, MagnetarError
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import Clock
 
@@ -145,6 +146,9 @@ class LogReader:
                 # The entries are unavailable, not lost: retry, and never skip them.
                 self.problem = f"cannot read after {after}: {error}"
                 await self._clock.sleep(self._limits.read_retry_s)
+                if isinstance(error, CorruptRecord):  # this may last until an operator skips them
+                    with suppress(MagnetarError):
+                        after = max(after, await self.log.before_ordinal(self._given_up_below()))
         self._task = None
         self._buffer.extend(stable := self.log.stable(found))
         self._buffered_bytes += sum(len(entry.body) for entry in stable)

@@ -375,7 +375,7 @@ class TopicLog:
 
     async def ordinal_after(self, position: Position) -> int:
         """Return the ordinal (message number) of the first readable message after `position`."""
-        following = await self.next_readable(position)
+        following = await self.next_stored(position)
         return self.end_ordinal if following is None else following.first_ordinal
 
     async def next_readable(self, after: Position) -> StoredEntry | None:
@@ -386,19 +386,40 @@ class TopicLog:
             return (await self.hole_after(after, error)).following
         return found[0] if found else None
 
+    async def next_stored(self, after: Position) -> StoredEntry | None:
+        """Like `next_readable`, but mark no message as removed, so do not deliver the entry.
+
+        It works even if a restore has lost the compacted run that says what is erased.
+        """
+        try:
+            found = await self.read_bodies(after, 1, 1)
+        except LOST as error:
+            return (await self.stored_hole_after(after, error)).following
+        return parse_stored(found[0].position, found[0].body) if found else None
+
+    async def last_stored(self) -> StoredEntry | None:
+        """Return the last entry like `next_stored`, or None if there is none or it is lost."""
+        last = self.last_position
+        return await self.next_stored(Position(last.ledger_id, EntryId(last.entry_id - 1)))
+
     async def hole_after(self, position: Position, error: MagnetarError) -> Hole:
         """Return the range of lost entries that starts right after `position`.
 
         `error` is the error that reading the first of these entries raised.
         """
-        first = self.managed.position_after(position)
-        known = self._hole
-        if known is None or known.first != first or known.following is None:
-            known = await self._hole_from(first, error)
+        known = await self.stored_hole_after(position, error)
         if known.following is None:
             return known
         (following,) = await self._without_erased([known.following])
         return replace(known, following=self._checked(following))
+
+    async def stored_hole_after(self, position: Position, error: MagnetarError) -> Hole:
+        """Like `hole_after`, but return the following entry as `next_stored` does."""
+        first = self.managed.position_after(position)
+        known = self._hole
+        if known is None or known.first != first or known.following is None:
+            known = await self._hole_from(first, error)
+        return known
 
     async def _hole_from(self, first: Position, error: MagnetarError) -> Hole:
         while True:
@@ -449,7 +470,7 @@ class TopicLog:
     async def _locate_or_next(self, position: MessagePosition) -> tuple[Position, int]:
         wanted = (position.ledger_id, position.entry_id)
         after = await self._before(lambda entry: (entry.ledger_id, entry.entry_id) < wanted)
-        entry = await self.next_readable(after)
+        entry = await self.next_stored(after)
         if entry is None:
             return after, await self.ordinal_after(after)
         is_found = (entry.ledger_id, entry.entry_id) == wanted

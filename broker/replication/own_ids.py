@@ -14,8 +14,6 @@ from typing import Final
 from broker.replication.replica import Replica
 from broker.state.origin_map import HERE, OriginLedger, schedule_key, schedule_number
 from broker.state.replication_records import LedgerOffset, OriginsForgotten, RunsLost
-from ledger.position import Position
-from magnetar.ids import EntryId
 from metadata.levels import VERIFIED_REPLICATION
 
 LEDGERS_PER_MS: Final = 1 << 16
@@ -59,8 +57,7 @@ async def _remove_lost_runs(replica: Replica) -> None:
     log, state, record = replica.log, replica.state, replica.log.managed.record
     was_restored = replica.ledger.checkpoint_position.ledger_id > record.last_ledger_id
     if was_restored:
-        last = log.last_position
-        entry = await log.next_readable(Position(last.ledger_id, EntryId(last.entry_id - 1)))
+        entry = await log.last_stored()
         replica.record(RunsLost(False, entry.end_ordinal if entry else 0, state.log.end))
     first = schedule_key(max([record.schedule_covered[0], *record.schedule_ledgers]) + 1, 0)
     if (was_restored or record.schedule_ledgers) and state.schedule.end > first:

@@ -297,7 +297,7 @@ class Replicator:
         self._advance(Progress(wanted))
         confirmed = self.cursor.confirmed
         if confirmed != self._dated:
-            entry = await log.next_readable(await log.before_ordinal(confirmed.ordinal))
+            entry = await log.next_stored(await log.before_ordinal(confirmed.ordinal))
             records = await log.managed.schedule.read_after(confirmed.record, 1, 1)
             times_ms = [decode_schedule_record(one.body).header.append_time_ms for one in records]
             times_ms += [entry.append_time_ms] if entry else []

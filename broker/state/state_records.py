@@ -392,7 +392,7 @@ class _Kind(IntEnum):
     SEEKS_COUNTED = 43
     SOURCES_WITH_DETAILS = 46
     SCHEDULE_SOURCES_WITH_DETAILS = 47
-    # 48 to 58 are in `replication_records`.
+    # 48 to 58 and 60 are in `replication_records`.
     EPOCH_PASSED = 59
     # 64 to 72 are in `offset_records`.
     # 80 to 90 and 92 are in `transaction_records`.

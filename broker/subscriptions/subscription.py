@@ -798,7 +798,8 @@ class Subscription:
         """
         if not self.consumers or (ordinal := self._log.gaps.end_before(ordinal)) < 1:
             return
-        entry = await self._readable.next_readable(await self._readable.before_ordinal(ordinal - 1))
+        read = self._readable.next_readable if self.reads_compacted else self._log.next_stored
+        entry = await read(await self._readable.before_ordinal(ordinal - 1))
         if entry is not None and entry.first_ordinal < ordinal <= self.cursor.floor:
             index = ordinal - 1 - entry.first_ordinal
             for consumer in self.consumers:

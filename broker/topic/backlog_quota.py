@@ -292,7 +292,7 @@ class BacklogQuota:
     async def _oldest_ms(self) -> int:
         floor = self._floor()
         if self._oldest is None or self._oldest[0] != floor:
-            oldest = await self._log.next_readable(await self._log.before_ordinal(floor))
+            oldest = await self._log.next_stored(await self._log.before_ordinal(floor))
             if oldest is None:
                 return 0
             self._oldest = (floor, oldest.append_time_ms)

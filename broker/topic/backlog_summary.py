@@ -67,7 +67,7 @@ class BacklogSummary:
         self._oldest = {key: (at, times_ms[at]) for key, at in starts.items() if at in times_ms}
 
     async def _time_ms(self, ordinal: int) -> int:
-        entry = await self._log.next_readable(await self._log.before_ordinal(ordinal))
+        entry = await self._log.next_stored(await self._log.before_ordinal(ordinal))
         return 0 if entry is None else entry.append_time_ms
 
     def oldest_ms(self, subscription: Subscription) -> int:

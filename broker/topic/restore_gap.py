@@ -8,8 +8,6 @@ from typing import Final
 
 from broker.log.topic_log import TopicLog
 from ledger.managed_log import ManagedLog
-from ledger.position import Position
-from magnetar.ids import EntryId
 from metadata.gaps import ordinal_after_restore
 from metadata.levels import OFFSET_GAPS
 from metadata.restorations import Restoration
@@ -60,9 +58,9 @@ async def _end_of_messages(log: TopicLog) -> int:
 
     `end_ordinal` may be higher, because the state ledger can be newer than the backup.
     """
-    last, run = log.last_position, log.compacted_run
+    run = log.compacted_run
     horizon = 0 if run is None else run.horizon
-    if last.entry_id < 0:
+    if log.last_position.entry_id < 0:
         return horizon
-    entry = await log.next_readable(Position(last.ledger_id, EntryId(last.entry_id - 1)))
+    entry = await log.last_stored()
     return max(log.end_ordinal if entry is None else entry.end_ordinal, horizon)

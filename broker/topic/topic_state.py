@@ -122,7 +122,7 @@ class TopicState:
             try:
                 entries = await self._log.read_bodies(after, REPLAY_ENTRIES, REPLAY_BYTES)
             except LOST as error:
-                hole = await self._log.hole_after(after, error)
+                hole = await self._log.stored_hole_after(after, error)
                 _log.error("%s: %s", self._log.managed.record.name, hole)
                 if hole.following is None:
                     self._skip_lost_end(hole)

@@ -8,8 +8,9 @@ from random import Random
 import pytest
 
 from broker.topic.restore_gap import needs_gap
+from ledger.compacted_store import CompactedStore
 from magnetar import Client, InitialPosition, ProducerAccessMode
-from magnetar.errors import InvalidArgument, TopicNotFound
+from magnetar.errors import InvalidArgument, LedgerNotFound, TopicNotFound
 from metadata.levels import OFFSET_GAPS
 from metadata.restorations import Restoration, Restorations
 from metadata.topics import TopicRecord
@@ -157,6 +158,33 @@ async def test_compaction_passes_the_gap(restored):
     assert await restored.read(read_compacted=True) == ["b1", "a2", "c3"]
     assert await restored.consume(3, read_compacted=True) == ["b1", "a2", "c3"]
     assert await restored.backlog() == 0
+
+
+async def test_a_topic_loads_although_the_restore_has_lost_the_run_of_its_erasure(
+    site, monkeypatch
+):
+    async def lost(_store, ledger_id, _block):
+        raise LedgerNotFound(f"ledger {ledger_id} does not exist")
+
+    async def is_held_up() -> bool:
+        blocked = (await site.admin.subscriptions.stats("t", "s")).blocked
+        return any("are lost" in one.text for one in blocked)
+
+    policies = {"compaction_max_lag_ms": 3_600_000, "retention_minutes": -1}
+    await site.admin.policies.set(policies, topic="t")
+    await site.publish("a1", "a2")
+    await eventually(lambda: site.loaded().policies.compaction_max_lag_ms > 0)
+    await site.compact()
+    async with site.losing():
+        monkeypatch.setattr(CompactedStore, "read", lost)
+
+    assert (await site.admin.subscriptions.stats("t", "s")).oldest_backlog_ms
+    await site.publish("b1")
+    async with await site.operator.subscribe("t", "s") as consumer:
+        await eventually(is_held_up)
+        assert await site.admin.subscriptions.skip("t", "s", 2) == 2
+        assert (await consumer.receive(WAIT_MS)).data == b"b1"
+    assert await site.admin.topics.truncate("t")
 
 
 @pytest.mark.parametrize("is_compacted", [False, True])
