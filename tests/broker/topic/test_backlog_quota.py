@@ -14,7 +14,7 @@ from tenants.policies import BacklogQuotaPolicy, TopicPolicies
 from tests.broker.world import Node, Publisher, Subscriber, position_of, settle, until, world
 
 EARLIEST = InitialPosition.EARLIEST
-ENTRY_BYTES = 1_100  # an entry of a thousand bytes of payload, about
+ENTRY_BYTES = 1_120  # an entry of a thousand bytes of payload, about
 SMALL = TopicPolicies(backlog_quota_bytes=5 * ENTRY_BYTES)
 REJECTING = TopicPolicies(
     backlog_quota_bytes=5 * ENTRY_BYTES, backlog_quota_policy=BacklogQuotaPolicy.PRODUCER_REJECT
