@@ -71,7 +71,7 @@ class Leaders:
         return (topic.created_ms,)
 
     async def coordinator_topic(self, name: TopicName) -> TopicName:
-        """Return the log of a hidden topic, which another client may have made partitioned."""
+        """Return the log of an internal topic, which another client may have made partitioned."""
         return name.with_partition(0) if (await self._cached(name)).partitions else name
 
     async def leader_of(self, name: TopicName) -> BrokerRegistration | None:

@@ -47,7 +47,7 @@ NO_PRODUCER: Final = ProducerEpoch()
 class TransactionInfo(NamedTuple):
     transaction_id: int = 0
     coordinator: str = ""
-    """The full name of the hidden topic that stores the transaction."""
+    """The full name of the internal topic that stores the transaction."""
     role: str = ""
     """The only role that may extend or end a transaction without a transactional id."""
     timeout_ms: int = 0

@@ -60,7 +60,7 @@ class Follower(Link):
         return bool(self._renewed) or any(one != self._renewal for one in self._pending)
 
     def is_final(self, error: MagnetarError) -> bool:
-        """A deleted hidden topic is created again only for a request, so its namespace can go."""
+        """A deleted internal topic is created again only for a request, so its namespace can go."""
         return super().is_final(error) and not (self.is_busy and type(error) is TopicNotFound)
 
     async def find_owner(self, unreachable: str) -> str:

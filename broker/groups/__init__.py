@@ -1,6 +1,6 @@
 """Consumer groups, whose members divide partitions among themselves and commit offsets.
 
-A group belongs to one of its namespace's hidden topics. That topic's owner is the group's
+A group belongs to one of its namespace's internal topics. That topic's owner is the group's
 coordinator, and its state ledger stores the members and commits. `broker.group_api` has the types.
 
 - `group`: the rules of a classic group, whose leader assigns the partitions.

@@ -1,4 +1,4 @@
-"""Runs the consumer groups of one hidden topic, and stores their state in its state ledger."""
+"""Runs the consumer groups of one internal topic, and stores their state in its state ledger."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ AnyGroup = TypeVar("AnyGroup", bound=Group | AssignedGroup)
 
 
 def topic_of(group: str) -> str:
-    """Return the name of the hidden topic that stores a group."""
+    """Return the name of the internal topic that stores a group."""
     return GROUP_TOPICS[zlib.crc32(group.encode()) % len(GROUP_TOPICS)]
 
 

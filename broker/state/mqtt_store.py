@@ -118,12 +118,6 @@ class MqttStore:
         self.retained_bytes = self.queued_messages = self.last_session_id = 0
         self._parts: list[bytes] = []
 
-    @property
-    def floor(self) -> int:
-        """The first ordinal that a session, or the next owner, may have to read."""
-        floors = (floor for one in self.sessions.values() if (floor := one.floor) is not None)
-        return min([self.durable_ordinal, *floors])
-
     def restore(self, record: MqttChanged) -> None:
         if record.is_first:  # an earlier owner may have stopped between two parts
             self._parts = []

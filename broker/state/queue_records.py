@@ -1,4 +1,4 @@
-"""The records of a namespace's topology in its hidden topic, and of a queue in its own topic."""
+"""The records of a namespace's topology in its internal topic, and of a queue in its own topic."""
 
 from __future__ import annotations
 

@@ -372,7 +372,7 @@ class Topic:
         return self.fetcher
 
     def open_coordinator(self) -> Coordinator:
-        """Return the coordinator of the consumer groups that this hidden topic stores."""
+        """Return the coordinator of the consumer groups that this internal topic stores."""
         self.refuse_if_closing()
         if self.coordinator is None:
             state = self.state
@@ -404,7 +404,7 @@ class Topic:
         return self.participant
 
     def open_transactions(self) -> TransactionCoordinator:
-        """Return the coordinator of the transactions that this hidden topic stores."""
+        """Return the coordinator of the transactions that this internal topic stores."""
         self.refuse_if_closing()
         if self.transactions is None:
             self.transactions = TransactionCoordinator(

@@ -1,6 +1,6 @@
 """Transactions: publishes, acknowledgements and offsets in many topics that take effect together.
 
-A transaction belongs to one of its namespace's hidden topics, whose owner is its coordinator. The
+A transaction belongs to one of its namespace's internal topics, whose owner is its coordinator. The
 coordinator stores the participants and one decision, and repeats that to each participant until it
 is durable there. `broker.transaction_api` has the types.
 

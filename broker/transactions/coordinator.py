@@ -1,4 +1,4 @@
-"""Runs the transactions of one hidden topic, and stores them in its state ledger."""
+"""Runs the transactions of one internal topic, and stores them in its state ledger."""
 
 from __future__ import annotations
 
