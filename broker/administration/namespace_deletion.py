@@ -7,7 +7,7 @@ from contextlib import suppress
 from broker.administration.routed import RoutedTopics
 from broker.broker import Broker
 from broker.internal_topics import TOPOLOGY_TOPIC, TRANSACTION_TOPICS
-from magnetar.errors import TopicNotFound
+from magnetar.errors import ResourceInUse, TopicNotFound
 from magnetar.topic import TopicName
 from tenants.administration import TenantAdministration
 
@@ -22,7 +22,8 @@ class NamespaceDeletion:
         """Delete a namespace that has no topics of users.
 
         Raises the errors of `TenantAdministration.delete_namespace`, and ResourceInUse while the
-        namespace coordinates an unfinished transaction.
+        namespace coordinates an unfinished transaction. If that cannot be found out, it raises the
+        error of the coordinator's load.
         """
         await self._tenants.get_namespace(tenant, namespace)
         topics = await self._broker.catalog.partitions_by_topic(tenant, namespace)
@@ -30,8 +31,15 @@ class NamespaceDeletion:
         await self._tenants.check_deletable(tenant, namespace, internal)
         for name in sorted(map(TopicName.parse, internal), key=_order):
             with suppress(TopicNotFound):
-                await self._topics.delete(name.full, force=True, allow_internal=True)
+                await self._delete_topic(name)
         await self._tenants.delete_namespace(tenant, namespace)
+
+    async def _delete_topic(self, name: TopicName) -> None:
+        if name.local in TRANSACTION_TOPICS:
+            # Force would also delete one that cannot be loaded now, with its open transactions.
+            with suppress(ResourceInUse):
+                return await self._topics.delete(name.full, allow_internal=True)
+        await self._topics.delete(name.full, force=True, allow_internal=True)
 
 
 def _order(name: TopicName) -> tuple[bool, bool]:

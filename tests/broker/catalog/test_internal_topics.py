@@ -8,11 +8,19 @@ from functools import partial
 import aiohttp
 import pytest
 
+from broker.broker import Broker
+from broker.catalog.topic_lifecycle import TopicLifecycle
 from broker.groups.coordinator import topic_of
 from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.messages import cluster, topics
 from magnetar import Client, ConsumerType, DeadLetterPolicy
-from magnetar.errors import InvalidTopicName, ResourceInUse, TopicNotFound
+from magnetar.errors import (
+    InvalidTopicName,
+    LedgerError,
+    MagnetarError,
+    ResourceInUse,
+    TopicNotFound,
+)
 from tests.broker.http.rest.world import Rest
 from tests.broker.machine import machine
 from tests.broker.peers.sites import eventually, sites
@@ -212,6 +220,27 @@ async def test_a_namespace_is_deleted_with_its_internal_topics(sdk):
     await eventually(is_deleted)
     await admin.namespaces.create(NAMESPACE)
     assert not await listed(sdk, include_internal=True)
+
+
+async def test_a_namespace_keeps_a_coordinator_that_cannot_be_read_now(node, monkeypatch):
+    async def unavailable(*_arguments, **_options):
+        raise LedgerError("the bookies are down")
+
+    async with Client(f"magnetar://{node.address}", operation_timeout_seconds=1) as client:
+        await client.admin.namespaces.create("public/other")
+        transaction = client.transaction()
+        for topic in ("t", "public/other/t"):
+            await (await client.create_producer(topic)).send(b"one", transaction=transaction)
+        await client.admin.topics.delete("t", force=True)
+        before = await listed(client, include_internal=True)
+
+        with monkeypatch.context() as patch, pytest.raises(MagnetarError, match="bookies are down"):
+            patch.setattr(Broker, "existing_topic", unavailable)
+            patch.setattr(TopicLifecycle, "_existing", unavailable)
+            await client.admin.namespaces.delete(NAMESPACE)
+
+        assert await listed(client, include_internal=True) == before != set()
+        await transaction.abort()
 
 
 async def test_a_namespace_with_internal_topics_fails_over():
