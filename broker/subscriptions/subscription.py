@@ -217,7 +217,7 @@ class Subscription:
             self, self.dispatcher.outcomes, log, limits, clock
         )
         self.epoch_order = EpochOrder(self, host.until_reached)
-        self.aborts = Aborts(self, log.epoch)
+        self.aborts = Aborts(self, log.epoch if log.managed.persistent else 0)
         self.absences = Absences(self)
         self.expected = ExpectedConsumers(self)
         self.delete_record: Callable[[], Awaitable[None]] | None = None
