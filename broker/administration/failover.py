@@ -18,6 +18,7 @@ from broker.administration.backlog_comparison import missing_backlogs
 from broker.administration.routed import RoutedTopics
 from broker.broker import Broker
 from broker.peers.sharing import Sharing
+from broker.replication.layout_order import WAITS_FOR_RESIZE
 from broker.replication.replicator import connecting_to, values_gap
 from broker.replication.value_replicator import COMPARING, UNSUPPORTED
 from magnetar.admin.topic_values import FailoverStatus, OriginStats, SubscriptionLag, TopicStats
@@ -315,6 +316,8 @@ def _comparing(topic: TopicStats) -> str:
     for link in topic.replication:
         if link.connected and link.values_status == COMPARING:
             return f"is comparing its compacted values with {link.cluster}"
+        if link.waiting.startswith(WAITS_FOR_RESIZE):  # for the comparisons of other partitions
+            return f"is not done with {link.cluster}: {link.waiting}"
     return ""
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
+from typing import Final
 
 from broker.log.epoch_gate import EpochGate, EpochWait
 from broker.log.log_reader import LogReader
@@ -30,6 +31,9 @@ async def shape_of(replica: Replica, versions: Versions = ()) -> TopicShape:
         return TopicShape(base.full, 0, dict(record.properties))
     layout = record.layout and replace(record.layout, versions=versions)
     return TopicShape(base.full, record.partitions, dict(record.properties), layout)
+
+
+WAITS_FOR_RESIZE: Final = "messages from after a resize wait for the earlier ones"
 
 
 class LayoutOrder:
@@ -62,7 +66,7 @@ class LayoutOrder:
         """The reason why a mark holds back the next messages, or ""."""
         if not self._gate.is_waiting or self._wait is None or not self._wait.reason:
             return ""
-        return f"messages from after a resize wait for the earlier ones: {self._wait.reason}"
+        return f"{WAITS_FOR_RESIZE}: {self._wait.reason}"
 
     def close(self) -> None:
         self._gate.close()

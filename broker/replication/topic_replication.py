@@ -17,7 +17,7 @@ from broker.replication.routes import Route, routes_of
 from broker.replication.shared_subscriptions import SharedSubscriptions
 from broker.replication.value_receiver import ValueReceiver
 from broker.state.origin_map import Run, key_after
-from broker.state.replication_records import LedgerOffset, PeerCursor, Progress, Received
+from broker.state.replication_records import TRUNCATED, LedgerOffset, PeerCursor, Progress, Received
 from broker.subscriptions.subscription import Subscription
 from broker.traffic import TrafficCounter
 from magnetar.admin.inspection_values import PeerTrace
@@ -271,6 +271,11 @@ class TopicReplication:
             except MagnetarError as error:
                 return f"cluster {peer} cannot be asked for its messages: {error}"
         return ""
+
+    def truncating(self) -> None:
+        """Note that values are about to be deleted on purpose, so no peer sends them again."""
+        for compared in [*self._state.compared.values()]:
+            self._replica.record(replace(compared, start=TRUNCATED))
 
     def give_up_below(self, ordinal: int) -> None:
         for replicator in self._replicators.values():

@@ -19,7 +19,7 @@ from broker.replication.value_link import ValueLink, store_value
 from broker.replication.value_table import ALL_KEYS, Kind, Value, ValueTable, contents_of, place_of
 from broker.state.cursor import full_mask
 from broker.state.origin_map import HERE, OriginLedger, cluster_of, created_ms_of
-from broker.state.replication_records import ValuesCompared
+from broker.state.replication_records import TRUNCATED, ValuesCompared
 from broker.state.replication_state import VALUE, Copied
 from magnetar.entry import Origin, Prefix, check, encode_prefix
 from magnetar.errors import ConnectionFailed, InvalidFrame
@@ -54,6 +54,7 @@ class ValueReceiver:
         self._earlier: ValuesCompared | None = None
         self._complete_below = MAX_NUMBER
         self._result = pb.ValuesReply()
+        self._has_waited = False
 
     async def serve(self, link: Link) -> None:
         """Answer requests until the last one. Raises the error that ends the stream earlier."""
@@ -83,6 +84,9 @@ class ValueReceiver:
         replica, begin = self._replica, self._begin
         self._deleted_created_ms = (await replica.site.deletion_mark(replica.topic.name)).created_ms
         earlier = replica.state.compared.get(begin.origin)
+        was_truncated = earlier is not None and earlier.start == TRUNCATED
+        if not (replica.is_compacted or was_truncated or replica.topic.compactor.follows_retention):
+            earlier = None  # the policy was removed before the first compaction
         # A truncation ends compaction here, until the peer too has begun anew.
         if earlier is None or earlier.peer_start != begin.start:
             was_compacted = replica.is_compacted
@@ -90,15 +94,24 @@ class ValueReceiver:
             if earlier and not (was_compacted and earlier.start == await replica.values_start()):
                 earlier = None
         self._start, self._earlier = await replica.values_start(), earlier
+        await self._wait_for(
+            lambda: begin.before_resize or not any(map(self._is_behind, self._others))
+        )
+
+    async def _wait_for(self, has_arrived: Callable[[], bool]) -> None:
+        """Give the links a few heartbeats to bring something."""
         for _ in range(8 * ARRIVAL_WAIT_HEARTBEATS):
-            if begin.before_resize or not any(self._is_behind(one) for one in self._others):
+            if has_arrived():
                 break
-            await replica.clock.sleep(replica.limits.heartbeat_s / 8)
+            await self._replica.clock.sleep(self._replica.limits.heartbeat_s / 8)
 
     async def _keep_values(self) -> None:
         """Make this a compacted topic, which is possible once it has a message."""
-        if not self._replica.is_compacted and self._replica.log.managed.entries:
-            await self._replica.topic.compactor.request()
+        replica = self._replica
+        # A policy alone may be removed, while the sender would stay compacted.
+        needs_run = self._begin.was_compacted and replica.log.compacted_run is None
+        if (needs_run or not replica.is_compacted) and replica.log.managed.entries:
+            await replica.topic.compactor.request()
 
     def _is_behind(self, cluster: str) -> bool:
         return self._replica.state.complete_until_ms.get(cluster, 0) < self._begin.last_append_ms
@@ -124,6 +137,10 @@ class ValueReceiver:
             await self._table.fill(self._replica.log.stable_ordinal)
             return pb.ValuesReply(keys_end=self._table.high)
         await self._schemas.renumber(request)
+        if request.copies and not self._has_waited:
+            # A subscription that came after the values would get those that it has acknowledged.
+            self._has_waited, names = True, {*request.copies[0].acknowledged}
+            await self._wait_for(lambda: names <= self._replica.state.shared.keys())
         await self._table.catch_up()
         if self._replica.log.layout_marks != self._marks:
             raise ConnectionFailed("the topic was resized during the comparison")

@@ -47,6 +47,7 @@ class ValueReplicator:
         self._compared: tuple[int, int] = (-1, 0)
         """The end of the log in the last comparison, and its number of dropped messages."""
         self._peer_keeps_values = True
+        self._had_run = False
         self._failures = self._repeat_at_ms = 0
         self._sent_below: int | None = 0
         self.missing = 0
@@ -73,6 +74,8 @@ class ValueReplicator:
     def _is_outdated(self) -> bool:
         replica, (end, dropped) = self._replica, self._compared
         if self._is_due or dropped != replica.state.cursors[self._route.peer].dropped_messages:
+            return True
+        if replica.log.compacted_run is not None and not self._had_run:
             return True
         # Messages that both clusters have published may have arrived in different orders.
         is_final = replica.topic.policies.failover_pending
@@ -106,7 +109,7 @@ class ValueReplicator:
         self._is_due, self._sent_below = not is_removed, None if is_removed else 0
         if is_removed:
             dropped = self._replica.state.cursors[self._route.peer].dropped_messages
-            self._compared = self._replica.log.stable_ordinal, dropped
+            self._compared, self._had_run = (self._replica.log.stable_ordinal, dropped), True
 
     # --- comparing
 
@@ -161,7 +164,7 @@ class ValueReplicator:
                 await share_versions(
                     replica, peer, wait, shared_versions(replica, self._route, mark)
                 )
-        end = replica.log.stable_ordinal
+        end, self._had_run = replica.log.stable_ordinal, replica.log.compacted_run is not None
         result = await self._offer(marks, range(end), None)
         assert result is not None
         self._compared, self._sent_below = (end, dropped), None
@@ -182,6 +185,7 @@ class ValueReplicator:
             holdings=describe(replica, 0),
             is_resized=bool(marks),
             before_resize=before_mark is not None,
+            was_compacted=replica.log.compacted_run is not None,
         )
         await self._until(
             lambda: (

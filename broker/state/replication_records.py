@@ -208,12 +208,16 @@ class RunsLost:
     end: int
 
 
+TRUNCATED: Final = 1 << 63
+
+
 @dataclass(frozen=True, slots=True)
 class ValuesCompared:
     """A record that this topic once had the key of each value that a peer has below an ordinal.
 
     `origin` names the peer's topic, and `below` is an ordinal there. `peer_start` and `start` are
-    the ordinals from which the two topics kept all values. A truncation changes them.
+    the ordinals from which the two topics kept all values. A truncation changes them, and one of
+    this topic sets `start` to `TRUNCATED`.
     """
 
     origin: str

@@ -890,6 +890,7 @@ class Topic:
             last_ledger = await close_ledgers(self.log)
         if last_ledger is None:
             return 0
+        self.replication.truncating()
         async with self.compactor.truncating(last_ledger):
             return await truncate(
                 self.log,

@@ -721,8 +721,9 @@ class Position(_message.Message):
     the acknowledgement succeeds but has no effect.
     """
     append_time_ms: _builtins.int
-    """Only in acknowledgements and OpenConsumer.start: the time in the entry's prefix, if known. A
-    restored cluster uses ledger ids again, so the broker refuses an entry with another time. On a
+    """Only in acknowledgements and OpenConsumer.start: the time in the entry's prefix, if known.
+    The broker refuses an entry with another time, because the id may be that of another site, or
+    one that an older release used again after a restore. On a
     stream the check costs a read, so omit it for an entry that the same stream has delivered.
     """
     abort_epoch: _builtins.int
@@ -2384,6 +2385,7 @@ class OpenValues(_message.Message):
     HOLDINGS_FIELD_NUMBER: _builtins.int
     IS_RESIZED_FIELD_NUMBER: _builtins.int
     BEFORE_RESIZE_FIELD_NUMBER: _builtins.int
+    WAS_COMPACTED_FIELD_NUMBER: _builtins.int
     origin: _builtins.str
     """The sender's topic. See Span.origin."""
     start: _builtins.int
@@ -2395,6 +2397,8 @@ class OpenValues(_message.Message):
     is_resized: _builtins.bool
     before_resize: _builtins.bool
     """Only the values of one earlier layout epoch are compared."""
+    was_compacted: _builtins.bool
+    """The sender stays compacted even if its policy is removed."""
     @_builtins.property
     def holdings(self) -> Global___Holdings:
         """The sender's."""
@@ -2409,10 +2413,11 @@ class OpenValues(_message.Message):
         holdings: Global___Holdings | None = ...,
         is_resized: _builtins.bool = ...,
         before_resize: _builtins.bool = ...,
+        was_compacted: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["holdings", b"holdings"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["before_resize", b"before_resize", "end", b"end", "holdings", b"holdings", "is_resized", b"is_resized", "last_append_ms", b"last_append_ms", "origin", b"origin", "start", b"start"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["before_resize", b"before_resize", "end", b"end", "holdings", b"holdings", "is_resized", b"is_resized", "last_append_ms", b"last_append_ms", "origin", b"origin", "start", b"start", "was_compacted", b"was_compacted"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -110,6 +110,31 @@ async def test_a_compaction_at_one_site_makes_the_other_keep_the_values(tmp_path
         assert (await west.topic()).log.end_ordinal == 12
 
 
+@pytest.mark.parametrize("compacts_first", [False, True])
+async def test_both_sites_keep_the_values_when_a_policy_is_removed(tmp_path, compacts_first):
+    async with two_sites(tmp_path, compaction_threshold_bytes=1 << 40, **SHORT) as (east, west):
+        await east.admin.policies.set({"replicate_subscriptions": False}, topic=TOPIC)
+        await east.admin.subscriptions.create(TOPIC, "slow")
+        await put(east, **TEN)
+        await consume_all(east)
+        await settle(east, west)
+        if compacts_first:
+            await compact(east)
+            await settle(east, west)
+
+        await east.set(compaction_threshold_bytes=0)
+        for site in (east, west):
+            loaded = await site.topic()
+            await eventually(lambda loaded=loaded: not loaded.compactor.has_policy)
+        await west.admin.subscriptions.create(TOPIC, "local")
+        await trim(west)
+        if not compacts_first:
+            await compact(east)
+            await settle(east, west)
+
+        assert await table(west) == TEN
+
+
 @pytest.mark.parametrize("compaction_keys", [8, 1_000])
 async def test_values_that_a_site_has_deleted_return_without_duplicates(tmp_path, compaction_keys):
     limits = replace(LIMITS, compaction_keys=compaction_keys)
