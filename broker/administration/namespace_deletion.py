@@ -7,6 +7,7 @@ from contextlib import suppress
 from broker.administration.routed import RoutedTopics
 from broker.broker import Broker
 from broker.internal_topics import TOPOLOGY_TOPIC, TRANSACTION_TOPICS
+from broker.topic.holds import TRANSACTION
 from magnetar.errors import ResourceInUse, TopicNotFound
 from magnetar.topic import TopicName
 from tenants.administration import TenantAdministration
@@ -29,10 +30,24 @@ class NamespaceDeletion:
         topics = await self._broker.catalog.partitions_by_topic(tenant, namespace)
         internal = await self._broker.internal_topics.among(topics)
         await self._tenants.check_deletable(tenant, namespace, internal)
-        for name in sorted(map(TopicName.parse, internal), key=_order):
+        names = sorted(map(TopicName.parse, internal), key=_order)
+        for name in names:  # first, so that a refusal deletes nothing
+            if name.local in TRANSACTION_TOPICS:
+                await self._refuse_unfinished(name)
+        for name in names:
             with suppress(TopicNotFound):
                 await self._delete_topic(name)
         await self._tenants.delete_namespace(tenant, namespace)
+
+    async def _refuse_unfinished(self, coordinator: TopicName) -> None:
+        with suppress(TopicNotFound):
+            stats = await self._topics.stats(coordinator.full)
+            if any(one.kind == TRANSACTION.code for one in stats.holds):
+                raise ResourceInUse(
+                    f"cannot delete namespace {coordinator.tenant}/{coordinator.namespace}: it"
+                    " coordinates unfinished transactions; commit or abort them, or wait for their"
+                    " timeout"
+                )
 
     async def _delete_topic(self, name: TopicName) -> None:
         if name.local in TRANSACTION_TOPICS:

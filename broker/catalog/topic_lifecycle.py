@@ -141,10 +141,10 @@ def _refuse_if_used(topic: Topic) -> None:
             f"cannot delete {topic.name}: it has {len(mqtt.retained_by_ordinal):,} retained MQTT"
             " messages; delete the topic by force"
         )
-    if topic.state.groups.commits or topic.state.transactions.unfinished:
+    if topic.state.groups.commits:
         raise ResourceInUse(
-            f"cannot delete {topic.name}: it stores consumer groups or open transactions; end them,"
-            " or delete the topic by force"
+            f"cannot delete {topic.name}: it stores consumer groups; delete them, or"
+            " delete the topic by force"
         )
     if (scheduled := topic.refusal_for_delayed_messages("delete by force")) is not None:
         raise scheduled

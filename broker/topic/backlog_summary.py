@@ -9,7 +9,15 @@ from typing import Final, NamedTuple
 from broker.compaction.compactor import Compactor
 from broker.log.topic_log import TopicLog
 from broker.subscriptions.subscription import Subscription
-from broker.topic.holds import COMPACTION, FIRST_SUBSCRIPTION, GROUP, SUBSCRIPTION, Hold, Holds
+from broker.topic.holds import (
+    COMPACTION,
+    FIRST_SUBSCRIPTION,
+    GROUP,
+    SUBSCRIPTION,
+    TRANSACTION,
+    Hold,
+    Holds,
+)
 from magnetar.admin.topic_values import HoldStats
 from magnetar.errors import MagnetarError
 from metadata.unloaded_state import Backlog, UnloadedState
@@ -76,7 +84,7 @@ class BacklogSummary:
         return known[1] if known and subscription.backlog_messages else 0
 
     def stats(self) -> tuple[HoldStats, ...]:
-        """Return the holds that have a backlog, largest first, with the ages of `read_ages`."""
+        """Return the transactions and the backlogs, largest first, with the last read ages."""
         found, counts = [], dict[str, int]()
         for one in self._behind():
             counts[one.key[0]] = count = counts.get(one.key[0], 0) + 1
@@ -117,6 +125,6 @@ class BacklogSummary:
         found = (
             _Behind(one, holds.backlog_start(one), messages)
             for one in holds
-            if (messages := holds.backlog_messages(one))
+            if (messages := holds.backlog_messages(one)) or one.kind is TRANSACTION
         )
         return sorted(found, key=lambda one: -one.messages)

@@ -91,6 +91,8 @@ class Holds:
             yield Hold(
                 TRANSACTION, transaction.info.transactional_id or shown(transaction_id), first
             )
+        for transaction_id in topic.state.transactions.unfinished:  # as their coordinator
+            yield Hold(TRANSACTION, shown(transaction_id), log.end_ordinal)
         for peer, floor in topic.replication.floors().items():
             yield Hold(PEER, peer, floor)
         if (uncompacted := topic.compactor.needed_from) is not None:

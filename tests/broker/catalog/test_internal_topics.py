@@ -201,6 +201,10 @@ async def test_coordinators_do_not_count_towards_the_limit_of_topics(node):
 async def test_a_namespace_is_deleted_with_its_internal_topics(sdk):
     admin = sdk.admin
     await admin.namespaces.create("public/other")
+    producer = await sdk.create_producer("__exchanges2")
+    for _ in range(40):  # leaves idle coordinators
+        async with sdk.transaction() as finished:
+            producer.send(b"one", transaction=finished)
     transaction = sdk.transaction()
     for topic in ("__exchanges2", "public/other/t"):
         await (await sdk.create_producer(topic)).send(b"one", transaction=transaction)
@@ -208,9 +212,10 @@ async def test_a_namespace_is_deleted_with_its_internal_topics(sdk):
         await admin.namespaces.delete(NAMESPACE)
     for name in USERS:
         await admin.topics.delete(name, force=True)
+    before = await listed(sdk, include_internal=True)
     with pytest.raises(ResourceInUse, match="unfinished transactions"):
         await admin.namespaces.delete(NAMESPACE)
-    assert await listed(sdk, include_internal=True) > INTERNAL
+    assert await listed(sdk, include_internal=True) == before > INTERNAL
     await transaction.abort()
 
     async def is_deleted() -> bool:

@@ -150,7 +150,7 @@ async def test_deleting_a_participant_or_the_coordinator_leaves_no_transaction_o
     await second.send(b"b")
     await publish(node, b"after")
 
-    with pytest.raises(ResourceInUse, match="it has open transactions"):
+    with pytest.raises(ResourceInUse, match="it has 2 open transactions"):
         await node.broker.lifecycle.delete(first.coordinator)
     await node.broker.lifecycle.delete(OTHER, force=True)
     await first.commit()
