@@ -96,7 +96,7 @@ async def test_a_standalone_skips_offsets_only_after_its_folder_was_put_back(tmp
 async def test_an_operator_marks_a_restore_from_a_snapshot(tmp_path):
     await publish(tmp_path)
 
-    command = [sys.executable, "-m", "magnetar", "metadata", "mark-restored", "--data", tmp_path]
+    command = [sys.executable, "-m", "magnetar", "cluster", "mark-restored", "--data", tmp_path]
     subprocess.run(command, check=True, timeout=60)
 
     assert (await publish(tmp_path))[1] > 1 << 32

@@ -10,7 +10,7 @@ They import server code only when they run.
 - `doctor`: `magnetar doctor`.
 - `cluster_tools`: `fsck`, `cluster health` and `cluster decommission`.
 - `ledger_tools`: `magnetar ledger`.
-- `offline_tools`: `bookie scan`, and `metadata export`, `import` and `mark-restored`.
+- `offline_tools`: `bookie scan`, `metadata export` and `import`, and `cluster mark-restored`.
 - `token`: `magnetar token`.
 - `new_key`: generates the keys that sign tokens.
 - `users`: `magnetar users`.

@@ -9,7 +9,7 @@ import typer
 
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.operating.cluster_tools import with_credentials
-from magnetar.cli.operating.servers import MetadataUrl
+from magnetar.cli.operating.servers import MetadataUrl, cluster_commands
 from magnetar.cli.printing import counted, dump, plain, size, table
 from magnetar.cli.server_packages import load_server_packages
 
@@ -107,7 +107,10 @@ def import_(
 def mark_restored(
     context: typer.Context, data: StoppedFolder = None, metadata: MetadataUrl = ""
 ) -> None:
-    """Record that all disks were restored from snapshots, so that no offset is used again."""
+    """Record that all disks were restored from snapshots.
+
+    Topics then continue at higher offsets, so that no offset is used again.
+    """
     load_server_packages()
     import asyncio
 
@@ -123,17 +126,17 @@ def mark_restored(
 
 
 def add_offline_tools(app: typer.Typer) -> None:
-    """Register `bookie scan` and the tools that begin with `metadata`.
+    """Register `cluster mark-restored`, `bookie scan` and the tools that begin with `metadata`.
 
-    Each is registered as a single command with a space in its name. Real subcommands are not
-    possible, because `bookie` and `metadata` are already commands that run servers.
+    The latter are each registered as one command with a space in its name. Real subcommands are
+    not possible, because `bookie` and `metadata` are already commands that run servers.
     """
+    cluster_commands.command()(mark_restored)
     tools = {
         "bookie scan": scan,
         "metadata export": export,
         "metadata import": import_,
-        "metadata mark-restored": mark_restored,
     }
     for name, tool in tools.items():
-        prefix = f"MAGNETAR_{name.upper().replace(' ', '_').replace('-', '_')}"
+        prefix = f"MAGNETAR_{name.upper().replace(' ', '_')}"
         app.command(name, context_settings={"auto_envvar_prefix": prefix})(tool)

@@ -423,7 +423,7 @@ def rotate_key(
         ),
     ] = 30.0,
 ) -> None:
-    """Replace the cluster's secret key without restarting servers."""
+    """Replace the cluster's secret key without a restart."""
     load_server_packages()
     import asyncio
 
