@@ -36,7 +36,7 @@ class Decide(NamedTuple):
     scheduled_id: ScheduledId
     decision: Decision
     properties: Mapping[str, str]
-    """The message must have these, because a restored cluster uses scheduled ids again."""
+    """The message must have these, because an older release used ids again after a restore."""
 
 
 class HalfMessage(NamedTuple):

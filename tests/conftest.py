@@ -58,6 +58,17 @@ def _no_log_handler_outlives_its_test() -> Iterator[None]:
             root.removeHandler(handler)
 
 
+@pytest.fixture
+def counted_ledger_ids(monkeypatch) -> None:
+    """Make brokers count ledger ids from zero, as 0.3 did, so that two clusters have the same."""
+    from ledger.fresh_id import FreshIds
+
+    def counting(*arguments, follows_clock: bool) -> FreshIds:
+        return FreshIds(*arguments)
+
+    monkeypatch.setattr("ledger.driver.FreshIds", counting)
+
+
 def pytest_collection_finish() -> None:
     """Keep the garbage collector from scanning the collected tests and modules again and again."""
     gc.collect()

@@ -175,6 +175,7 @@ async def test_an_ack_id_outlives_a_move_but_not_a_seek():
         assert await two.backlog() == 2
 
 
+@pytest.mark.usefixtures("counted_ledger_ids")
 async def test_an_ack_id_works_only_for_its_subscription_and_cluster():
     async with pair(1) as two, pair(2) as other_site:
         for site in (two, other_site):
@@ -192,6 +193,7 @@ async def test_an_ack_id_works_only_for_its_subscription_and_cluster():
 
 
 @pytest.mark.parametrize("is_leased", [False, True])
+@pytest.mark.usefixtures("counted_ledger_ids")
 async def test_an_id_from_before_a_restore_acknowledges_no_other_message(is_leased):
     old = []
     for payload in (b"lost with the restore", b"new"):  # the same cluster id and ledger ids

@@ -159,7 +159,7 @@ async def test_a_backlog_is_shown_kept_and_sent_by_the_next_owner_without_a_clie
         assert known_ms <= await complete_until_ms(west, "east") < published_ms
         space = await east.client.admin.topics.why_space(TOPIC)
         assert "unreplicated" in {one.reason for one in space.ledgers[0].held_by}
-        with pytest.raises(ResourceInUse, match="cluster west has not confirmed"):
+        with pytest.raises(ResourceInUse, match="cluster 'west' has not confirmed"):
             await east.client.admin.topics.delete(TOPIC)
 
         await west.cut_off(east)

@@ -17,7 +17,7 @@ EARLIEST = {"initial_position": InitialPosition.Earliest}
 
 
 @pytest.fixture
-async def both(monkeypatch):
+async def both(monkeypatch, counted_ledger_ids):
     monkeypatch.setattr(sites_module, "PROVIDER_INTERVAL_S", 0.01)
     async with sites("east", "west", joined=False) as found:
         yield found

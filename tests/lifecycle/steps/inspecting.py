@@ -42,7 +42,7 @@ async def trace(world: World, subscription: Subscription) -> None:
     async def check() -> None:
         await check_topic(world, topic)
         states = set()
-        for copy in await _found(world, topic, key=f"key-{number % 7}", delayed=False):
+        for copy in await _found(world, topic, delayed=False):
             if number_of(copy) == number:
                 found = await world.admin.messages.trace(full(topic), copy.message_id)
                 states |= {

@@ -12,6 +12,7 @@ from broker.protocols.kafka.messages import commits, consumers, groups, topics
 from broker.settings import BrokerLimits
 from magnetar import Client
 from magnetar.errors import NotOwner, ResourceInUse
+from magnetar.topic import TopicName
 from tests.broker.access.guarded import get
 from tests.broker.peers.sites import eventually
 from tests.broker.protocols.kafka.conftest import KAFKA
@@ -188,7 +189,7 @@ async def test_the_lag_is_in_statistics_metrics_and_the_console(node, raw, sdk, 
     assert "&lt;g&gt;" in (await get(node, "/console/topic?topic=persistent://public/default/t"))[1]
     for topic in ("t", topic_of("<g>")):
         with pytest.raises(ResourceInUse, match="consumer groups"):
-            await sdk.admin.topics.delete(topic)
+            await sdk.admin.topics.delete(topic, allow_internal=True)
 
     await raw.call(groups.DeleteGroupsRequest(["<g>"]))
     await until(lambda: not loaded().group_backlogs())
@@ -250,8 +251,8 @@ async def test_a_group_deletes_nothing_by_committing(raw, sdk, loaded):
     assert len(await raw.values("plain")) == 2
 
 
-async def test_a_hidden_topic_that_another_client_has_partitioned_still_serves(raw, sdk):
-    await sdk.admin.topics.create(topic_of("g"), partitions=2)
+async def test_a_hidden_topic_that_another_client_has_partitioned_still_serves(raw, node):
+    await node.broker.catalog.create_topic(TopicName.parse(topic_of("g")), 2)  # as 0.3 allowed
 
     assert not await raw.commit("g", "t", 1)
     assert await listed(raw) == {"g": "Empty"}
