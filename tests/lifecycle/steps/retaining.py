@@ -70,12 +70,13 @@ async def create_log(world: World, name: str) -> None:
 
 
 async def until_policies_apply(world: World, log: Log) -> None:
-    wanted = await world.admin.policies.get(topic=full(log))
     for site in world.current_sites:
 
         async def has_them(site: Site = site) -> bool:
             with suppress(ResourceNotFound):
-                return await site.admin.policies.get(topic=full(log)) == wanted
+                found = await site.admin.policies.get(topic=full(log))
+                # A restored site has none until its peer has sent them, even if it is active.
+                return found and found == await world.admin.policies.get(topic=full(log))
 
         await until(has_them, f"{site} has the policies of {log}")
         await site.maintain(full(log))  # ends a round that began with the old ones
