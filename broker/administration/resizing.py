@@ -115,8 +115,20 @@ class Resizing:
             wanted = record.current_layout.merged(peer, self._broker.clock.wall_ms())
             return await self._plan(record, wanted, readable_partitions, None)
 
-        if not is_done(record):
+        # A terminated topic cannot be resized, and gets no message whose order would depend on it.
+        if not is_done(record) and not await self._is_terminated(record):
             await self._operations.run(record, Proposal(OperationKind.RESIZE), plan)
+
+    async def _is_terminated(self, record: PartitionedTopicRecord) -> bool:
+        name = TopicName.parse(record.name)
+        for number in range(record.partitions):
+            try:
+                partition = await self._catalog.existing(name.with_partition(number))
+            except TopicNotFound:  # it was never used
+                return False
+            if not (isinstance(partition, TopicRecord) and partition.terminated):
+                return False
+        return True
 
     async def _resizable(self, topic: str) -> PartitionedTopicRecord:
         name = TopicName.parse(topic)

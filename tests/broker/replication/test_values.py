@@ -7,11 +7,13 @@ from dataclasses import replace
 
 import pytest
 
+from broker.replication.link import TopicShape
 from broker.replication.value_sender import ValueSender
 from ledger.position import BEFORE_FIRST
 from magnetar import TOMBSTONE, InitialPosition
 from magnetar.entry import parse_header
 from magnetar.errors import ConnectionFailed
+from metadata.layouts import Layout
 from metadata.levels import REPLICATED_VALUES
 from tests.broker.peers.sites import eventually
 from tests.broker.replication.backups import NAMESPACE, Restorable, introduce, settle, two_sites
@@ -390,6 +392,17 @@ async def test_rebuilt_sites_get_the_values_of_a_resized_topic_in_order(tmp_path
 
             assert await table(site, PRICES) == expected
             assert not (await site.fail_over()).gaps
+
+
+async def test_a_terminated_topic_accepts_a_peers_resize_without_a_change(tmp_path):
+    async with two_sites(tmp_path, **SHORT) as (east, west):
+        await west.admin.topics.create(PRICES, 2)
+        await west.admin.topics.terminate(PRICES)
+        shape = TopicShape(PRICES, 0, {}, Layout(3, 1, versions=(("east", 1),)))
+
+        await east.node.broker.parts.site.dialer.share_layout("west", shape)
+
+        assert (await west.admin.topics.get(PRICES)).partitions == 2
 
 
 @pytest.mark.parametrize("older", [0, 1])
