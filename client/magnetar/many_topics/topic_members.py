@@ -13,6 +13,7 @@ from typing import Any, Final, Generic, TypeVar
 from magnetar.concurrency.together import all_done
 from magnetar.errors import (
     AlreadyClosed,
+    InvalidArgument,
     MagnetarError,
     OperationTimeout,
     PartitionNotFound,
@@ -26,6 +27,8 @@ from magnetar.many_topics.topic_choice import TopicPattern, expanded
 from magnetar.receiving.consumer_link import ConsumerLink
 from magnetar.topic import TopicName
 
+_IS_PARTITIONED = "cannot open the topic as a whole"
+"""How brokers refuse a plain topic that was created again with partitions."""
 MAX_CONCURRENT_OPENS: Final = 16
 MAX_REOPEN_BACKOFF_S: Final = 10.0
 """The longest pause between attempts to open a newly found topic."""
@@ -414,7 +417,8 @@ class TopicMembers(Generic[Link]):
     def _is_gone(self, full: str, error: MagnetarError) -> bool:
         """Return whether the error only means that a matching topic or a partition was deleted."""
         if isinstance(self._choice, TopicPattern):
-            return isinstance(error, TopicNotFound)
+            is_replaced = isinstance(error, InvalidArgument) and _IS_PARTITIONED in str(error)
+            return is_replaced or isinstance(error, TopicNotFound)
         return self._is_removed(full, error)
 
     def _is_removed(self, full: str, error: object) -> bool:

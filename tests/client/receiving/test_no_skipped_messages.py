@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import re
 import threading
 
 import pytest
@@ -16,6 +17,7 @@ from magnetar.errors import ConsumerBusy, EndOfTopic, InvalidArgument, ProducerF
 from magnetar.links.topic_watch import TopicWatches
 from magnetar.receiving.pull_log import PullLog
 from magnetar.sending.producer import Producer
+from magnetar.topic import TopicName
 from tests.broker.catalog.test_topic_subscriptions import (
     EARLIEST,
     SHARED,
@@ -199,6 +201,17 @@ async def test_a_producer_of_a_deleted_topic_is_not_taken_for_a_namesake_in_the_
         else:
             with pytest.raises(ProducerFenced):
                 await sent
+
+
+async def test_a_pattern_consumer_is_not_told_that_a_plain_topic_now_has_partitions():
+    async with site(2) as here:
+        consumer = await here.client.subscribe(re.compile(TOPIC), "s")
+        members = consumer._members
+        members._partitions[TopicName.parse(TOPIC).full] = 0  # as before the watch reports it
+
+        errors = await members._open_missing()
+
+        assert errors and all(members._is_gone(*one) for one in errors.items())
 
 
 # --- acknowledgements
