@@ -142,6 +142,8 @@ async def consume_queue(world: World, target: tuple[Site, str]) -> None:
             else:
                 client.send(Method.BASIC_ACK, tag, False)
             content.owed.discard(number)
+    if name == WORK:  # a rejection is not confirmed, so a crash could undo it
+        await check_queues(world)
 
 
 @step(1.5, lambda world: [one for one in _queues(world) if one[1] in (WORK, RANKED)])
