@@ -171,8 +171,11 @@ class Log:
     def _is_past_max_lag(self, record: Record, now_ms: int) -> bool:
         return 0 < self.policies.compaction_max_lag_ms <= now_ms - record.stored_ms
 
-    def expired(self, now_ms: int, *, compacted: bool) -> set[int]:
-        """Return the messages whose whole ledgers are beyond the retention."""
+    def expired(self, now_ms: int, crashed_ms: int, *, compacted: bool) -> set[int]:
+        """Return the messages whose whole ledgers are beyond the retention.
+
+        The retention time of a ledger that was open at a crash counts from its recovery.
+        """
         policies = self.policies
         if self.was_refilled or (self.has_group and not policies.retention_minutes):
             return set()
@@ -186,7 +189,9 @@ class Log:
                 later_bytes = sum(
                     one.size_bytes for one in consumed[index + 1 :] if not one.is_aborted
                 )
-                if not self._is_expired(record, later_bytes, now_ms, compacted):
+                if not self._is_expired(
+                    record, later_bytes, now_ms - max(record.stored_ms, crashed_ms), compacted
+                ):
                     break
                 ended += 1
             if ended < len(records) or now_ms - self.records[-1].stored_ms < 60_000:
@@ -208,8 +213,8 @@ class Log:
         last = max((one.number for one in records if one.is_acknowledged), default=0)
         return [one for one in records if one.number <= last]
 
-    def _is_expired(self, record: Record, later_bytes: int, now_ms: int, compacted: bool) -> bool:
-        policies, age_ms = self.policies, now_ms - record.stored_ms
+    def _is_expired(self, record: Record, later_bytes: int, age_ms: int, compacted: bool) -> bool:
+        policies = self.policies
         if self.was_compacted and compacted:
             return age_ms >= policies.retention_ms * COMPACTED_EXPIRY_FACTOR
         return age_ms >= policies.retention_ms or later_bytes >= policies.size_limit_bytes

@@ -144,6 +144,7 @@ class Site:
         self.data = Data()
         self._random = random
         self._clock = clock or SystemClock()
+        self.crashed_ms = 0
         self._ports = [{name: _reserved_port() for name in PROTOCOLS} for _ in range(brokers)]
         self._brokers: dict[int, tuple[BrokerNode, EmbeddedSession]] = {}
         self._store: EmbeddedStore | None = None
@@ -262,6 +263,8 @@ class Site:
             await operator.close()
         node, session = self._brokers.pop(number)
         await (node.abort() if crash else node.stop())
+        if crash:
+            self.crashed_ms = self._clock.wall_ms()
         await session.close()
 
     async def maintain(self, prefix: str = "") -> None:
